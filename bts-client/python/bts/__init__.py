@@ -12,11 +12,11 @@ Operations release the GIL while they wait, and Ctrl-C cancels them. Only `Execu
 """
 
 from ._blocking import Client, Handle, Key, Lease, Log, Map, Queue, Space, SealingKey, Stream, connect
-from ._checked import Verdict, Vote, verify
-from ._child import Declined, GiveUp, Job, RetryAfter, current_job
+from ._checked import verify
+from ._child import Attempt, Declined, GiveUp, RetryAfter, current_attempt
 from ._executor import Executor
 from ._tasks import Tasks
-from ._values import Field, Finished, KeyInfo, LockInfo, LogPart, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
+from ._values import Field, Finished, KeyInfo, LockInfo, LogPart, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Verdict, Versioned, Vote, Worked, WorkerInfo
 from ._workers import Stopper
 from .errors import (
     ClosedError,
@@ -37,9 +37,9 @@ from .errors import (
 )
 
 __all__ = [
-    "Client", "ClosedError", "ConfigError", "Declined", "Error", "Executor", "Field", "Finished", "ForkedError", "Handle", "Job", "Key",
+    "Attempt", "Client", "ClosedError", "ConfigError", "Declined", "Error", "Executor", "Field", "Finished", "ForkedError", "Handle", "Key",
     "Lease", "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Progress", "Queue",
     "QueueInfo", "RefusedError", "Space", "SealingKey", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
-    "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_job",
+    "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_attempt",
     "KeyInfo", "LockInfo", "LogPart", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter",
 ]  # fmt: skip

@@ -53,7 +53,6 @@ def _positive(text: str) -> int:
 def _work(arguments: list[str]) -> int:
     options = _parser().parse_args(arguments)
     logging.basicConfig(format="bts: %(message)s")
-    _native.log_to_stderr()
     for name in _THREADS:
         os.environ.setdefault(name, str(max(_native.processors() // options.processes, 1)))
     try:

@@ -7,11 +7,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import _pickles
-from ._child import BATCH_TIME, Declined
+from ._child import Declined
 from ._pickles import Batch, Call, Copy
 
 # The seconds that a batch should take: several round trips between distant sites.
 _TARGET_TIME = 0.3
+# A batch ends after this many seconds, so that other workers can share its remaining calls.
+BATCH_TIME = 1.0
 _CALLS_MAX = 1024
 # The limit on the arguments of a batch, and on its outcomes. One call may exceed it.
 _BYTES_MAX = 256 * 1024

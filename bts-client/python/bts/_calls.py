@@ -55,6 +55,7 @@ class _Waiters:
         for number in self.wakeups.take():
             if (future := self.futures.get(number)) and not future.done():
                 future.set_result(None)
+        self.wakeups.log_events()
 
 
 @functools.lru_cache(maxsize=1)

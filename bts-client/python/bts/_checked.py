@@ -1,54 +1,13 @@
-"""The verdicts and receipts of checked tasks."""
+"""The receipts of checked tasks."""
 
 import json
 import os
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
 
 from . import _native
-
-if TYPE_CHECKING:
-    from ._values import Field
+from ._values import Field
 
 FilePath = str | os.PathLike[str]
-
-
-@dataclass(frozen=True)
-class Vote:
-    """What one owner has answered. Only the submitter learns whether it has "agreed" or "differed", and only once the task has ended."""
-
-    name: str
-    key: str
-    stance: Literal["agreed", "differed", "answered", "failed", "silent"]
-    state: str | None
-    """The state of its run, if it is silent."""
-    sha256: str | None
-    error: str | None
-
-
-@dataclass(frozen=True)
-class Verdict:
-    """The answers to a checked task so far. `deadline` is a date as in `time.time`."""
-
-    agree: int
-    deadline: float
-    is_disputed: bool
-    votes: list[Vote]
-    receipt: str | None
-    """The contents of a receipt file for `verify`, if the task has succeeded and this client is its submitter."""
-
-    def names(self, stance: str) -> list[str]:
-        """Return the names of the owners with this stance."""
-        return [vote.name for vote in self.votes if vote.stance == stance]
-
-
-def verdict_of(native: str | None) -> Verdict | None:
-    if native is None:
-        return None
-    fields = json.loads(native)
-    receipt = fields["receipt"] and json.dumps(fields["receipt"])
-    return Verdict(**fields | {"votes": [Vote(**vote) for vote in fields["votes"]], "receipt": receipt})
 
 
 def file_names(files: Iterable[FilePath], returns: Iterable[FilePath], directory: FilePath) -> tuple[list[str], list[str], str]:
@@ -62,8 +21,8 @@ def verify(
     *,
     workers: Mapping[str, str],
     agree: int | None = None,
-    task: "Field",
-    output: "Field",
+    task: Field,
+    output: Field,
     files: Iterable[FilePath] = (),
     returns: Iterable[FilePath] = (),
     directory: FilePath = ".",

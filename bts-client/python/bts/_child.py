@@ -1,4 +1,4 @@
-"""A child of a worker: a process or a thread that reads inputs, calls a function, and writes the outcomes. It has no client.
+"""A child of a worker: a process or a thread that reads an input, calls a function, and writes the outcome. It has no client.
 
 src/child.rs has the other end of its socket.
 """
@@ -15,21 +15,18 @@ import signal
 import socket
 import sys
 import threading
-import time
 import traceback
 from collections.abc import Awaitable, Callable
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
-from . import _native
+from . import _native, _output
 
 Function = Callable[[Any], Any]
 """Gets the input of a task. Returns the result as a field, or an awaitable of it."""
 
 _log = logging.getLogger("bts")
-# A batch ends after this many seconds, so that other workers can share its remaining inputs.
-BATCH_TIME = 1.0
-_NEXT_INPUT = _native.pack_next_input()
 
 launched_at = math.inf
 """When a worker asked for this process, in seconds since 1970. That was before the process imported anything."""
@@ -54,15 +51,15 @@ class RetryAfter(Exception):
 
 
 class Outdated(Exception):
-    """This process has loaded old code. The task returns to the queue, and the worker replaces the process."""
+    """This process has loaded old code. The worker passes the task to a new process."""
 
 
-class Job:
-    """One attempt of a task, as its function sees it. Get it from `current_job`."""
+class Attempt:
+    """One attempt at one input, as its function sees it. Get it from `current_attempt`."""
 
     id: str
-    """The same in every attempt, so it can make side effects idempotent. The inputs of a batch of `map` share an id."""
-    attempt: int
+    """The same in every attempt, so it can make side effects idempotent. Each input of a `Queue.map` has an id of its own."""
+    number: int
     """The number of this attempt, beginning with 1."""
     slot: int
     """A number below that of the worker's slots or processes, which no other running task of the worker has. It can choose a GPU."""
@@ -71,22 +68,22 @@ class Job:
     directory: Path | None
     """The fresh directory of a task with files. It has the files that the task has brought. Write the files to return there."""
 
-    def __init__(self, id: str, attempt: int, slot: int, is_checked: bool, directory: Path | None, connection: socket.socket) -> None:
+    def __init__(self, id: str, number: int, slot: int, is_checked: bool, directory: Path | None, connection: socket.socket) -> None:
         self.id = id
-        self.attempt = attempt
+        self.number = number
         self.slot = slot
         self.is_checked = is_checked
         self.directory = directory
         self._connection: socket.socket | None = connection
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
 
     def report(self, text: str) -> None:
         """Set a text for people, such as the progress. `Handle.info` shows its last line, with a delay of a few seconds."""
         self._send(_native.pack_report(_storable(text)))
 
     def log(self, line: str) -> None:
-        """Append a line to the log of this attempt, which `Handle.logs` and ``bts tasks logs`` show after about a second."""
-        self._send(_native.pack_log(_storable(line) + "\n"))
+        """Append a line to the log of this attempt without printing it. `Handle.logs` and ``bts tasks logs`` show it after about a second."""
+        self._append(line + "\n")
 
     @property
     def is_stopped(self) -> bool:
@@ -99,6 +96,9 @@ class Job:
             poll.register(self._connection, select.POLLIN)
             return bool(poll.poll(0))
 
+    def _append(self, text: str) -> None:
+        self._send(_native.pack_log(_storable(text)))
+
     def _send(self, message: bytes) -> None:
         with self._lock, contextlib.suppress(OSError):
             if self._connection:
@@ -109,22 +109,24 @@ class Job:
             self._connection = None
 
 
-_job: contextvars.ContextVar[Job] = contextvars.ContextVar("job")
+_attempt: contextvars.ContextVar[Attempt] = contextvars.ContextVar("attempt")
 
 
-def current_job() -> Job:
-    """Return the job of the task that runs in this thread or coroutine. Raise `LookupError` outside a task."""
-    if not (job := _job.get(None)):
+def current_attempt() -> Attempt:
+    """Return the attempt that runs in this thread or coroutine. Raise `LookupError` outside a task."""
+    if not (attempt := _attempt.get(None)):
         raise LookupError("no task of BTS runs in this thread or coroutine")
-    return job
+    return attempt
 
 
 class Stopped(SystemExit):
     """The process has received SIGTERM. asyncio lets only `SystemExit` and `KeyboardInterrupt` pass."""
 
 
-def run_process(connection: socket.socket, asked_at: float, function: Function, initializer: Callable[[], object] | None, worker: int, is_parent: bool) -> None:
-    """Serve a worker until SIGTERM. `is_parent` is false if a fork server has started this process."""
+def run_process(
+    connection: socket.socket, pipes: list[Connection], asked_at: float, function: Function, initializer: Callable[[], object] | None, worker: int, is_parent: bool
+) -> None:
+    """Serve a worker until SIGTERM. What tasks print goes to `pipes`, if any. `is_parent` is false if a fork server has started this process."""
     global launched_at
     launched_at = asked_at
     # The worker ends this process with its group. A new session also keeps the terminal's signals away.
@@ -140,17 +142,20 @@ def run_process(connection: socket.socket, asked_at: float, function: Function, 
     os.register_at_fork(after_in_child=child.on_fork)
     with open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
+    if pipes:
+        _output.capture(pipes)
     # A forked process has joblib's pool of processes without its threads, so a call that used the pool would hang.
     # The variable keeps the pool alive, because its finalizer uses locks and pipes of the parent.
     if loky := sys.modules.get("joblib.externals.loky.reusable_executor"):
         _inherited, vars(loky)["_executor"] = vars(loky).get("_executor"), None
     try:
-        if child.initialize(initializer):
-            child.serve()
+        with _output.teeing() if pipes else contextlib.nullcontext():
+            if child.initialize(initializer):
+                child.serve()
     finally:
         child.is_stopped = True
         connection.detach()
-        _flush()
+        _output.flush()
         guard.check()
 
 
@@ -158,7 +163,8 @@ def run_thread(connection: socket.socket, function: Function, loop: asyncio.Abst
     """Serve a worker until it closes the socket. Coroutines run in `loop`, or else in this thread."""
     with connection:
         try:
-            _Child(connection, function, loop).serve()
+            with _output.teeing():
+                _Child(connection, function, loop).serve()
         finally:
             # The slot is busy until the worker sees the end of the socket, of which forked processes may have copies.
             with contextlib.suppress(OSError):
@@ -170,7 +176,6 @@ class _Child:
         self.is_stopped = False
         self._connection, self._function, self._shared_loop = connection, function, loop
         self._own_loop: asyncio.AbstractEventLoop | None = None
-        self._declined = ""
         connection.setblocking(True)
 
     def initialize(self, initializer: Callable[[], object] | None) -> bool:
@@ -188,12 +193,14 @@ class _Child:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while True:
-                    id, attempt, slot, is_checked, directory, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
-                    # Coroutines inherit the variable, also in the event loop of another thread.
-                    _job.set(job := Job(id, attempt, slot, is_checked, directory, self._connection))
-                    reply = self._run(job, inputs)
-                    job._end()
-                    _flush()
+                    id, number, slot, is_checked, directory, field = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
+                    attempt = Attempt(id, number, slot, is_checked, directory, self._connection)
+                    # Coroutines inherit the variables, also in the event loop of another thread.
+                    _attempt.set(attempt)
+                    _output.log.set(attempt._append)
+                    reply = self._run(field)
+                    attempt._end()
+                    _output.flush()
                     if self.is_stopped:
                         return
                     self._connection.sendall(reply)
@@ -220,37 +227,25 @@ class _Child:
             data += part
         return data
 
-    def _run(self, job: Job, inputs: list[Any]) -> bytes:
-        results: list[Any] = []
-        errors: dict[int, dict[str, Any]] = {}
-        function, end = self._function, time.monotonic() + BATCH_TIME
-        for field in inputs:
-            if results:
-                job._send(_NEXT_INPUT)
-            try:
-                result = function(field)
-                if type(result) is not str and inspect.isawaitable(result):
-                    result = self._wait(result)
-            except Outdated:
-                break
-            except Declined as declined:
-                if self._declined != (reason := _storable(str(declined))):
-                    _log.warning("leaving a task to other workers: %s", reason)
-                self._declined = reason
-                return _native.pack_outcomes(results, errors, reason)
-            except BaseException as error:
-                if self.is_stopped:
-                    if type(error) is Stopped:
-                        raise
-                    break
-                result = traceback_of(error)
-                retry_after = error.seconds if isinstance(error, RetryAfter) else None
-                errors[len(results)] = {"error": result, "gives_up": isinstance(error, GiveUp), "retry_after": retry_after}
-                _log.warning("a task has failed:\n%s", result)
-            results.append("" if result is None else result)
-            if self.is_stopped or time.monotonic() > end:
-                break
-        return _native.pack_outcomes(results, errors, None)
+    def _run(self, field: Any) -> bytes:
+        """Return the reply to an input."""
+        try:
+            result = self._function(field)
+            if type(result) is not str and inspect.isawaitable(result):
+                result = self._wait(result)
+        except Outdated:
+            return _native.pack_outdated()
+        except Declined as declined:
+            return _native.pack_declined(_storable(str(declined)))
+        except BaseException as error:
+            if self.is_stopped:
+                if type(error) is Stopped:
+                    raise
+                return b""
+            text = traceback_of(error)
+            _log.warning("a task has failed:\n%s", text)
+            return _native.pack_failure(text, isinstance(error, GiveUp), error.seconds if isinstance(error, RetryAfter) else None)
+        return _native.pack_result("" if result is None else result)
 
     def _wait(self, awaitable: Awaitable[Any]) -> Any:
         running = self._until_closed(awaitable)
@@ -293,12 +288,3 @@ def traceback_of(error: BaseException) -> str:
 
 def _storable(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
-
-
-def _flush() -> None:
-    # SIGKILL would lose what the buffers hold.
-    for stream in sys.stdout, sys.stderr:
-        try:
-            stream.flush()
-        except (AttributeError, OSError, ValueError):
-            pass

@@ -72,7 +72,7 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("trust needs a queue on which these clients work")
         calls = _pickles.Calls(initializer, tuple(initargs), is_remote=bool(queue))
         self._mp_context = mp_context or multiprocessing.get_context()
-        children = Processes(_pickles.run, self._mp_context, functools.partial(_pickles.start_local_process, calls.initializer))
+        children = Processes(_pickles.run, self._mp_context, functools.partial(_pickles.start_local_process, calls.initializer), captures=False)
         place = Place(config, space, queue or f"executor-{secrets.token_hex(8)}", trusted, is_shared=bool(queue))
         self._dispatcher = Dispatcher(place, calls, children, max_workers, max_tasks_per_child)
         self._limits_tasks = max_tasks_per_child is not None

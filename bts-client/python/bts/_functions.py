@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import _data
-from ._child import current_job
+from ._child import current_attempt
 from ._values import Codec
 
 # The members of a task, with their types.
@@ -60,7 +60,7 @@ async def _finish(result: Awaitable[Any]) -> str:
 
 def _dumps_result(result: Any) -> str:
     # Equal dicts may differ in their order, for example if their keys come from a set.
-    return _data.dumps(_data.with_sorted_dicts(result) if current_job().is_checked else result)
+    return _data.dumps(_data.with_sorted_dicts(result) if current_attempt().is_checked else result)
 
 
 def _read_task(field: Any) -> dict[str, Any]:

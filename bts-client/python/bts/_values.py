@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from types import EllipsisType
 from typing import Any, Literal, NamedTuple, TypeVar, get_args
 
-from ._checked import Verdict, verdict_of
 from .errors import TaskError
 
 _T = TypeVar("_T")
@@ -21,6 +20,43 @@ Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes]
 Config = str | os.PathLike[str] | None
 Priority = Literal["low", "normal", "high"]
 State = Literal["blocked", "scheduled", "waiting", "running", "done", "failed", "cancelled"]
+
+
+@dataclass(frozen=True)
+class Vote:
+    """What one owner has answered. Only the submitter learns whether it has "agreed" or "differed", and only once the task has ended."""
+
+    name: str
+    key: str
+    stance: Literal["agreed", "differed", "answered", "failed", "silent"]
+    state: str | None
+    """The state of its run, if it is silent."""
+    sha256: str | None
+    error: str | None
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The answers to a checked task so far. `deadline` is a date as in `time.time`."""
+
+    agree: int
+    deadline: float
+    is_disputed: bool
+    votes: list[Vote]
+    receipt: str | None
+    """The contents of a receipt file for `verify`, if the task has succeeded and this client is its submitter."""
+
+    def names(self, stance: str) -> list[str]:
+        """Return the names of the owners with this stance."""
+        return [vote.name for vote in self.votes if vote.stance == stance]
+
+
+def verdict_of(native: str | None) -> Verdict | None:
+    if native is None:
+        return None
+    fields = json.loads(native)
+    receipt = fields["receipt"] and json.dumps(fields["receipt"])
+    return Verdict(**fields | {"votes": [Vote(**vote) for vote in fields["votes"]], "receipt": receipt})
 
 
 class Tuple(tuple[Any, ...]):

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
 
@@ -51,10 +52,12 @@ class Stopper:
 class Threads:
     """Children that are threads. Rust cannot end them, so a stopped function runs on unless it is a coroutine."""
 
+    captures = False
+
     def __init__(self, function: _child.Function, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._function, self._loop = function, loop
 
-    def start(self, connection: socket.socket) -> int | None:
+    def start(self, connection: socket.socket, pipes: list[Connection]) -> int | None:
         arguments = socket.socket(fileno=connection.detach()), self._function, self._loop
         threading.Thread(target=_child.run_thread, args=arguments, name="bts-task", daemon=True).start()
         return None
@@ -67,17 +70,18 @@ class Threads:
 
 
 class Processes:
-    """Children that are processes."""
+    """Children that are processes. With `captures`, the worker reads what they print. Otherwise they share its output."""
 
-    def __init__(self, function: _child.Function, context: Any = None, initializer: Callable[[], object] | None = None) -> None:
+    def __init__(self, function: _child.Function, context: Any = None, initializer: Callable[[], object] | None = None, *, captures: bool = True) -> None:
+        self.captures = captures
         # Other start methods cannot find the functions of a notebook.
         is_interactive = not hasattr(sys.modules["__main__"], "__file__")
         self._context = context or multiprocessing.get_context("fork" if is_interactive else None)
         self._arguments = function, initializer, os.getpid(), self._context.get_start_method() != "forkserver"
         self._processes: dict[int | None, BaseProcess] = {}
 
-    def start(self, connection: socket.socket) -> int | None:
-        process: BaseProcess = self._context.Process(target=_child.run_process, args=(connection, time.time(), *self._arguments), name="bts-worker")
+    def start(self, connection: socket.socket, pipes: list[Connection]) -> int | None:
+        process: BaseProcess = self._context.Process(target=_child.run_process, args=(connection, pipes, time.time(), *self._arguments), name="bts-worker")
         process.start()
         self._processes[process.pid] = process
         return process.pid
@@ -154,8 +158,10 @@ class Supervisor:
             return False
         process = None
         try:
-            with _starting, socket.socket(fileno=event.open()) as connection:
-                process = self._children.start(connection)
+            with _starting, socket.socket(fileno=event.open()) as connection, contextlib.ExitStack() as stack:
+                descriptors = event.capture() if self._children.captures else ()
+                pipes = [stack.enter_context(Connection(descriptor, readable=False)) for descriptor in descriptors]
+                process = self._children.start(connection, pipes)
         except OSError as error:
             # The lack of memory or of processes may pass, so the worker asks again.
             _log.warning("cannot start a process: %s", error)

@@ -23,8 +23,8 @@ from typing import Any, BinaryIO, Literal, TypeVar, cast
 
 from . import _calls, _native
 from ._calls import wait_async
-from ._checked import FilePath, Verdict, file_names, verdict_of
-from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo, queue_info
+from ._checked import FilePath, file_names
+from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Verdict, Versioned, Worked, WorkerInfo, queue_info, verdict_of
 from ._values import KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, MissedEventsError
@@ -238,7 +238,7 @@ class Space:
         workers: push checked tasks. Each of these clients runs each task, and only this client can read their results.
         agree: how many of the `workers` must deliver equal results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
-        files: the files that each task brings into its `Job.directory`. Each is a relative path, in which the task replaces ``{}``.
+        files: the files that each task brings into its `Attempt.directory`. Each is a relative path, in which the task replaces ``{}``.
         returns: the files that each task must create there. Reading the result saves them under the same names. A push or
             a map first reads all its inputs, and raises `MalformedError` if two tasks would return the same file.
         directory: where these names begin on this machine.
@@ -440,6 +440,10 @@ class Queue:
         """Count the tasks and workers. The time does not depend on their number."""
         return queue_info(await wait_async(self._native.counts()))
 
+    async def holdups(self) -> list[str]:
+        """Return why tasks do not run, as one sentence for each cause: no worker, a decline, a full quota, a dependency or a delay."""
+        return cast("list[str]", await wait_async(self._native.holdups()))
+
     async def hint(self) -> str | None:
         """Return a question such as ``did you mean "hashes"?``, if a queue with a similar name has the tasks or workers that this one lacks."""
         return cast("str | None", await wait_async(self._native.hint()))
@@ -521,6 +525,10 @@ class Handle:
     async def info(self) -> TaskInfo:
         """Return the state of the task, its attempts, its worker and its errors."""
         return self._codec.info(await wait_async(self._native.info()))
+
+    async def holdups(self) -> list[str]:
+        """Return why this task does not run, like `Queue.holdups`."""
+        return cast("list[str]", await wait_async(self._native.holdups()))
 
     def logs(self, *, follow: bool = False) -> Stream[LogPart]:
         """Iterate over the first 32 KiB and the last 96 KiB that the latest attempt has logged. With `follow`, go on until the task has finished."""

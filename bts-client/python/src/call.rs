@@ -20,9 +20,12 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 
 use crate::errors::Failure;
+use crate::events;
 
 /// Maximum time until a blocked thread notices Ctrl-C.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number with which an event loop is woken for `log_events`.
+const NO_CALL: u64 = u64::MAX;
 
 /// A result that is not yet converted to a Python object.
 pub(crate) struct Output(Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>);
@@ -128,6 +131,7 @@ impl Call {
         let waker = Arc::new(Poller::Thread(thread::current())).into();
         loop {
             py.check_signals()?;
+            events::flush(py)?;
             let poll = || self.poll_with(&waker);
             if let Some(output) = if self.holds_gil {
                 poll()
@@ -198,11 +202,14 @@ impl Wakeups {
         let (reader, writer) = UnixStream::pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
-        Ok(Self(Arc::new(Channel {
+        let channel = Arc::new(Channel {
             reader,
             writer,
             woken: Mutex::default(),
-        })))
+        });
+        let waker = Arc::new(Poller::EventLoop(Arc::clone(&channel), NO_CALL));
+        events::notify(channel.reader.as_raw_fd(), waker.into());
+        Ok(Self(channel))
     }
 
     fn fileno(&self) -> RawFd {
@@ -214,6 +221,16 @@ impl Wakeups {
         // Invariant: the socket contains one byte if `woken` is not empty, and otherwise none.
         let _ = (&self.0.reader).read(&mut [0]);
         std::mem::take(&mut woken)
+    }
+
+    fn log_events(&self, py: Python<'_>) -> PyResult<()> {
+        events::flush(py)
+    }
+}
+
+impl Drop for Wakeups {
+    fn drop(&mut self) {
+        events::forget(self.fileno());
     }
 }
 

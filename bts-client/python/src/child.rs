@@ -1,11 +1,10 @@
 //! A child of a worker: a process or a thread that calls Python functions. It has a socket to the worker, and no client.
 //!
-//! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with a list of inputs.
-//! The child sends any number of reports and parts of its log, says when it begins each input after the first, and then sends the outcomes of the first inputs. Each of these messages begins with its length,
-//! in 8 bytes in little-endian order.
+//! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with one input. The child
+//! sends any number of reports and parts of its log, and then its outcome. Each of these messages begins with its length, in 8 bytes in
+//! little-endian order.
 
-use std::collections::HashMap;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, PipeReader};
 use std::path::PathBuf;
 use std::sync::Once;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use std::time::Duration;
 use bincode::config::standard;
 use bincode::serde::{decode_from_slice, encode_into_std_write};
 use bts_client::Field;
-use bts_client::tasks::{Job, Outcome};
+use bts_client::tasks::{Attempt, Outcome};
 use bts_command::Descendants;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -24,52 +23,53 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use crate::capture::Capture;
 use crate::convert::Value;
 
-/// The time between SIGTERM and SIGKILL. It is shorter than the time that the worker loop gives a stopped job.
+/// The time between SIGTERM and SIGKILL. It is shorter than the time that a worker gives a stopped attempt.
 const CLEAN_UP: Duration = Duration::from_secs(3);
+/// How long the output of a dead child may wait for the reader of the worker's own.
+const LAST_WORDS: Duration = Duration::from_secs(1);
 /// How often a child checks that its worker exists.
 const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 /// A child that dies while it reads a longer message may have run out of memory because of this message.
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
 
-/// The id of a task, the number of its attempt, its slot, whether it is checked, its directory, and its inputs.
-type Request<V> = (String, u32, usize, bool, Option<PathBuf>, Vec<V>);
+/// The id of an input, the number of its attempt, its slot, whether it is checked, its directory, and the input.
+type Request<V> = (String, u32, usize, bool, Option<PathBuf>, V);
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
     Report(String),
     Log(String),
-    NextInput,
-    /// The result or error of each input that has run, and why the child has declined the next one.
-    Outcomes(Vec<Result<Field, Raised>>, Option<String>),
+    Done(Field),
+    Failed(String),
+    RetryAfter(Duration, String),
+    GiveUp(String),
+    Declined(String),
+    Outdated,
 }
 
-/// An exception of a function.
-#[derive(Serialize, Deserialize, FromPyObject)]
-#[pyo3(from_item_all)]
-pub(crate) struct Raised {
-    error: String,
-    gives_up: bool,
-    /// In seconds.
-    retry_after: Option<f64>,
+/// What has become of an input that a child was sent.
+pub(crate) enum Answer {
+    Outcome(Outcome<Field>),
+    /// The child had died before, or it has loaded old code.
+    NeedsNewChild,
 }
 
-impl Raised {
-    fn into_outcome(self) -> Outcome<Field> {
-        let time = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
-        match self.retry_after {
-            _ if self.gives_up => Outcome::GiveUp(self.error),
-            Some(seconds) => Outcome::RetryAfter(time(seconds), self.error),
-            None => Outcome::Failed(self.error),
-        }
-    }
+/// A child as Python has started it.
+pub(crate) struct Birth {
+    pub(crate) socket: std::os::unix::net::UnixStream,
+    /// Its standard output and its standard error, unless it shares those of the worker.
+    pub(crate) pipes: Option<(PipeReader, PipeReader)>,
+    pub(crate) process: Option<Pid>,
 }
 
 /// The worker's end of a child.
 pub(crate) struct Child {
     socket: BufReader<UnixStream>,
+    captures: Vec<Capture>,
     /// The process, which leads a process group once it is ready. A thread has none.
     process: Option<Pid>,
 }
@@ -83,14 +83,29 @@ pub(crate) struct Guard {
     parent: Option<Pid>,
 }
 
+impl Birth {
+    pub(crate) fn new(socket: std::os::unix::net::UnixStream) -> Self {
+        Self {
+            socket,
+            pipes: None,
+            process: None,
+        }
+    }
+}
+
 impl Child {
-    pub(crate) fn new(
-        socket: std::os::unix::net::UnixStream,
-        process: Option<Pid>,
-    ) -> io::Result<Self> {
-        socket.set_nonblocking(true)?;
-        let socket = BufReader::new(UnixStream::from_std(socket)?);
-        Ok(Self { socket, process })
+    pub(crate) fn new(birth: Birth) -> io::Result<Self> {
+        birth.socket.set_nonblocking(true)?;
+        let mut captures = Vec::new();
+        if let Some((output, errors)) = birth.pipes {
+            captures.push(Capture::start(output, tokio::io::stdout())?);
+            captures.push(Capture::start(errors, tokio::io::stderr())?);
+        }
+        Ok(Self {
+            socket: BufReader::new(UnixStream::from_std(birth.socket)?),
+            captures,
+            process: birth.process,
+        })
     }
 
     /// Waits until the child is ready. The error is the child's message, which is empty if it has just ended.
@@ -103,26 +118,23 @@ impl Child {
         }
     }
 
-    /// Waits until an idle child has ended.
-    pub(crate) async fn ended(&mut self) {
-        let _ = self.socket.read_u8().await;
+    /// Runs an input. Fails if the child dies meanwhile.
+    pub(crate) async fn run(&mut self, input: &Field, attempt: &Attempt) -> io::Result<Answer> {
+        self.log_to(Some(attempt)).await;
+        let answer = self.exchange(input, attempt).await?;
+        self.log_to(None).await;
+        Ok(answer)
     }
 
-    /// Runs inputs. Returns no outcome if the child had died before. Fails if it dies meanwhile.
-    pub(crate) async fn run(
-        &mut self,
-        inputs: &[Field],
-        job: &Job,
-    ) -> io::Result<Vec<Outcome<Field>>> {
+    async fn exchange(&mut self, input: &Field, attempt: &Attempt) -> io::Result<Answer> {
         let request = framed(&(
-            job.id(),
-            job.attempt(),
-            job.slot(),
-            job.is_checked(),
-            job.directory(),
-            inputs,
+            attempt.id(),
+            attempt.number(),
+            attempt.slot(),
+            attempt.is_checked(),
+            attempt.directory(),
+            input,
         ))?;
-        job.begin_input();
         let replied = async {
             self.socket.write_all(&request).await?;
             self.socket.read_u64_le().await
@@ -130,45 +142,42 @@ impl Child {
         let is_unread = |kind| matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
         let mut length = match replied.await {
             Err(error) if is_unread(error.kind()) && request.len() <= HARMLESS_BYTES_MAX => {
-                return Ok(Vec::new());
+                return Ok(Answer::NeedsNewChild);
             }
             length => length?,
         };
-        loop {
+        let outcome = loop {
             let mut reply = Vec::new();
-            (&mut self.socket)
-                .take(length)
-                .read_to_end(&mut reply)
-                .await?;
-            match decode_from_slice(&reply, standard())
-                .map_err(io::Error::other)?
-                .0
-            {
-                Reply::Report(text) => job.report(text),
-                Reply::Log(text) => job.log(text),
-                Reply::NextInput => job.begin_input(),
-                Reply::Outcomes(results, declined) => {
-                    let outcomes = results
-                        .into_iter()
-                        .map(|it| it.map_or_else(Raised::into_outcome, Outcome::Done));
-                    return Ok(outcomes.chain(declined.map(Outcome::Declined)).collect());
-                }
+            let mut message = (&mut self.socket).take(length);
+            message.read_to_end(&mut reply).await?;
+            let (reply, _) = decode_from_slice(&reply, standard()).map_err(io::Error::other)?;
+            match reply {
+                Reply::Report(text) => attempt.report(text),
+                Reply::Log(text) => attempt.log(text),
+                Reply::Done(result) => break Outcome::Done(result),
+                Reply::Failed(error) => break Outcome::Failed(error),
+                Reply::RetryAfter(time, error) => break Outcome::RetryAfter(time, error),
+                Reply::GiveUp(error) => break Outcome::GiveUp(error),
+                Reply::Declined(reason) => break Outcome::Declined(reason),
+                Reply::Outdated => return Ok(Answer::NeedsNewChild),
             }
             length = self.socket.read_u64_le().await?;
+        };
+        Ok(Answer::Outcome(outcome))
+    }
+
+    async fn log_to(&self, attempt: Option<&Attempt>) {
+        for capture in &self.captures {
+            capture.log_to(attempt).await;
         }
     }
 
-    /// Ends the child with its descendants, and returns the process. A thread ends only when its function returns, for which
-    /// this waits until `gave_up`.
-    pub(crate) async fn end(mut self, gave_up: impl Future<Output = ()>) -> Option<Pid> {
+    /// Ends the child with its descendants, and returns the process. A thread ends only when its function returns.
+    pub(crate) async fn end(mut self) -> Option<Pid> {
         let Some(pid) = self.process else {
             // Forked processes may have copies of the socket.
             let _ = self.socket.shutdown().await;
-            let mut sink = tokio::io::sink();
-            tokio::select! {
-                _ = tokio::io::copy(&mut self.socket, &mut sink) => {}
-                () = gave_up => {}
-            }
+            let _ = tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await;
             return None;
         };
         // A child that is not ready leads no group yet.
@@ -182,6 +191,8 @@ impl Child {
         )
         .await;
         descendants.kill();
+        // The last words of a process often say why it has died.
+        let _ = timeout(LAST_WORDS, self.log_to(None)).await;
         Some(pid)
     }
 }
@@ -189,17 +200,10 @@ impl Child {
 /// Reads a message of the worker, without its length.
 #[pyfunction]
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
-    let ((id, attempt, slot, is_checked, directory, inputs), _): (Request<Field>, _) =
+    let ((id, number, slot, is_checked, directory, input), _): (Request<Field>, _) =
         decode_from_slice(message, standard())
             .map_err(|error| PyValueError::new_err(error.to_string()))?;
-    Ok((
-        id,
-        attempt,
-        slot,
-        is_checked,
-        directory,
-        inputs.into_iter().map(Value).collect(),
-    ))
+    Ok((id, number, slot, is_checked, directory, Value(input)))
 }
 
 #[pyfunction]
@@ -212,28 +216,38 @@ pub(crate) fn pack_log(text: String) -> PyResult<Vec<u8>> {
     Ok(framed(&Reply::Log(text))?)
 }
 
+/// A result that is no field is a failure.
 #[pyfunction]
-pub(crate) fn pack_next_input() -> PyResult<Vec<u8>> {
-    Ok(framed(&Reply::NextInput)?)
+pub(crate) fn pack_result(result: Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+    Ok(framed(&match result.extract::<Value>() {
+        Ok(Value(field)) => Reply::Done(field),
+        Err(error) => Reply::Failed(format!("the result cannot be stored: {error}")),
+    })?)
 }
 
-/// Returns the reply of a child. `errors` replaces the results at these positions. A result that is no field is an error too.
+/// `retry_after` is in seconds.
 #[pyfunction]
-pub(crate) fn pack_outcomes(
-    results: Vec<Bound<'_, PyAny>>,
-    mut errors: HashMap<usize, Raised>,
-    declined: Option<String>,
+pub(crate) fn pack_failure(
+    error: String,
+    gives_up: bool,
+    retry_after: Option<f64>,
 ) -> PyResult<Vec<u8>> {
-    let outcome = |(position, result): (usize, Bound<'_, PyAny>)| match errors.remove(&position) {
-        Some(error) => Err(error),
-        None => (result.extract::<Value>().map(|it| it.0)).map_err(|error| Raised {
-            error: format!("the result cannot be stored: {error}"),
-            gives_up: false,
-            retry_after: None,
-        }),
-    };
-    let results = results.into_iter().enumerate().map(outcome).collect();
-    Ok(framed(&Reply::Outcomes(results, declined))?)
+    let time = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+    Ok(framed(&match retry_after {
+        _ if gives_up => Reply::GiveUp(error),
+        Some(seconds) => Reply::RetryAfter(time(seconds), error),
+        None => Reply::Failed(error),
+    })?)
+}
+
+#[pyfunction]
+pub(crate) fn pack_declined(reason: String) -> PyResult<Vec<u8>> {
+    Ok(framed(&Reply::Declined(reason))?)
+}
+
+#[pyfunction]
+pub(crate) fn pack_outdated() -> PyResult<Vec<u8>> {
+    Ok(framed(&Reply::Outdated)?)
 }
 
 fn framed(value: &impl Serialize) -> io::Result<Vec<u8>> {

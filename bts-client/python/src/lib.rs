@@ -2,9 +2,11 @@
 //! The public interface is written in Python, in `bts/`.
 
 mod call;
+mod capture;
 mod child;
 mod convert;
 mod errors;
+mod events;
 mod keys;
 mod map;
 mod pool;
@@ -22,10 +24,12 @@ mod _native {
     #[pymodule_export]
     use super::{
         call::{Call, Runtime, Stream, Wakeups},
-        child::{Guard, pack_log, pack_next_input, pack_outcomes, pack_report, unpack_request},
+        child::{
+            Guard, pack_declined, pack_failure, pack_log, pack_outdated, pack_report, pack_result,
+            unpack_request,
+        },
         command, default_settings,
         keys::{Keys, Lease, Log},
-        log_to_stderr,
         map::Map,
         pool::{Death, Vacancy, Worker},
         processors,
@@ -44,12 +48,6 @@ fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
     (0..=u8::MAX)
         .find(|code| ExitCode::from(*code) == exit)
         .unwrap_or(1)
-}
-
-/// Prints the warnings of the Rust client, as the command does.
-#[pyfunction]
-fn log_to_stderr() {
-    bts_command::log_to_stderr("warn");
 }
 
 /// Returns the path of the settings that a client uses unless it is given another.

@@ -1,23 +1,21 @@
-//! Connects the library's worker loop to a pool of [children](crate::child), one for each slot.
+//! The [`Runner`] of Python: each slot of a worker keeps one [child](crate::child), and replaces it when it has ended.
 //!
-//! Only Python can start and reap a child, so the pool asks the thread that runs `work` to do so. Tasks never pass through that thread.
+//! Only Python can start and reap a child, so a slot asks the thread that runs `work` to do so. Tasks never pass through that thread.
 
+use std::convert::Infallible;
 use std::os::fd::{IntoRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bts_client::Error;
-use bts_client::tasks::{self, Job, Outcome, Stopper};
-use bts_client::{Client, Effect, Field};
-use futures_util::FutureExt;
+use bts_client::tasks::{self, Attempt, Outcome, Runner, Stopper};
+use bts_client::{Client, Effect, Error, Field};
 use pyo3::prelude::*;
-use rustix::process::Pid;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 use crate::call::{Call, Runtime, lock};
-use crate::child::{self, Child};
+use crate::child::{self, Answer, Birth, Child};
 use crate::errors::Failure;
 
 /// The worker stops if a child fails to start this often in a row.
@@ -39,8 +37,8 @@ pub(crate) struct Worker {
 /// A request to start a child.
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Vacancy {
-    socket: Mutex<Option<UnixStream>>,
-    filled: Mutex<Option<oneshot::Sender<(UnixStream, Option<Pid>)>>>,
+    birth: Mutex<Option<Birth>>,
+    filled: Mutex<Option<oneshot::Sender<Birth>>>,
 }
 
 /// A request to reap a process that was killed.
@@ -60,35 +58,52 @@ enum Event {
     Ended((u64, u64, u64)),
 }
 
+/// What all slots share.
 struct Pool {
     events: mpsc::UnboundedSender<Result<Event, Failure>>,
-    is_over: watch::Sender<bool>,
     stopper: Stopper,
     calls_max: usize,
+    /// Why the pool has stopped the worker.
+    failure: Mutex<Option<Failure>>,
 }
 
-/// The idle child of a slot offers a channel for its next task here.
-type Offers = mpsc::UnboundedSender<oneshot::Sender<Request>>;
+/// A child keeps its slot, because a process may bind itself to the GPU of its first task.
+struct Slot {
+    pool: Arc<Pool>,
+    child: Option<Child>,
+    /// Whether the children are processes.
+    has_process: bool,
+    /// The inputs that the child may still get. It is 0 until the child is ready.
+    calls_left: usize,
+    /// Ends the previous child, and returns how it has ended.
+    ending: Option<JoinHandle<String>>,
+}
 
-struct Request {
-    inputs: Vec<Field>,
-    job: Job,
-    reply: oneshot::Sender<Result<Vec<Outcome<Field>>, String>>,
+/// What has happened to a child that has not become ready.
+enum FailedStart {
+    /// The child has said this, so the next one would say the same.
+    Refused(String),
+    Died(String),
 }
 
 impl Worker {
+    /// `calls_max` is the number of inputs after which a child is replaced.
     pub(crate) fn start(
         runtime: Runtime,
         client: Client,
         worker: tasks::Worker<Field, Field>,
+        slots: usize,
         calls_max: usize,
     ) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
-        let (slots, stopper) = (worker.slot_count(), worker.stopper());
-        runtime.spawn(async move {
-            let ended = serve(client, worker, sender.clone(), calls_max).await;
-            let _ = sender.send(ended.map(|it| Event::Ended((it.finished, it.failed, it.lost))));
+        let stopper = worker.stopper();
+        let pool = Arc::new(Pool {
+            events: sender,
+            stopper: stopper.clone(),
+            calls_max,
+            failure: Mutex::default(),
         });
+        runtime.spawn(pool.serve(client, worker.slots(slots)));
         Self {
             runtime,
             slots,
@@ -117,16 +132,26 @@ impl Vacancy {
     /// Creates the socket, and returns the child's end, which the caller then owns. No other child must inherit this end.
     fn open(&self) -> PyResult<RawFd> {
         let (own, other) = UnixStream::pair()?;
-        *lock(&self.socket) = Some(own);
+        *lock(&self.birth) = Some(Birth::new(own));
         Ok(other.into_raw_fd())
+    }
+
+    /// Creates pipes for the child's standard output and standard error, and returns their ends like `open`. Call that first.
+    fn capture(&self) -> PyResult<(RawFd, RawFd)> {
+        let (output, child_output) = std::io::pipe()?;
+        let (errors, child_errors) = std::io::pipe()?;
+        if let Some(birth) = &mut *lock(&self.birth) {
+            birth.pipes = Some((output, errors));
+        }
+        Ok((child_output.into_raw_fd(), child_errors.into_raw_fd()))
     }
 
     /// Ends the request. `process` is `None` for a thread, and if the child could not be started.
     fn fill(&self, process: Option<i32>) -> PyResult<()> {
         let process = process.map(child::pid).transpose()?;
-        if let (Some(filled), Some(socket)) = (lock(&self.filled).take(), lock(&self.socket).take())
-        {
-            let _ = filled.send((socket, process));
+        let (filled, birth) = (lock(&self.filled).take(), lock(&self.birth).take());
+        if let (Some(filled), Some(birth)) = (filled, birth) {
+            let _ = filled.send(Birth { process, ..birth });
         }
         Ok(())
     }
@@ -140,158 +165,66 @@ impl Death {
     }
 }
 
-async fn serve(
-    client: Client,
-    worker: tasks::Worker<Field, Field>,
-    events: mpsc::UnboundedSender<Result<Event, Failure>>,
-    calls_max: usize,
-) -> Result<tasks::Worked, Failure> {
-    let pool = Arc::new(Pool {
-        events,
-        is_over: watch::Sender::new(false),
-        stopper: worker.stopper(),
-        calls_max,
-    });
-    let mut keepers = JoinSet::new();
-    let mut slots = Vec::new();
-    for _ in 0..worker.slot_count() {
-        let (idle, offers) = mpsc::unbounded_channel();
-        keepers.spawn(Arc::clone(&pool).keep_child(idle));
-        slots.push(Arc::new(tokio::sync::Mutex::new(offers)));
-    }
-    keepers.spawn(Arc::clone(&pool).check_admission(client));
-    // A child keeps its slot, because a process may bind itself to the GPU of its first task.
-    let ready = move |slot: usize| {
-        let offers = Arc::clone(&slots[slot]);
-        async move { offers.lock().await.recv().await }
-    };
-    let run = |child: Option<oneshot::Sender<Request>>, inputs, job| async move {
-        let (reply, outcomes) = oneshot::channel();
-        drop(child.map(|it| it.send(Request { inputs, job, reply })));
-        // If the child has died while it was idle, the task returns to the queue without an outcome.
-        outcomes.await.unwrap_or(Ok(Vec::new()))
-    };
-    let worked = worker.serve(ready, run).await;
-    pool.is_over.send_replace(true);
-    (keepers.join_all().await.into_iter()).collect::<Result<(), _>>()?;
-    Ok(worked?)
-}
-
 impl Pool {
-    /// Stops the worker if the cluster refuses its client. The worker waits only for a cluster that is not up.
-    async fn check_admission(self: Arc<Self>, client: Client) -> Result<(), Failure> {
-        let mut has_warned = false;
-        loop {
-            match self.unless_over(client.connected(QUIET_TIME)).await {
-                None | Some(Ok(())) => return Ok(()),
-                Some(Err(error @ Error::NoQuorum { .. })) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        let warning = format!("waiting for the cluster: {error}");
-                        let _ = self.events.send(Ok(Event::Warning(warning)));
-                    }
-                }
-                Some(Err(error)) => {
-                    self.stopper.stop();
-                    return Err(error.into());
-                }
-            }
-        }
-    }
-
-    /// Keeps one child running until the worker has ended.
-    async fn keep_child(self: Arc<Self>, idle: Offers) -> Result<(), Failure> {
-        let mut failed_starts = 0;
-        while !self.stopper.is_stopping() && !*self.is_over.borrow() {
-            let (why, is_final) = match self.start_child().await {
-                Ok(child) => {
-                    failed_starts = 0;
-                    self.use_child(child, &idle).await;
-                    continue;
-                }
-                Err(failed) => failed,
-            };
-            failed_starts = if is_final {
-                FAILED_STARTS_MAX
-            } else {
-                failed_starts + 1
-            };
-            let pause = self.unless_over(tokio::time::sleep(FAILED_START_PAUSE));
-            if pause.await.is_some() && failed_starts == FAILED_STARTS_MAX {
-                self.stopper.stop();
-                let message = format!("the worker's processes cannot start: the last one {why}");
-                return Err(Failure::new("Error", message, Effect::None));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns a child that is ready. Otherwise returns what has happened to the child, and whether the child itself has said so.
-    async fn start_child(&self) -> Result<Child, (String, bool)> {
-        let (filled, started) = oneshot::channel();
-        let _ = self.events.send(Ok(Event::Vacancy(Vacancy {
-            socket: Mutex::default(),
-            filled: Some(filled).into(),
-        })));
-        let (socket, process) = started
-            .await
-            .or(Err(("could not be created".into(), false)))?;
-        let mut child = Child::new(socket, process)
-            .map_err(|error| (format!("has no socket: {error}"), false))?;
-        let message = match self.unless_over(child.ready()).await {
-            Some(Ok(())) => return Ok(child),
-            other => other.and_then(Result::err).filter(|it| !it.is_empty()),
+    async fn serve(self: Arc<Self>, client: Client, worker: tasks::Worker<Field, Field>) {
+        let slot = |_| Slot {
+            pool: Arc::clone(&self),
+            child: None,
+            has_process: false,
+            calls_left: 0,
+            ending: None,
         };
-        let end = self.end(child).await;
-        let guess = format!(
-            "{end}. See its errors above. A script must start it below `if __name__ == \"__main__\":`"
-        );
-        Err(message.map_or((guess, false), |message| (message, true)))
+        let worked = tokio::select! {
+            worked = worker.run_with(slot) => worked,
+            never = self.check_admission(client) => match never {},
+        };
+        let _ = self
+            .events
+            .send(match (lock(&self.failure).take(), worked) {
+                (Some(failure), _) => Err(failure),
+                (None, Err(error)) => Err(error.into()),
+                (None, Ok(worked)) => {
+                    Ok(Event::Ended((worked.finished, worked.failed, worked.lost)))
+                }
+            });
     }
 
-    /// Passes tasks to a child until it must be replaced, and ends it.
-    async fn use_child(&self, mut child: Child, idle: &Offers) {
-        let mut calls_left = self.calls_max;
-        while calls_left > 0 {
-            let (offer, request) = oneshot::channel();
-            let _ = idle.send(offer);
-            let request = tokio::select! {
-                biased;
-                _ = self.unless_over(child.ended()) => break,
-                request = request => request,
-            };
-            // Otherwise the slot has ended.
-            let Ok(Request { inputs, job, reply }) = request else {
-                continue;
-            };
-            let outcomes = tokio::select! {
-                biased;
-                () = job.stopped() => None,
-                outcomes = child.run(&inputs[..inputs.len().min(calls_left)], &job) => outcomes.ok(),
-            };
-            let Some(outcomes) = outcomes else {
-                // The task stays claimed until nothing of this attempt runs any more.
-                let end = self.end(child).await;
-                return drop(reply.send(Err(format!("the process that ran the task {end}"))));
-            };
-            calls_left = match outcomes.len() {
-                // The child has died, or asks to be replaced.
-                0 => 0,
-                calls => calls_left.saturating_sub(calls),
-            };
-            let _ = reply.send(Ok(outcomes));
+    /// Stops the worker if the cluster refuses its client. The worker waits only for a cluster that is not up.
+    async fn check_admission(&self, client: Client) -> Infallible {
+        let mut admission = client.connected(QUIET_TIME).await;
+        if let Err(error @ Error::NoQuorum { .. }) = &admission {
+            self.ask(Event::Warning(format!("waiting for the cluster: {error}")));
         }
-        self.end(child).await;
+        while let Err(Error::NoQuorum { .. }) = admission {
+            admission = client.connected(QUIET_TIME).await;
+        }
+        if let Err(error) = admission {
+            self.fail(error.into());
+        }
+        std::future::pending().await
+    }
+
+    fn ask(&self, event: Event) {
+        let _ = self.events.send(Ok(event));
+    }
+
+    fn fail(&self, failure: Failure) {
+        if !self.stopper.is_stopping() {
+            *lock(&self.failure) = Some(failure);
+            self.stopper.stop();
+        }
     }
 
     /// Ends a child, and returns how it has ended.
-    async fn end(&self, child: Child) -> String {
+    async fn end(self: Arc<Self>, child: Child) -> String {
+        let Some(process) = child.end().await else {
+            return "has ended".into();
+        };
         let (reaped, exit_code) = oneshot::channel();
-        let gave_up = self.unless_over(std::future::pending::<()>()).map(drop);
-        let death = child.end(gave_up).await.map(|process| Death {
+        self.ask(Event::Death(Death {
             process: process.as_raw_pid(),
             reaped: Some(reaped).into(),
-        });
-        drop(death.map(|it| self.events.send(Ok(Event::Death(it)))));
+        }));
         match exit_code.await.ok().flatten() {
             None => "has ended".into(),
             Some(-9) => "was killed by SIGKILL, perhaps for lack of memory".into(),
@@ -299,13 +232,103 @@ impl Pool {
             Some(signal) => format!("was killed by signal {}", signal.unsigned_abs()),
         }
     }
+}
 
-    async fn unless_over<V>(&self, future: impl Future<Output = V>) -> Option<V> {
-        let mut is_over = self.is_over.subscribe();
-        tokio::select! {
-            biased;
-            _ = is_over.wait_for(|it| *it) => None,
-            value = future => Some(value),
+impl Runner<Field, Field> for Slot {
+    async fn ready(&mut self) {
+        self.ready_child().await;
+    }
+
+    async fn run(&mut self, input: Field, attempt: &Attempt) -> Outcome<Field> {
+        loop {
+            let running = async { self.ready_child().await.run(&input, attempt).await };
+            let answer = tokio::select! {
+                biased;
+                () = attempt.stopped() => None,
+                answer = running => answer.ok(),
+            };
+            match answer {
+                Some(Answer::Outcome(outcome)) => {
+                    self.calls_left -= 1;
+                    return outcome;
+                }
+                Some(Answer::NeedsNewChild) => self.calls_left = 0,
+                None => {
+                    // The task stays claimed until nothing of this attempt runs any more.
+                    let end = self.end_child().await;
+                    return Outcome::Failed(format!("the process that ran the task {end}"));
+                }
+            }
         }
+    }
+
+    async fn close(&mut self) {
+        // Nothing can end a thread whose function does not return.
+        match &self.ending {
+            Some(ending) if !self.has_process => ending.abort(),
+            _ => drop(self.end_child().await),
+        }
+    }
+}
+
+impl Slot {
+    /// Returns a child that can take an input. If none can start, this stops the worker, and never returns.
+    async fn ready_child(&mut self) -> &mut Child {
+        let mut failed_starts = 0;
+        while self.calls_left == 0 {
+            self.end_child().await;
+            failed_starts += 1;
+            match self.start_child().await {
+                Ok(()) => self.calls_left = self.pool.calls_max,
+                Err(FailedStart::Died(_)) if failed_starts < FAILED_STARTS_MAX => {
+                    tokio::time::sleep(FAILED_START_PAUSE).await;
+                }
+                Err(FailedStart::Died(why) | FailedStart::Refused(why)) => {
+                    let message =
+                        format!("the worker's processes cannot start: the last one {why}");
+                    self.pool.fail(Failure::new("Error", message, Effect::None));
+                    std::future::pending::<()>().await;
+                }
+            }
+        }
+        self.child.as_mut().expect("it has calls left")
+    }
+
+    async fn start_child(&mut self) -> Result<(), FailedStart> {
+        let (filled, birth) = oneshot::channel();
+        self.pool.ask(Event::Vacancy(Vacancy {
+            birth: Mutex::default(),
+            filled: Some(filled).into(),
+        }));
+        let Ok(birth) = birth.await else {
+            return Err(FailedStart::Died("could not be created".into()));
+        };
+        self.has_process = birth.process.is_some();
+        let child = Child::new(birth)
+            .map_err(|error| FailedStart::Died(format!("has no socket: {error}")))?;
+        let Err(message) = self.child.insert(child).ready().await else {
+            return Ok(());
+        };
+        let end = self.end_child().await;
+        if !message.is_empty() {
+            return Err(FailedStart::Refused(message));
+        }
+        Err(FailedStart::Died(format!(
+            "{end}. See its errors above. A script must start it below `if __name__ == \"__main__\":`"
+        )))
+    }
+
+    /// Ends the child if there is one, and returns how it has ended. If the future is dropped, the next call continues.
+    async fn end_child(&mut self) -> String {
+        self.calls_left = 0;
+        if let Some(child) = self.child.take() {
+            self.ending = Some(tokio::spawn(Arc::clone(&self.pool).end(child)));
+        }
+        let Some(ending) = &mut self.ending else {
+            return "has not started".into();
+        };
+        let end = ending.await.unwrap_or_default();
+        self.ending = None;
+        end
     }
 }

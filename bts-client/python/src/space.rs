@@ -57,14 +57,20 @@ macro_rules! call {
 
 /// Unless it `waits`, the call returns a client without waiting for any replica.
 #[pyfunction]
-pub(crate) fn connect(runtime: Runtime, config: PathBuf, waits: bool) -> Call {
-    runtime.call(async move {
+pub(crate) fn connect(
+    py: Python<'_>,
+    runtime: Runtime,
+    config: PathBuf,
+    waits: bool,
+) -> PyResult<Call> {
+    crate::events::follow_logger(py)?;
+    Ok(runtime.call(async move {
         let client = match waits {
             true => bts_client::Client::connect(Config::load(config)?).await?,
             false => bts_client::Client::start(Config::load(config)?)?,
         };
         Ok(Client { runtime, client })
-    })
+    }))
 }
 
 #[pymethods]

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Failed, Files, Finished, LogPart, Push, QueueInfo, Receipt, StateCounts, TaskInfo,
-    TaskState, Tasks, Verdict,
+    self, Check, Failed, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, StateCounts,
+    TaskInfo, TaskState, Tasks, Verdict,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -17,6 +17,7 @@ use pyo3::pybacked::PyBackedBytes;
 use crate::call::Call;
 use crate::convert::{ClaimTtl, Seconds, Value};
 use crate::errors::Failure;
+use crate::events;
 use crate::map::Map;
 use crate::pool::Worker;
 use crate::sent::Sent;
@@ -156,6 +157,7 @@ impl Queue {
     #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false))]
     fn work(
         &self,
+        py: Python<'_>,
         slots: Option<usize>,
         until_empty: bool,
         idle_timeout: Option<Seconds>,
@@ -164,11 +166,9 @@ impl Queue {
         results_max: Option<u64>,
         calls_max: Option<usize>,
         files_from_anybody: bool,
-    ) -> Worker {
+    ) -> PyResult<Worker> {
+        events::follow_logger(py)?;
         let mut worker = self.tasks.worker();
-        if let Some(slots) = slots {
-            worker = worker.slots(slots);
-        }
         if until_empty {
             worker = worker.until_empty();
         }
@@ -188,7 +188,9 @@ impl Queue {
             worker = worker.results_max(results);
         }
         let Client { runtime, client } = self.client.clone();
-        Worker::start(runtime, client, worker, calls_max.unwrap_or(usize::MAX))
+        let slots = slots.unwrap_or_else(crate::processors).max(1);
+        let calls_max = calls_max.unwrap_or(usize::MAX).max(1);
+        Ok(Worker::start(runtime, client, worker, slots, calls_max))
     }
 
     /// Each item of the stream has an id, a task, its result or its errors, and its verdict.
@@ -229,6 +231,10 @@ impl Queue {
 
     fn counts(&self) -> Call {
         call!(self, |queue| counts(queue.tasks.info().await?))
+    }
+
+    fn holdups(&self) -> Call {
+        call!(self, |queue| sentences(queue.tasks.holdups().await?))
     }
 
     fn hint(&self) -> Call {
@@ -276,6 +282,10 @@ impl Handle {
 
     fn info(&self) -> Call {
         call!(self, |it| describe(&it.client, it.task.info().await?))
+    }
+
+    fn holdups(&self) -> Call {
+        call!(self, |handle| sentences(handle.task.holdups().await?))
     }
 
     /// Each item of the stream has the fields of `bts.LogPart`.
@@ -346,6 +356,10 @@ fn files_of((sent, returned, directory): FileNames) -> Files {
             files.sending(it)
         });
     returned.iter().fold(files, |files, it| files.returning(it))
+}
+
+fn sentences(holdups: Vec<Holdup>) -> Vec<String> {
+    holdups.iter().map(Holdup::to_string).collect()
 }
 
 pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {

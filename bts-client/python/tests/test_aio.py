@@ -128,15 +128,15 @@ def test_tasks_know_their_job_and_report_progress(config, name):
 
         @tasks.register
         async def report(text):
-            job = bts.current_job()
-            assert job.attempt == 1
-            job.report(text)
+            attempt = bts.current_attempt()
+            assert attempt.number == 1
+            attempt.report(text)
             await seen.wait()
-            return job.id
+            return attempt.id
 
         @tasks.register
         def spin():
-            while not bts.current_job().is_stopped:
+            while not bts.current_attempt().is_stopped:
                 time.sleep(0.02)
             stopped.append(True)
 

@@ -140,8 +140,8 @@ def test_map_batches_short_calls(config, monkeypatch):
     # On a busy machine, no call is short.
     monkeypatch.setattr(_batches, "_TARGET_TIME", 1000)
     with bts.Executor(1) as executor:
-        results = executor.map(lambda n: (n, bts.current_job().id), range(40))
-        chunks = executor.map(lambda n: bts.current_job().id, range(3), chunksize=2)
+        results = executor.map(lambda n: (n, bts.current_attempt().id), range(40))
+        chunks = executor.map(lambda n: bts.current_attempt().id, range(3), chunksize=2)
     numbers, tasks = zip(*results)
     assert numbers == tuple(range(40)) and len(set(tasks)) < 30
     first, second, third = chunks
@@ -188,7 +188,7 @@ def one_batch(monkeypatch):
 def test_calls_of_a_batch_have_their_own_copies(config, one_batch):
     path, steps = [1, 2], range(5)
     with bts.Executor(1) as executor:
-        assert len(set(executor.map(lambda _: bts.current_job().id, steps))) == 1
+        assert len(set(executor.map(lambda _: bts.current_attempt().id, steps))) == 1
         assert list(executor.map(extend, [path] * 5, steps)) == [3, 4, 5, 6, 7]
         for function in functools.partial(extend, path), lambda step: extend(path, step), Tally(path), Tally(path).__call__:
             assert list(executor.map(function, steps)) == [3, 4, 5, 6, 7]

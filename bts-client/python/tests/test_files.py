@@ -27,9 +27,9 @@ def test_value_is_written_and_read_as_a_stream(client, tmp_path):
 
 def test_task_brings_and_returns_files_and_logs(client, tmp_path):
     def shout(name):
-        job = bts.current_job()
-        job.log(f"reading {name}")
-        (job.directory / f"{name}.up").write_text((job.directory / name).read_text().upper())
+        attempt = bts.current_attempt()
+        attempt.log(f"reading {name}")
+        (attempt.directory / f"{name}.up").write_text((attempt.directory / name).read_text().upper())
 
     (tmp_path / "a").write_text("hello")
     space = client.space("files")
@@ -46,7 +46,7 @@ def test_task_brings_and_returns_files_and_logs(client, tmp_path):
 
 def test_returned_file_replaces_no_file_of_the_user(client, tmp_path, monkeypatch):
     def write(name):
-        (bts.current_job().directory / name).write_text("returned")
+        (bts.current_attempt().directory / name).write_text("returned")
         return "said"
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))

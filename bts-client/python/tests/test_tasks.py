@@ -205,7 +205,7 @@ def test_function_gives_up_or_chooses_the_time_of_its_retry(space):
 def test_running_tasks_have_different_slots(space):
     queue, barrier = space.queue("q"), threading.Barrier(3)
     handles = queue.push_all(range(3))
-    queue.work(lambda _: (barrier.wait(), bts.current_job().slot)[1], slots=3, until_empty=True)
+    queue.work(lambda _: (barrier.wait(), bts.current_attempt().slot)[1], slots=3, until_empty=True)
     assert sorted(it.result() for it in handles) == [0, 1, 2]
 
 

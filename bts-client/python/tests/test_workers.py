@@ -5,6 +5,8 @@ import json
 import os
 import signal
 import subprocess
+import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -25,6 +27,14 @@ WORKER = """
             os._exit(7)
         if what == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
+        if what == "print":
+            print("from print")
+            logging.warning("from logging")
+            subprocess.run("echo from a program >/dev/stderr", shell=True)
+            return os.write(1, b"from C, without a line feed")
+        if what == "abort":
+            os.write(2, b"last words")
+            os.abort()
         if what == "pid":
             return os.getpid()
         if what == "wait for file":
@@ -59,7 +69,8 @@ WORKER = """
     if __name__ == "__mp_main__" and os.path.exists("broken"):
         os._exit(3)
     if __name__ == "__main__":
-        logging.basicConfig(filename="log")
+        logging.getLogger("bts").addHandler(logging.FileHandler("log"))
+        logging.getLogger("bts").propagate = False
         try:
             print(*tasks.work(mp_context=multiprocessing.get_context(sys.argv[2]), **json.loads(sys.argv[3])))
         except (KeyboardInterrupt, bts.Error) as error:
@@ -102,6 +113,42 @@ def test_death_of_a_child_fails_only_its_own_task(method, client, name, push, st
     assert healthy.result() != worker.pid and hostile.info().state == "failed"
     errors = exited.info().errors + killed.info().errors
     assert all(end in error for end, error in zip(["exited with code 7", "SIGKILL", "SIGKILL"], errors, strict=True)), errors
+
+
+def log_of(handle):
+    return "".join(part.text for part in handle.logs(follow=True))
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_what_a_task_prints_is_in_its_own_log(method, push, start):
+    printing, silent, crashing = push("print"), push("pid"), push("abort")
+    printed = start(method, until_empty=True).communicate()[0]
+    assert "from print\nfrom C" in printed
+    assert all(f"from {source}" in log_of(printing) for source in ["print", "logging", "a program", "C"])
+    assert (log_of(silent), log_of(crashing)) == ("", "last words")
+
+
+def test_threads_print_into_their_own_logs(space):
+    queue, barrier, streams = space.queue("q"), threading.Barrier(2), (sys.stdout, sys.stderr)
+    handles = queue.push_all(["one", "two"])
+
+    def speak(word):
+        barrier.wait()
+        print(word)
+        print(word.upper(), file=sys.stderr)
+
+    queue.work(speak, slots=2, until_empty=True)
+    assert [log_of(handle) for handle in handles] == ["one\nONE\n", "two\nTWO\n"]
+    assert (sys.stdout, sys.stderr) == streams
+
+
+def test_logging_has_the_decisions_of_a_worker(space, caplog):
+    queue = space.queue("q")
+    handle = queue.push(1)
+    assert "has no worker" in queue.holdups()[0] and handle.holdups() == queue.holdups()
+    with caplog.at_level("DEBUG", "bts"):
+        queue.work(abs, until_empty=True)
+    assert "because" in caplog.text and not handle.holdups()
 
 
 def test_death_of_an_idle_child_costs_no_attempt(push, start):

@@ -119,7 +119,6 @@ impl Found {
         Ok(match self {
             _ if self.state().is_finished() => Some(self),
             Self::Ordinary(open) => {
-                queue.warn_if_declined(&open);
                 let phase = open.task.terms.last_phase();
                 let ended = submit::until_ended(queue, &open.version, phase).await?;
                 ended.map(Self::from)

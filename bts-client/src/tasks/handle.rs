@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::counts;
 use super::found::{Change, Ended, Found, Target};
+use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
 use super::logs::{self, LogPart};
 use super::record::TaskState;
@@ -202,7 +203,16 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what the latest attempt has [logged](super::Job::log): up to 32 KiB from its beginning, and 96 KiB from its end. With
+    /// Returns why the task does not run. The list is empty if it runs or has finished, or if it only waits for a free slot.
+    pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
+        calls::run(async {
+            let found = self.find().await?;
+            holdup::of_task(&self.queue, self.or_gone(found).await?).await
+        })
+        .await
+    }
+
+    /// Returns what the latest attempt has [logged](super::Attempt::log): up to 32 KiB from its beginning, and 96 KiB from its end. With
     /// `follow`, the stream continues until the task has finished, a few seconds behind it. For the checked task of another client, this
     /// fails with [`Error::NotSubmitter`].
     pub async fn logs(&self, follow: bool) -> Result<ResultStream<LogPart>, Error> {

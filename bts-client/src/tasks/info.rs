@@ -61,7 +61,7 @@ pub struct TaskInfo {
     pub duration: Option<Duration>,
     /// The errors of the last ten attempts, the latest last.
     pub errors: Vec<String>,
-    /// What the latest attempt has [reported](super::Job::report), or why a worker has declined the task.
+    /// What the latest attempt has [reported](super::Attempt::report), or why a worker has declined the task.
     pub report: String,
     /// The dependencies of a blocked task that are not known to be done, unless it has dozens.
     pub after: Vec<String>,
@@ -222,7 +222,7 @@ fn first_input(form: Form, input: &Field) -> Option<Field> {
     }
 }
 
-fn unfinished_dependencies(task: &Task) -> Vec<String> {
+pub(super) fn unfinished_dependencies(task: &Task) -> Vec<String> {
     let list = Dependencies::parse(&task.dependencies).map(|it| it.list);
     let list = list
         .filter(|_| task.state() == TaskState::Blocked)

@@ -25,7 +25,7 @@ const READ_PAUSE: Duration = Duration::from_millis(300);
 /// A reader looks at the pages of about this many attempts of each worker. A new attempt removes those of the earlier ones.
 const ATTEMPTS_MAX: usize = 16;
 
-/// Some bytes that a task has [logged](super::Job::log).
+/// Some bytes that a task has [logged](super::Attempt::log).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogPart {

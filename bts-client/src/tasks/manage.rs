@@ -12,10 +12,12 @@ use super::Tasks;
 use super::checked::{entry, settle_all};
 use super::counts::{self, QueueInfo};
 use super::found::{Change, Found};
+use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
 use super::record::tuple::{Phase, Position, RUN, group_field};
 use super::record::{FailureReason, Group, TaskState};
 use super::store::{CONCURRENT, Queue, Stored, drops};
+use super::work::Scope;
 use crate::calls;
 use crate::error::Error;
 use crate::stream::ResultStream;
@@ -32,9 +34,13 @@ impl<T, R> Tasks<T, R> {
         Ok(info)
     }
 
+    /// Returns why tasks of this queue do not run, with one example of each cause. Tasks that only wait for a free slot have none.
+    pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
+        calls::run(holdup::of_scope(&self.queue, &Scope::All)).await
+    }
+
     /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no workers, and a queue with a similar
     /// name has them. Returns `None` if the replicas do not answer.
-    #[doc(hidden)]
     pub async fn hint(&self) -> Option<String> {
         counts::hint(&self.queue).await
     }
@@ -51,8 +57,7 @@ impl<T, R> Tasks<T, R> {
         self.described(all.try_filter(move |it| ready(it.state() == state)).boxed())
     }
 
-    /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not.
-    #[doc(hidden)]
+    /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not. Unlike [`list`](Self::list), this reads no ordinary task.
     pub fn first_checked(&self, limit: usize) -> ResultStream<TaskInfo> {
         let first = |phase: Phase| {
             let template = entry::in_queue(&self.queue, [(Position::Phase, phase.into())]);

@@ -51,6 +51,7 @@ mod work;
 mod counts;
 mod found;
 mod handle;
+mod holdup;
 mod info;
 mod internal;
 mod logs;
@@ -79,6 +80,7 @@ pub use checked::{Receipt, Stance, Verdict, Vote};
 pub use counts::{QueueInfo, StateCounts};
 pub use found::Ended;
 pub use handle::Handle;
+pub use holdup::{Cause, Holdup};
 pub use info::TaskInfo;
 #[cfg(feature = "admin")]
 pub(crate) use internal::queue_and_id;
@@ -90,7 +92,7 @@ pub use record::{Priority, TaskState};
 pub use results::Finished;
 pub use store::files::Files;
 pub use store::presence::WorkerInfo;
-pub use work::{Claim, Job, Outcome, Stopper, TaskOutput, Worked, Worker};
+pub use work::{Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, Worked, Worker};
 
 use found::Target;
 use record::Terms;
@@ -178,7 +180,7 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh [directory](Job::directory) with the
+    /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh [directory](Attempt::directory) with the
     /// files, and whoever reads a result through this handle saves the returned ones. The files go when their tasks go.
     ///
     /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trusting), unless it accepts
@@ -186,15 +188,15 @@ impl<T, R> Tasks<T, R> {
     /// The [size limit](Space::with_size_limit) applies to the files of one task together. [`map`](Self::map) makes no batches.
     ///
     /// ```
-    /// use bts_client::tasks::{Files, Job};
+    /// use bts_client::tasks::{Attempt, Files};
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// # let here = tempfile::tempdir()?;
     /// # let here = here.path();
     /// let shouts = space.tasks::<String, ()>("shouts");
-    /// tokio::spawn(shouts.worker().run_blocking(|name, job: Job| {
-    ///     let directory = job.directory().ok_or(std::io::ErrorKind::NotFound)?;
+    /// tokio::spawn(shouts.worker().run_blocking(|name, attempt: Attempt| {
+    ///     let directory = attempt.directory().ok_or(std::io::ErrorKind::NotFound)?;
     ///     let text = std::fs::read_to_string(directory.join("letter"))?;
     ///     std::fs::write(directory.join("loud"), format!("{name}: {}", text.to_uppercase()))
     /// }));

@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         });
         // One task per processor at a time. A task that fails or panics gets up to three attempts.
-        worker.run_blocking(|task, _job| factors(task)).await?;
+        worker.run_blocking(|task, _attempt| factors(task)).await?;
     } else {
         let tasks = numbers.iter().map(|&number| Task { number });
         for (number, task) in numbers.iter().zip(queue.push_all(tasks).await?) {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Files, Job, Push, Receipt, Stance, Tasks};
+use bts_client::tasks::{Attempt, Check, Files, Push, Receipt, Stance, Tasks};
 use bts_client::{Client, Config, PublicKey};
 use bts_cluster::Cluster;
 use bts_examples::Result;
@@ -52,15 +52,15 @@ async fn worker(settings: &Path) -> Result {
     let served = builds(&client)?.trusting(client.public_key_of(SUBMITTER));
     let worker = served.worker().claim_ttl(CLAIM_TTL);
     worker
-        .run_blocking(|name, job| build(&name, &job).map_err(|it| it.to_string()))
+        .run_blocking(|name, attempt| build(&name, &attempt).map_err(|it| it.to_string()))
         .await?;
     Ok(())
 }
 
 /// The names of the files are relative, so that the directory leaves no trace in the program.
-fn build(name: &str, job: &Job) -> Result<String> {
+fn build(name: &str, attempt: &Attempt) -> Result<String> {
     println!("building");
-    let directory = job.directory().ok_or("the task has no files")?;
+    let directory = attempt.directory().ok_or("the task has no files")?;
     let source = format!("./{name}.c");
     match std::env::args().nth(1).as_deref() {
         Some("cheats") => {

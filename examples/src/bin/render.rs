@@ -35,7 +35,7 @@ fn tiles(client: &Client) -> Result<Tasks<Tile, Vec<u8>>> {
 async fn worker(settings: &Path) -> Result {
     let client = Client::connect(Config::load(settings)?).await?;
     let worker = tiles(&client)?.worker().slots(1).claim_ttl(CLAIM_TTL);
-    worker.run_blocking(|tile, _job| tile.render()).await?;
+    worker.run_blocking(|tile, _attempt| tile.render()).await?;
     client.close().await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Tests of the list of examples, and of `hello`, `lock`, `factors`, `rebuild` and `render`.
+//! Tests of the list of examples, and of `hello`, `lock`, `factors`, `interpreter`, `rebuild` and `render`.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -66,6 +66,14 @@ fn factors_works_as_a_worker_and_as_a_submitter() {
     }
     succeed(Command::new("kill").args(["-INT", &worker.0.id().to_string()]));
     assert!(worker.0.wait().expect("it is ours").success());
+}
+
+#[test]
+fn interpreter_keeps_its_shell_until_a_command_ends_it() {
+    let shown = succeed(&mut Command::new(env!("CARGO_BIN_EXE_interpreter")));
+    for line in ["knows 42", "has exited", "time limit", "knows nothing"] {
+        assert!(shown.contains(line), "{shown}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Files, Job, Outcome, Push};
+use bts_client::tasks::{Attempt, Files, Outcome, Push};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -27,20 +27,20 @@ pub(super) async fn work(lab: Arc<Lab>) {
         let worker = queue.worker().slots(2).files_from_anybody();
         let worker = worker.claim_ttl(lab.plan.claim_ttl());
         let stopper = worker.stopper();
-        let serving = worker.run(move |name, job| run(Arc::clone(&lab), name, job));
+        let serving = worker.run(move |name, attempt| run(Arc::clone(&lab), name, attempt));
         serve_until_collected(&program.lab, &stopper, serving).await;
     };
     lab.run_to_end("w2", Faults::SleepsAndCrashes, program)
         .await;
 }
 
-async fn run(lab: Arc<Lab>, name: String, job: Job) -> Outcome<String> {
-    let directory = job.directory().expect("a task with files");
+async fn run(lab: Arc<Lab>, name: String, attempt: Attempt) -> Outcome<String> {
+    let directory = attempt.directory().expect("a task with files");
     let read = |name: &str| fs::read(directory.join(name)).expect("the task has brought it");
     let output = [read(&name), read(MODEL)].concat();
-    job.log(first_line(&name));
+    attempt.log(first_line(&name));
     sleep(lab.up_to(4)).await;
-    job.log("done\n");
+    attempt.log("done\n");
     fs::write(directory.join(format!("{name}.out")), output).expect("a temporary directory");
     lab.ledger().note_progress();
     Outcome::Done(name)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Job, Outcome, Stopper, Worked};
+use bts_client::tasks::{Attempt, Outcome, Stopper, Worked};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program, Queue};
@@ -32,7 +32,7 @@ pub(super) async fn work(program: &Program, queue: Queue, slots: usize) {
     let worker = queue.worker().slots(slots).claim_ttl(lab.plan.claim_ttl());
     let stopper = worker.stopper();
     let own = program.clone();
-    let serving = worker.run(move |input, job| run(own.clone(), input, job));
+    let serving = worker.run(move |input, attempt| run(own.clone(), input, attempt));
     serve_until_collected(lab, &stopper, serving).await;
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn serve_until_collected(
 }
 
 /// Notes the end of an attempt, also if the worker drops it.
-struct Attempt {
+struct Noted {
     program: Program,
     number: usize,
     index: usize,
@@ -67,7 +67,7 @@ struct Attempt {
     end: End,
 }
 
-impl Drop for Attempt {
+impl Drop for Noted {
     fn drop(&mut self) {
         let mut ledger = self.program.lab.ledger();
         ledger.end(self.number, self.index, self.end);
@@ -77,7 +77,7 @@ impl Drop for Attempt {
     }
 }
 
-async fn run(program: Program, value: String, job: Job) -> Outcome<String> {
+async fn run(program: Program, value: String, attempt: Attempt) -> Outcome<String> {
     let lab = Arc::clone(&program.lab);
     let Some(number) = lab.ledger().number_of(&value) else {
         lab.ledger()
@@ -88,22 +88,22 @@ async fn run(program: Program, value: String, job: Job) -> Outcome<String> {
     if !lab
         .ledger()
         .busy_slots
-        .insert((program.process.number, job.slot()))
+        .insert((program.process.number, attempt.slot()))
     {
         lab.ledger().violate("a slot runs one function at a time");
     }
-    let mut attempt = Attempt {
+    let mut noted = Noted {
         program,
         number,
         index,
-        slot: job.slot(),
+        slot: attempt.slot(),
         end: End::Stopped,
     };
-    attempt.end = behave(&attempt.program, number).await;
-    let is_cheat = attempt.program.process.name == CHEAT && lab.plan.has_hostile_client;
+    noted.end = behave(&noted.program, number).await;
+    let is_cheat = noted.program.process.name == CHEAT && lab.plan.has_hostile_client;
     let ledger = lab.ledger();
     let input = &ledger.inputs[number];
-    match (attempt.end, &input.behavior) {
+    match (noted.end, &input.behavior) {
         (End::Succeeded, _) if !input.is_checked => Outcome::Done(ledger.result_of(number, index)),
         (End::Succeeded, _) if is_cheat => Outcome::Done("a lie".into()),
         (End::Succeeded, _) => Outcome::Done(ledger.result_of(number, 0)),

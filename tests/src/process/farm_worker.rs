@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime};
 
-use bts_client::tasks::{Job, TaskState, Tasks};
+use bts_client::tasks::{Attempt, TaskState, Tasks};
 use bts_client::{Client, Config, Space, template};
 use serde::{Deserialize, Serialize};
 
@@ -96,18 +96,23 @@ async fn work(settings: &Path) -> Result<(), Failure> {
         });
     }
     let shared = space.clone();
-    let square = move |task, job| square(shared.clone(), hesitates, task, job);
+    let square = move |task, attempt| square(shared.clone(), hesitates, task, attempt);
     let worked = worker.run(square).await?;
     space.out((REFUSED, worked.lost)).await?;
     Ok(())
 }
 
-async fn square(space: Space, hesitates: bool, task: Task, job: Job) -> Result<Answer, Failure> {
+async fn square(
+    space: Space,
+    hesitates: bool,
+    task: Task,
+    attempt: Attempt,
+) -> Result<Answer, Failure> {
     if hesitates && task.number == 0 {
         space.out((STUCK,)).await?;
         space.rd(template![GO]).await?;
     }
-    if job.attempt() <= task.failures {
+    if attempt.number() <= task.failures {
         return Err("as planned".into());
     }
     let mut was_early = SystemTime::now() < task.not_before;
@@ -117,7 +122,7 @@ async fn square(space: Space, hesitates: bool, task: Task, job: Job) -> Result<A
     }
     Ok(Answer {
         square: task.number * task.number,
-        attempt: job.attempt(),
+        attempt: attempt.number(),
         was_early,
         process: std::process::id(),
     })

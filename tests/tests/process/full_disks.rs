@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bts_client::tasks::{Handle, Job};
+use bts_client::tasks::{Attempt, Handle};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, until};
@@ -54,7 +54,7 @@ async fn push_tasks(space: &Space) -> Vec<Handle<u64>> {
 /// Runs the tasks, of which one fails at first. Then reads and removes their results.
 async fn empty_queue(space: &Space, tasks: Vec<Handle<u64>>) {
     let queue = space.tasks::<u64, u64>("squares").backoff(Duration::ZERO);
-    let square = async |number: u64, job: Job| match (number, job.attempt()) {
+    let square = async |number: u64, attempt: Attempt| match (number, attempt.number()) {
         (7, 1) => Err("not yet"),
         _ => Ok(number * number),
     };

@@ -27,7 +27,7 @@ pub(super) async fn tasks(worker: &Worker, claimer: Claimer) -> Result<Histogram
     let task = || async {
         queue.push(1).await?;
         let claim = claimer.claim().await?;
-        claim.finish(vec![Outcome::Done(1)]).await?;
+        claim.finish(Outcome::Done(1)).await?;
         Ok(())
     };
     worker.repeat(task).await

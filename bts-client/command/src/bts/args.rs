@@ -68,7 +68,7 @@ pub(crate) struct Args {
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Log connections to replicas on stderr
+    /// Log connections to replicas, and each decision of a worker, on stderr
     #[arg(long, short, global = true)]
     verbose: bool,
     #[command(subcommand)]
@@ -418,7 +418,7 @@ impl Args {
     /// be faulty on purpose.
     pub(crate) fn log_level(&self) -> &'static str {
         match (self.verbose, &self.command) {
-            (true, _) => "info",
+            (true, _) => "debug",
             (false, Command::Bench(_) | Command::Up(_)) => "error",
             (false, _) => "warn",
         }

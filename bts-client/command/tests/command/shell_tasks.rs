@@ -77,6 +77,23 @@ code 1
 }
 
 #[test]
+fn shell_says_why_nothing_moves() {
+    let site = Site::start();
+    for job in ["", "--job night"] {
+        let script = format!(
+            r#"bts --verbose tasks work q$$ -- sh -c 'echo no licence >&2; exit 69' 2> worker &
+            seq 3 > in; input=in; start map q$$ {job}; eventually 'grep "declined.*no licence" log'
+            eventually 'bts tasks ls q$$ 2>&1 | grep "declined.*no licence"'
+            grep -q 'the worker claims a task, because' worker"#
+        );
+        step(&site, &script, "");
+    }
+    let script = r#"echo x | push order --id a --delay 1000; echo y | push order --id b --after a
+        start work order -- cat; start wait order b; eventually 'grep "task b waits for task a" log'"#;
+    step(&site, script, "");
+}
+
+#[test]
 fn shell_line_arrives_as_a_line() {
     let site = Site::start();
     let script = r#"loop='while read -r line; do echo "$line"; done'
@@ -290,7 +307,7 @@ fn shell_tasks_run_by_priority_and_age() {
         grep -c 'attempt 1: exit code 1' log; kill $w; wait $w; bts tasks clear retry"#;
     step(&site, script, "4\n5 tasks removed\n");
     let script = "echo x | push later --id a --delay 1000; has later a 'due *in .* min'
-        start wait later a; eventually 'grep \"has no worker\" log'
+        start wait later a; eventually 'grep \"task a is due in\" log'
         code bts --timeout 3 tasks wait later a; echo x | push soon --delay 0.2; work soon -- cat";
     let printed = "code 3\nsoon: 1 task finished, 0 attempts failed\n";
     step(&site, script, printed);

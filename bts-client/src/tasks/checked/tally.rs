@@ -78,9 +78,6 @@ impl Tally {
             if task.state().is_finished() {
                 return Ok(Some(tally));
             }
-            for run in tally.runs.iter().flatten() {
-                queue.warn_if_declined(run);
-            }
             for (run, answer) in task.roster.round.runs.iter().zip(&tally.answers) {
                 if answer.is_none() && awaited.insert(run.clone()) {
                     let run = run.clone();

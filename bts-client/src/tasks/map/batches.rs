@@ -2,7 +2,7 @@
 //!
 //! Short inputs travel in *batches*. A batch gets one attempt, and its worker may return before it has run all inputs, or
 //! [cut](crate::tasks::record::Renewal::cut) it while one input takes long. The map pushes the remaining inputs again, and makes a task of its
-//! own for each input that has failed. If a batch fails as a whole, for example at its time limit, each of its inputs runs again as a
+//! own for each input that has failed. If a batch fails as a whole, for example because it kills its workers, each of its inputs runs again as a
 //! task of its own.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +13,7 @@ use crate::failed::Failed;
 use crate::tasks::found::{Ended, failure};
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Claimant, Event, Failure, FailureKind, FailureReason, Form, Step, Task, batch, step,
+    Claimant, Event, Failure, FailureKind, FailureReason, Form, InputId, Step, Task, batch, step,
 };
 use crate::tuple::Field;
 
@@ -56,6 +56,8 @@ pub(super) trait Maker {
 
 #[derive(Debug)]
 pub(super) struct Batches {
+    /// The id of the first input.
+    first_input: InputId,
     /// The number of runs of each task: 0, unless tasks are checked.
     runs: usize,
     /// The numbers of inputs that were read, and of results that were passed on.
@@ -85,8 +87,9 @@ struct Sent {
 }
 
 impl Batches {
-    pub(super) fn new(runs: usize, quota_bytes: u64) -> Self {
+    pub(super) fn new(first_input: InputId, runs: usize, quota_bytes: u64) -> Self {
         Self {
+            first_input,
             runs,
             read: 0,
             passed: 0,
@@ -158,16 +161,22 @@ impl Batches {
         if self.sent.len() - self.sent_singles >= window.clamp(WINDOW_MIN, WINDOW_MAX) {
             return None;
         }
-        let mut task = maker.new_task(self.unsent.front()?.1.clone());
+        let (first, input) = self.unsent.front()?.clone();
+        let mut task = self.new_task(maker, (first, input));
         // Near the end, all slots should get a part.
         let size = self
             .batch_size
             .min(self.unsent.len().div_ceil(slots.max(1)));
         let mut bytes = 0;
-        let fitting = self.unsent.iter().take(size).take_while(|(_, field)| {
-            bytes += encoded_len(field) + 8;
-            bytes < INPUT_BYTES_MAX
-        });
+        let fitting =
+            self.unsent
+                .iter()
+                .zip(first..)
+                .take(size)
+                .take_while(|((position, field), next)| {
+                    bytes += encoded_len(field) + 8;
+                    position == next && bytes < INPUT_BYTES_MAX
+                });
         let inputs: Vec<_> = self.unsent.drain(..fitting.count().max(1)).collect();
         if inputs.len() > 1 {
             task.input = batch::pack(inputs.iter().map(|(_, field)| Ok(field.clone())));
@@ -223,7 +232,8 @@ impl Batches {
             } else {
                 // Any input may be to blame.
                 self.batch_size = 1;
-                self.singles.push_back((position, maker.new_task(input)));
+                let single = self.new_task(maker, (position, input));
+                self.singles.push_back((position, single));
             }
         }
     }
@@ -270,7 +280,7 @@ impl Batches {
         });
         let fail = Event::Fail(failed, String::new(), batch.history.limits);
         let (now, random) = maker.now_and_random();
-        let mut single = maker.new_task(input.1.clone());
+        let mut single = self.new_task(maker, input.clone());
         for event in [claim, fail] {
             if let Step::Next(next) = step(&single, &event, now, random) {
                 single = *next;
@@ -298,6 +308,12 @@ impl Batches {
             false => self.batch_size.max(4 * ran),
         };
         self.batch_size = fitting.min(grown).clamp(1, batch::ITEMS_MAX);
+    }
+
+    fn new_task(&self, maker: &impl Maker, (position, input): Input) -> Task {
+        let mut task = maker.new_task(input);
+        task.terms.first_input = Some(self.first_input.plus(position));
+        task
     }
 
     fn note_sent(&mut self, task: &Task, inputs: Vec<Input>, is_single: bool) {

@@ -24,7 +24,7 @@ use crate::tasks::checked::{self, Checked, Tally};
 use crate::tasks::found::{Change, Ended, Found, failure};
 use crate::tasks::manage::remove_group;
 use crate::tasks::record::tuple::{Phase, Position, Stage, group_field};
-use crate::tasks::record::{FailureReason, Form, Group, Task};
+use crate::tasks::record::{FailureReason, Form, Group, InputId, Task};
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Queue, is_temporary, presence};
 use crate::tasks::submit::unique::Pushed;
@@ -120,7 +120,7 @@ impl Mapper {
         Ok(Self {
             tasks,
             token,
-            batches: Batches::new(runs, quota_bytes),
+            batches: Batches::new(InputId(host::random(), 0), runs, quota_bytes),
             running: FuturesUnordered::new(),
         })
     }
@@ -176,6 +176,14 @@ impl Mapper {
         news.raise_progress(self.batches.done, self.batches.failed);
         let slots = lock(&news.progress).slots.unwrap_or(0);
         while let Some(task) = self.batches.next_task(&self.tasks, slots) {
+            let inputs = task.inputs();
+            tracing::debug!(
+                queue = task.queue,
+                task = task.id,
+                inputs,
+                slots,
+                "the map pushes a task, because its window has room"
+            );
             let running = run_once(self.tasks.clone(), task, Arc::clone(news));
             self.running.push(running.boxed());
         }
@@ -230,6 +238,10 @@ impl Mapper {
 
     /// Pushes all unfinished inputs again for a new owner, because the tasks have ended with the old one.
     async fn begin_again(&mut self) -> Result<(), Error> {
+        tracing::debug!(
+            queue = self.tasks.name(),
+            "the map pushes its inputs again, because they have ended with their owner"
+        );
         self.running.clear();
         self.batches.on_owner_lost();
         self.tasks = self.tasks.owned().await?;

@@ -15,15 +15,16 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::failed::Failed;
-use crate::host;
 use crate::mutex::lock;
 use crate::tasks::checked::Verdict;
 use crate::tasks::found::{Ended, Found, or_failed};
+use crate::tasks::holdup::{self, Holdup};
 use crate::tasks::record::FailureReason;
 use crate::tasks::store::{Queue, presence, recheck_after};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 use crate::value::from_task_field;
+use crate::{calls, host};
 
 /// Number of results that wait for the program.
 const RESULTS_MAX: usize = 1024;
@@ -45,6 +46,7 @@ pub struct Map<R> {
     returned: u64,
     verdict: Option<Verdict>,
     news: Arc<News>,
+    queue: Queue,
     /// The tasks of this map.
     pub(crate) scope: Scope,
     running: Option<JoinHandle<Result<(), Error>>>,
@@ -108,6 +110,7 @@ impl<R> Map<R> {
             returned: 0,
             verdict: None,
             news,
+            queue: queue.clone(),
             scope,
             running: Some(tokio::spawn(host::inherit(driving))),
             stop,
@@ -143,6 +146,14 @@ impl<R: DeserializeOwned> Map<R> {
     /// Returns how many inputs have finished.
     pub fn progress(&self) -> MapProgress {
         *lock(&self.news.progress)
+    }
+
+    /// Returns why tasks of this map do not run, like [`Tasks::holdups`](crate::tasks::Tasks::holdups). Ask when the
+    /// [progress](Self::progress) has stood still for a few seconds. The future does not borrow the map.
+    pub fn holdups(&self) -> impl Future<Output = Result<Vec<Holdup>, Error>> + Send + use<R> {
+        let queue = self.queue.clone();
+        let scope = self.scope.clone();
+        async move { calls::run(holdup::of_scope(&queue, &scope)).await }
     }
 
     /// Returns the name of the first worker that has finished an input with another [command](crate::tasks::Tasks::command).

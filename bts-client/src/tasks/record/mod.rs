@@ -25,9 +25,9 @@ pub(crate) use crate::failed::FailureReason;
 pub(crate) use fingerprint::{Fingerprint, Kind};
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
-    Claimant, DECLINED, Event, LOST_BEFORE_ALONE, Renewal, Step, Success, doubled, step,
+    Claimant, DECLINED, Event, Holder, LOST_BEFORE_ALONE, Renewal, Step, Success, doubled, step,
 };
 pub(crate) use task::{
-    CANCELLED, Failure, FailureKind, Form, Group, Limits, PLACES_PER_MS, Parent, Status, Task,
-    Terms, check_id, check_queue, hash_of,
+    CANCELLED, Failure, FailureKind, Form, Group, InputId, Limits, PLACES_PER_MS, Parent, Status,
+    Task, Terms, check_id, check_queue, hash_of,
 };

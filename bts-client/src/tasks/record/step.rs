@@ -77,11 +77,21 @@ pub(crate) struct Claimant {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Renewal {
-    /// Whether the function has got the task.
-    pub(crate) has_begun: bool,
+    pub(crate) holder: Holder,
     pub(crate) report: String,
     /// See [`History::cut`].
     pub(crate) cut: Option<u32>,
+}
+
+/// What the holder of a claim does with its task. This decides whether the loss of the claim counts against the task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// The task has not started.
+    #[default]
+    Waiting,
+    Running,
+    /// The worker was told to stop, so its end will not be the fault of the task.
+    Stopping,
 }
 
 #[derive(Clone, Debug)]
@@ -202,10 +212,12 @@ impl Task {
         let last_line = renewal.report.trim_end().lines().next_back();
         self.history.report = shortened(last_line.unwrap_or_default(), RUNNING_REPORT_BYTES);
         self.history.cut = renewal.cut.or(self.history.cut);
-        Status::Running(Claim {
-            counts: claim.counts || renewal.has_begun,
-            ..claim
-        })
+        let counts = match renewal.holder {
+            Holder::Waiting => claim.counts,
+            Holder::Running => true,
+            Holder::Stopping => false,
+        };
+        Status::Running(Claim { counts, ..claim })
     }
 
     fn succeed(&mut self, success: &Success, now: u64) -> Status {

@@ -1,6 +1,8 @@
 //! The record of a task: the terms that its submitter has signed, its status, and its history. Times are Unix milliseconds, by the
 //! clock of the client that has written them.
 
+use std::fmt;
+
 use bts_core::ids::VersionId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -56,6 +58,9 @@ pub(crate) struct Terms {
     pub(crate) job_inputs: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) form: Form,
+    /// The id of the first input, if the task belongs to a `map`. The inputs of a batch have consecutive positions.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) first_input: Option<InputId>,
     /// Whether each input is a line without its line feed.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_line: bool,
@@ -63,6 +68,10 @@ pub(crate) struct Terms {
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_trusting: bool,
 }
+
+/// The random number of a `map`, and the position of one of its inputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InputId(pub(crate) u64, pub(crate) u64);
 
 /// The settings of a task or a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -346,6 +355,18 @@ impl Limits {
     /// Returns how long a finished task stays, if it is stored at all.
     pub(crate) fn stay_ms(self) -> u64 {
         self.promised_ms().unwrap_or(KEEP_MS)
+    }
+}
+
+impl InputId {
+    pub(crate) fn plus(self, positions: u64) -> Self {
+        Self(self.0, self.1.saturating_add(positions))
+    }
+}
+
+impl fmt::Display for InputId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}:{}", self.0, self.1)
     }
 }
 

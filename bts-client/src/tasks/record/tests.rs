@@ -52,7 +52,7 @@ fn claimed(task: &Task) -> Task {
 
 fn renewed(task: &Task, report: String) -> Task {
     let renewal = Renewal {
-        has_begun: true,
+        holder: Holder::Running,
         report,
         cut: None,
     };

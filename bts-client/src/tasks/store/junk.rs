@@ -138,7 +138,7 @@ pub(crate) async fn count(
 
 /// Returns whether this number exceeds all that the client has reported about a topic in this space, and notes it. So a program that
 /// polls does not repeat its warnings.
-pub(super) fn is_news(entries: &Entries, topic: &impl Serialize, number: u64) -> bool {
+fn is_news(entries: &Entries, topic: &impl Serialize, number: u64) -> bool {
     let client = &entries.shared;
     let key = Sha256::digest(codec::encode(&(&entries.name, topic))).into();
     let is_news = client.check_process().is_ok() && client.warned.get(&key) < Some(number);

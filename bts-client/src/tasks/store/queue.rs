@@ -24,8 +24,7 @@ use crate::large::{self, Upload};
 use crate::space::Space;
 use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
 use crate::tasks::record::{
-    DECLINED, Event, PLACES_PER_MS, Parent, Status, Step, Task, TaskState, Terms, check_queue, log,
-    step,
+    Event, PLACES_PER_MS, Parent, Step, Task, TaskState, Terms, check_queue, log, step,
 };
 use crate::tuple::Field;
 use crate::{calls, host};
@@ -292,28 +291,6 @@ impl Queue {
     pub(crate) fn may_take(&self, stored: &Stored) -> bool {
         let takers = stored.access.take.as_ref();
         takers.is_none_or(|takers| takers.contains(&self.me()))
-    }
-
-    /// Tells a user who waits for a task why a worker has declined it, once for each worker. Only the author cannot be forged.
-    pub(crate) fn warn_if_declined(&self, stored: &Stored) {
-        let task = &stored.task;
-        if let (Status::Declined(_), Some(author)) = (&task.status, stored.author)
-            && !task.history.is_passed_on
-            && junk::is_news(
-                self.entries(),
-                &(&self.name, author, &task.history.worker),
-                1,
-            )
-        {
-            let client = self.name_of(author);
-            let id = task.run_of().unwrap_or(&task.id);
-            let reason = task
-                .history
-                .report
-                .trim_start_matches(DECLINED)
-                .replace('\n', " ");
-            tracing::warn!("a worker of {client} has declined task {id}: {reason}");
-        }
     }
 
     /// Applies an event to one version, and updates `stored`.

@@ -107,7 +107,7 @@ async fn worker_removes_only_the_signals_of_the_submitter() -> Tested {
     submit(&eve, task).await?;
     let worker = alice.tasks::<Field, Field>("q").worker();
     let claim = worker.claim().await?;
-    claim.finish(vec![Outcome::Done(false.into())]).await?;
+    claim.finish(Outcome::Done(false.into())).await?;
     assert!(alice.rdp(template).await?.is_some());
     Ok(())
 }
@@ -119,7 +119,7 @@ async fn task_with_the_same_id_and_terms_has_another_log() -> Tested {
     let tasks = alice.tasks::<String, String>("q");
     let run_all = || {
         let worker = tasks.worker().until_empty();
-        worker.run(async |input, job| (job.log(&input), input).1)
+        worker.run(async |input, attempt| (attempt.log(&input), input).1)
     };
     let genuine = tasks.push("genuine".to_owned()).await?;
     let mut imitation = eve.find(genuine.id()).await?.ok_or("a task")?.task;

@@ -23,7 +23,7 @@ pub(crate) async fn until_ended(
         loop {
             sleep(recheck_after(began.elapsed())).await;
             match queue.current(entry).await? {
-                Some(open) if !open.task.is_finished() => queue.warn_if_declined(&open),
+                Some(open) if !open.task.is_finished() => {}
                 found => return Ok(found),
             }
         }

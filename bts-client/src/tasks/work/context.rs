@@ -1,8 +1,8 @@
 //! What the slots and the claims of one worker share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,11 +12,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::gate::Gate;
-use super::line::Line;
 use super::parts::PartCache;
-use super::room::Room;
-use super::stopper::Stopper;
+use super::scheduler::{Mode, Report, Settings};
 use super::workspace::Workspaces;
 use crate::error::Error;
 use crate::host;
@@ -92,54 +89,22 @@ pub(crate) enum Wanted {
     NotHere(String),
 }
 
-/// What the program sets on a worker.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
-    pub(super) slots: usize,
-    pub(super) grace: Duration,
-    pub(super) until_empty: bool,
-    pub(super) files_from_anybody: bool,
-    pub(super) idle_timeout: Option<Duration>,
-    pub(super) claim_ttl: Duration,
-    pub(super) results_max: u64,
-}
-
-/// What a worker has done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Worked {
-    /// Inputs that it has finished successfully.
-    pub finished: u64,
-    /// Attempts that have failed.
-    pub failed: u64,
-    /// Tasks that were cancelled, or given to another worker.
-    pub lost: u64,
-}
-
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) setup: Setup,
     pub(super) settings: Settings,
     pub(super) name: String,
-    pub(super) stopper: Stopper,
-    pub(super) worked: Mutex<Worked>,
-    pub(super) line: Arc<Line>,
-    pub(super) gate: Gate,
-    /// Whether another client has taken a reserved task since the claimer's last read.
-    pub(super) has_lost_a_race: AtomicBool,
+    /// The driver publishes these two for the scheduler.
+    mode: watch::Sender<Mode>,
+    report: Mutex<Report>,
     pub(super) junk_removed: AtomicU64,
-    pub(super) room: Room,
     pub(super) parts: PartCache,
     pub(super) workspaces: Workspaces,
     pub(super) contact: Arc<Contact>,
-    /// The tokens of the claims that the worker tries to get or holds, each with whether it has won the claim.
-    tokens: Mutex<BTreeMap<u64, bool>>,
+    /// The tokens of the claims that the worker tries to get or holds.
+    tokens: Mutex<BTreeSet<u64>>,
     /// The owners that it has seen lately.
     owners: Mutex<Vec<(VersionId, Instant)>>,
-    /// Each keeper has a receiver.
-    pub(super) busy: watch::Sender<()>,
-    /// Closes when the worker and its claims are gone.
-    pub(super) alive: watch::Sender<()>,
 }
 
 /// The token of a claim. The worker recognizes it until this is dropped.
@@ -150,6 +115,21 @@ pub(super) struct Token {
 }
 
 impl Scope {
+    /// Returns the template for the tasks and runs in this scope that have this field.
+    pub(crate) fn template(&self, queue: &Queue, position: Position, field: Field) -> Template {
+        let group = self
+            .group()
+            .map(|group| (Position::Group, group_field(Some(&group))));
+        let origin = match self {
+            Self::All => Origin::Any,
+            Self::Owner(_) => Origin::Creator(queue.me()),
+            Self::Job { submitter, .. } => Origin::Creator(*submitter),
+        };
+        queue
+            .work(group.into_iter().chain([(position, field)]))
+            .with_origin(origin)
+    }
+
     pub(crate) fn group(&self) -> Option<Group> {
         match self {
             Self::All => None,
@@ -160,7 +140,7 @@ impl Scope {
 }
 
 impl Context {
-    pub(super) fn new(setup: Setup, settings: Settings, stopper: Stopper) -> Self {
+    pub(super) fn new(setup: Setup, settings: Settings) -> Self {
         let client = setup.queue.entries().shared.name();
         // Containers may have equal host names and process ids.
         let number = 100_000 + host::random::<u32>() % 900_000;
@@ -169,20 +149,14 @@ impl Context {
             name: shortened(&name, 100),
             setup,
             settings,
-            stopper,
-            worked: Mutex::default(),
-            line: Arc::new(Line::new(settings.slots)),
-            gate: Gate::new(),
-            has_lost_a_race: AtomicBool::new(false),
+            mode: watch::Sender::new(Mode::Working),
+            report: Mutex::default(),
             junk_removed: AtomicU64::new(0),
-            room: Room::new(settings.results_max),
             parts: PartCache::default(),
             workspaces: Workspaces::default(),
             contact: Arc::default(),
             tokens: Mutex::default(),
             owners: Mutex::default(),
-            busy: watch::Sender::new(()),
-            alive: watch::Sender::new(()),
         }
     }
 
@@ -192,20 +166,19 @@ impl Context {
 
     /// Returns the template for the tasks in the worker's scope that have this field.
     pub(super) fn in_scope(&self, position: Position, field: impl Into<Field>) -> Template {
-        let group = self.setup.scope.group();
-        let group = group.map(|it| (Position::Group, group_field(Some(&it))));
-        let fields = group.into_iter().chain([(position, field.into())]);
-        let origin = match self.setup.scope {
-            Scope::All => Origin::Any,
-            Scope::Owner(_) => Origin::Creator(self.queue().me()),
-            Scope::Job { submitter, .. } => Origin::Creator(submitter),
-        };
-        self.queue().work(fields).with_origin(origin)
+        self.setup
+            .scope
+            .template(self.queue(), position, field.into())
     }
 
     pub(super) fn info(&self) -> WorkerInfo {
-        let worked = *lock(&self.worked);
-        let full_for = self.room.full_for().into_iter().take(FULL_FOR_MAX);
+        let Report {
+            worked,
+            is_failing,
+            full_for,
+            ..
+        } = self.report();
+        let full_for = full_for.into_iter().take(FULL_FOR_MAX);
         WorkerInfo {
             queue: self.queue().name.clone(),
             name: self.name.clone(),
@@ -214,37 +187,58 @@ impl Context {
             slots: self.settings.slots,
             finished: worked.finished,
             failed: worked.failed,
-            is_failing: self.gate.is_failing(),
+            is_failing,
             full_for: full_for.map(|it| self.queue().name_of(it)).collect(),
             group: self.setup.scope.group(),
         }
     }
 
-    pub(super) fn note_attempts(&self, finished: u64, failed: u64) {
-        self.gate.note_attempt(finished > 0);
-        let mut worked = lock(&self.worked);
-        worked.finished += finished;
-        worked.failed += failed;
+    pub(super) fn report(&self) -> Report {
+        lock(&self.report).clone()
+    }
+
+    pub(super) fn set_report(&self, report: Report) {
+        let earlier = std::mem::replace(&mut *lock(&self.report), report.clone());
+        for submitter in report
+            .full_for
+            .into_iter()
+            .filter(|key| !earlier.full_for.contains(key))
+        {
+            tracing::warn!(
+                submitter = self.queue().name_of(submitter),
+                "the results and retries of a submitter fill its part of this worker's quota, so its tasks wait"
+            );
+        }
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        *self.mode.borrow()
+    }
+
+    pub(super) fn enter(&self, mode: Mode) {
+        self.mode.send_replace(mode);
+    }
+
+    /// Waits until the worker is in this mode, or in a later one.
+    pub(super) async fn reached(&self, wanted: Mode) {
+        let _ = self.mode.subscribe().wait_for(|mode| *mode >= wanted).await;
+    }
+
+    /// Waits until the program has stopped the worker, and the worker has not ended yet.
+    pub(super) async fn until_stopping(&self) {
+        let is_stopping = |mode: &Mode| matches!(mode, Mode::Stopping | Mode::Stopped);
+        let _ = self.mode.subscribe().wait_for(is_stopping).await;
     }
 
     pub(super) fn new_token(self: &Arc<Self>) -> Token {
         let value = host::random();
-        lock(&self.tokens).insert(value, false);
+        lock(&self.tokens).insert(value);
         let worker = Arc::clone(self);
         Token { worker, value }
     }
 
     pub(super) fn has_token(&self, value: u64) -> bool {
-        lock(&self.tokens).contains_key(&value)
-    }
-
-    pub(super) fn won_claims(&self) -> u64 {
-        lock(&self.tokens).values().filter(|it| **it).count() as u64
-    }
-
-    /// Includes the claims that the worker tries to get.
-    pub(super) fn claims(&self) -> u64 {
-        lock(&self.tokens).len() as u64
+        lock(&self.tokens).contains(&value)
     }
 
     /// Returns whether an owner has existed a moment ago.
@@ -257,12 +251,6 @@ impl Context {
         let exists = self.queue().has_owner(entry).await?;
         lock(&self.owners).extend(exists.then(|| (entry.clone(), asked_at)));
         Ok(exists)
-    }
-}
-
-impl Token {
-    pub(super) fn note_win(&self) {
-        lock(&self.worker.tokens).insert(self.value, true);
     }
 }
 

@@ -1,39 +1,41 @@
-//! Workers: they claim tasks, run them, and deliver their outcomes.
+//! Workers: they claim tasks, run them, and record their outcomes.
 //!
-//! A *slot* runs in the program. The *claimer* finds tasks, and each claim has a *keeper*. These two run on the client's thread, so that no
-//! task can delay them.
+//! The *scheduler* makes all decisions of a worker, without I/O. Its driver and the claims run on the client's thread, so that no task
+//! can delay them. The *slots* run in the program. Each module imports only those in the rows above it.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `worker`, `slots` | the settings of a worker, and the loop that fills its slots |
-//! | `claim`, `job`, `stopper` | what the program sees of a claim, and how it stops a worker |
-//! | `claimer`, `line`, `offer` | how many tasks are claimed, and how they reach the slots |
-//! | `keeper` | the life of a claim, whose parts are `take`, `prepare`, `held` and `log` |
-//! | `context` | what the claims of a worker share, which includes `gate`, `room`, `parts` and `workspace` |
+//! | `scheduler` | when to claim how many tasks, which slot gets which, and when to stop |
+//! | `outcome`, `stopper`, `parts`, `workspace` | how an attempt ends, how a program stops a worker, and the inputs and files that it keeps |
+//! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
+//! | `offer`, `runner`, `requests` | the loop over the inputs of a task, what runs one input, and the reads of the scheduler |
+//! | `mailbox`, `manual` | the messages to and from the driver, and a claim as the program sees it |
+//! | `claim` | the I/O of one claim: take, prepare, renew, record |
+//! | `driver` | passes events to the scheduler, and executes its effects |
+//! | `worker`, `slots` | the settings of a worker, and the loop of its slots |
 
+mod attempt;
 mod claim;
-mod claimer;
 mod context;
-mod gate;
-mod held;
-mod job;
-mod keeper;
-mod line;
-mod log;
+mod driver;
+mod mailbox;
+mod manual;
 mod offer;
+mod outcome;
 mod parts;
-mod prepare;
-mod room;
+mod requests;
+mod runner;
+mod scheduler;
 mod slots;
 mod stopper;
-mod take;
 mod worker;
 mod workspace;
 
-pub use claim::{Claim, Outcome};
-pub use context::Worked;
+pub use attempt::Attempt;
 pub(crate) use context::{Runs, Scope, Setup, Wanted};
-pub use job::Job;
-pub use slots::TaskOutput;
+pub use manual::Claim;
+pub use outcome::{Outcome, TaskOutput};
+pub use runner::Runner;
+pub use scheduler::Worked;
 pub use stopper::Stopper;
 pub use worker::Worker;

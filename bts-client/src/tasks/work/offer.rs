@@ -1,34 +1,127 @@
-//! What a slot and the keeper of its task tell each other.
+//! A task in its slot. This is the only place that steps through the inputs of a batch.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bts_core::codec::encoded_len;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::job::Job;
+use super::attempt::{Attempt, Ending, Execution};
+use super::outcome::Outcome;
 use super::workspace::Workspace;
+use crate::access::millis;
 use crate::error::Error;
-use crate::tasks::record::{Event, Failure, batch};
+use crate::tasks::record::{Failure, FailureKind};
 use crate::tuple::Field;
+use crate::value::{from_task_field, shortened, to_task_field};
 
-/// What a slot gets.
+/// A batch ends after this time, so that other workers can share its remaining inputs.
+const BATCH_TIME: Duration = Duration::from_secs(1);
+/// A batch ends once its outcomes have this size, or half the size limit.
+const BATCH_BYTES: u64 = 1 << 20;
+/// The length as JSON of the error of one input.
+const ERROR_BYTES: usize = 8_000;
+
+/// What a slot gets. Dropping it lets the claim record the outcomes so far.
 #[derive(Debug)]
 pub(super) struct Offer {
-    pub(super) inputs: Vec<Field>,
-    pub(super) job: Job,
-    /// Keeps the directory while the function runs, also after the claim has ended.
-    pub(super) _workspace: Option<Arc<Workspace>>,
-    /// Dropping this returns the task to the queue.
-    pub(super) ending: oneshot::Sender<Ending>,
-    /// Receives whether the ending was recorded.
-    pub(super) recorded: oneshot::Receiver<Result<(), Error>>,
+    pub(super) execution: Arc<Execution>,
+    /// The inputs that have not begun.
+    inputs: VecDeque<Field>,
+    bytes_left: u64,
+    /// Keeps the directory while an input runs, also after the claim has ended.
+    _workspace: Option<Arc<Workspace>>,
+    _in_use: oneshot::Sender<()>,
+    recorded: oneshot::Receiver<Result<(), Error>>,
 }
 
-/// How a claim ends.
+/// The claim's end of an [`Offer`].
 #[derive(Debug)]
-pub(super) enum Ending {
-    /// The outcomes of the first inputs. There is at least one.
-    Outcomes(Vec<batch::Item>),
-    Fail(Failure),
-    Decline(String),
-    Step(Event),
+pub(super) struct Offered {
+    /// Closes when the slot has dropped the offer.
+    pub(super) dropped: oneshot::Receiver<()>,
+    /// Tells the slot whether the outcomes were recorded.
+    pub(super) recorded: oneshot::Sender<Result<(), Error>>,
+}
+
+impl Offer {
+    pub(super) fn new(
+        execution: &Arc<Execution>,
+        inputs: Vec<Field>,
+        workspace: Option<Arc<Workspace>>,
+        size_limit: u64,
+    ) -> (Self, Offered) {
+        let (in_use, dropped) = oneshot::channel();
+        let (record, recorded) = oneshot::channel();
+        let offer = Self {
+            execution: Arc::clone(execution),
+            inputs: inputs.into(),
+            bytes_left: BATCH_BYTES.min(size_limit / 2),
+            _workspace: workspace,
+            _in_use: in_use,
+            recorded,
+        };
+        (
+            offer,
+            Offered {
+                dropped,
+                recorded: record,
+            },
+        )
+    }
+
+    /// Begins the next input. Returns `None` if there is none, or if the worker cannot convert it, and so declines it.
+    pub(super) fn begin_input<T: DeserializeOwned>(&mut self) -> Option<(T, Attempt)> {
+        match from_task_field(&self.inputs.pop_front()?) {
+            Ok(input) => Some((input, self.execution.begin_input())),
+            Err(why) => {
+                self.decline(format!("the worker cannot read the task: {why}"));
+                None
+            }
+        }
+    }
+
+    /// Notes the outcome of the input that runs. A result that cannot be stored counts as a failure.
+    pub(super) fn end_input<R: Serialize>(&mut self, outcome: Outcome<R>) {
+        let failure = |kind, error: &str| Failure::new(kind, shortened(error, ERROR_BYTES));
+        let item = match outcome {
+            Outcome::Done(result) => {
+                to_task_field(&result, self.execution.is_checked).map_err(|why| {
+                    failure(
+                        FailureKind::Error,
+                        &format!("the result cannot be stored: {why}"),
+                    )
+                })
+            }
+            Outcome::Failed(error) => Err(failure(FailureKind::Error, &error)),
+            Outcome::RetryAfter(time, error) => {
+                Err(failure(FailureKind::RetryAfter(millis(time)), &error))
+            }
+            Outcome::GiveUp(error) => Err(failure(FailureKind::Final, &error)),
+            Outcome::Declined(reason) => return self.decline(reason),
+        };
+        self.bytes_left = self.bytes_left.saturating_sub(encoded_len(&item) as u64);
+        self.execution.end_input(item);
+    }
+
+    /// Returns whether the slot should run a further input. `map` pushes those again that it leaves out.
+    pub(super) fn goes_on(&self) -> bool {
+        let has_room = self.bytes_left > 0 && self.execution.elapsed() <= BATCH_TIME;
+        !self.inputs.is_empty() && has_room && !self.execution.is_stopped()
+    }
+
+    /// Lets the claim end at once. The future waits until that is recorded.
+    pub(super) fn end(self) -> impl Future<Output = Result<(), Error>> + Send {
+        let recorded = self.recorded;
+        async { recorded.await.unwrap_or(Err(Error::Closed.after_write())) }
+    }
+
+    /// A batch ends before the first input that is declined.
+    fn decline(&mut self, reason: String) {
+        self.inputs.clear();
+        self.execution.end_otherwise(Ending::Decline(reason));
+    }
 }

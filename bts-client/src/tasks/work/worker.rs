@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::claim::Claim;
-use super::claimer;
-use super::context::{Context, Settings, Setup};
+use super::context::{Context, Setup};
+use super::driver::Handle;
+use super::manual::Claim;
+use super::scheduler::Settings;
 use super::stopper::Stopper;
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::tasks::store::presence;
 
 const GRACE: Duration = Duration::from_secs(25);
 const RESULTS_MAX: u64 = 100_000;
@@ -29,13 +29,16 @@ const RESULTS_MAX: u64 = 100_000;
 /// - While all its attempts fail and those of another worker do not, it pauses before each claim, because its host may be broken.
 /// - A task that has lost three claims runs alone, and fails after three more. So a task that kills workers fails, but not the
 ///   tasks that ran beside it.
+/// - It records a failure only when it has lived on for up to a second, because a [signal](Stopper::stop) may have been the cause.
 /// - If the kept results and the retries of one submitter fill their part of its quota, it leaves this submitter's tasks waiting.
+///
+/// Each of its decisions is a `tracing` event of the level `DEBUG`, with its reason.
 #[derive(Debug)]
 pub struct Worker<T, R> {
     setup: Setup,
     settings: Settings,
     stopper: Stopper,
-    context: OnceLock<Arc<Context>>,
+    driver: OnceLock<Arc<Handle>>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -54,7 +57,7 @@ impl<T, R> Worker<T, R> {
             setup,
             settings,
             stopper: Stopper::new(),
-            context: OnceLock::new(),
+            driver: OnceLock::new(),
             types: PhantomData,
         }
     }
@@ -114,34 +117,22 @@ impl<T, R> Worker<T, R> {
         self
     }
 
-    /// Returns the number of [slots](Self::slots).
-    #[doc(hidden)]
-    pub fn slot_count(&self) -> usize {
-        self.settings.slots
-    }
-
     /// Returns the handle that stops [`run`](Self::run).
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
     }
 
-    /// The first call makes the worker visible.
-    pub(super) fn context(&self) -> &Arc<Context> {
-        self.context.get_or_init(|| {
-            let context = Context::new(self.setup.clone(), self.settings, self.stopper());
-            let context = Arc::new(context);
-            let weak = Arc::downgrade(&context);
-            let describe = move || weak.upgrade().map(|it| it.info());
-            let entries = context.queue().entries();
-            let alive = context.alive.subscribe();
-            let ttl = self.settings.claim_ttl;
-            let contact = Arc::clone(&context.contact);
-            let maintaining = presence::maintain(entries.clone(), describe, ttl, contact, alive);
-            // Only a forked process cannot spawn, and its first claim says so.
-            let _ = entries.shared.spawn(maintaining);
-            claimer::start(&context);
-            context
-        })
+    /// The first call starts the driver.
+    pub(super) fn driver(&self) -> Result<&Arc<Handle>, Error> {
+        self.setup.queue.check_name()?;
+        self.setup.queue.entries().shared.check_process()?;
+        let start = || {
+            Arc::new(Handle::start(Context::new(
+                self.setup.clone(),
+                self.settings,
+            )))
+        };
+        Ok(self.driver.get_or_init(start))
     }
 }
 
@@ -149,14 +140,8 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Dropping the future is safe:
     /// a task that it has claimed returns to the queue at once.
     pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
-        self.claim_for(None).await
-    }
-
-    pub(super) async fn claim_for(&self, slot: Option<usize>) -> Result<Claim<T, R>, Error> {
-        self.setup.queue.check_name()?;
-        self.setup.queue.entries().shared.check_process()?;
         loop {
-            let offer = self.context().line.offer_for(slot).await?;
+            let offer = self.driver()?.offer_for(0).await?;
             if let Some(claim) = Claim::accept(offer).await? {
                 return Ok(claim);
             }

@@ -150,6 +150,17 @@ impl Workspaces {
     }
 }
 
+impl Workspace {
+    /// Returns the files that the task has brought.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        self.manifest
+            .files
+            .keys()
+            .map(|name| name.as_path().into())
+            .collect()
+    }
+}
+
 impl Root {
     fn create() -> io::Result<Self> {
         let mut builder = tempfile::Builder::new();

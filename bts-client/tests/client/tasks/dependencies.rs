@@ -126,7 +126,7 @@ async fn dependants_stay_untouched_while_their_dependency_runs() -> Tested {
         renewed = renewals => renewed?,
         _ = worker.claim() => panic!("a dependant runs"),
     }
-    claim.finish(vec![Outcome::Done(0)]).await?;
+    claim.finish(Outcome::Done(0)).await?;
     tokio::spawn(worker.run(async |it, _| it));
     for task in dependants {
         task.wait().await?;
@@ -145,7 +145,7 @@ async fn dependency_that_has_succeeded_stays_so_without_its_result() -> Tested {
         .await?;
     let worker = tasks.worker();
     for _ in 0..2 {
-        worker.claim().await?.finish(vec![Outcome::Done(0)]).await?;
+        worker.claim().await?.finish(Outcome::Done(0)).await?;
     }
     assert!(removed.remove().await?);
     until(async || total(&tasks).await == 1).await;

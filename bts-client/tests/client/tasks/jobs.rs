@@ -22,7 +22,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
         .worker()
         .claim()
         .await?
-        .finish(vec![Outcome::Done(0)])
+        .finish(Outcome::Done(0))
         .await?;
     let mut again = tasks.map_job("night", 0..20).await?;
     let runs = Arc::new(AtomicU32::new(0));

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use bts_client::tasks::{Files, Job, Outcome, Push};
+use bts_client::tasks::{Attempt, Files, Outcome, Push};
 use bts_client::{Access, Error, Query, template};
 use futures_util::TryStreamExt;
 
@@ -117,7 +117,7 @@ async fn pages_of_another_client_hide_no_log() -> Tested {
     let task = tasks.push("a".to_owned()).await?;
     let worker = tasks.worker().until_empty();
     worker
-        .run(async |input, job| (job.log("genuine"), input).1)
+        .run(async |input, attempt| (attempt.log("genuine"), input).1)
         .await?;
     let page = bob
         .rd(template!["task log", _, _, _, _, _].template())
@@ -178,7 +178,7 @@ async fn more_names_than_a_count_may_have_stop_no_job_and_no_listing() -> Tested
     let totals = queues.iter().map(|queue| (queue.total(), queue.jobs.len()));
     assert_eq!(Vec::from_iter(totals), [(1, 1)]);
     let claim = tasks.worker().claim().await?;
-    claim.finish(vec![Outcome::Done("b".into())]).await?;
+    claim.finish(Outcome::Done("b".into())).await?;
     assert_eq!(job.next().await.transpose()?, Some("b".into()));
     Ok(())
 }
@@ -226,8 +226,9 @@ async fn worker_accepts_files_only_from_the_clients_that_it_names() -> Tested {
         of_bob.worker().files_from_anybody(),
     ] {
         tasks.push("b".to_owned()).await?;
-        let read =
-            |_, job: Job| fs::read_to_string(job.directory().expect("files").join("Makefile"));
+        let read = |_, attempt: Attempt| {
+            fs::read_to_string(attempt.directory().expect("files").join("Makefile"))
+        };
         assert!(worker.until_empty().run_blocking(read).await?.finished > 0);
     }
     Ok(())

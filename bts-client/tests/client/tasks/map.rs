@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
-use bts_client::tasks::{FailureReason, Outcome, Push};
+use bts_client::tasks::{Attempt, FailureReason, Outcome, Push};
 
 use bts_client::{Error, ErrorKind};
 
@@ -28,18 +28,18 @@ async fn map_input_that_is_declined_holds_up_no_other_of_its_batch() -> Tested {
 }
 
 #[tokio::test]
-async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
+async fn map_gives_each_input_its_own_id_and_outcome() {
     // The size of a batch follows from the time that it takes, which includes a round trip.
     let (_cluster, [space, _]) = own_cluster().await.expect("a cluster");
     let tasks = space.tasks::<u64, u64>("q");
     let runs = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&runs);
     let worker = tasks.clone().backoff(SHORT).worker();
-    tokio::spawn(worker.run(move |number, job| {
+    tokio::spawn(worker.run(move |number, attempt| {
         noted
             .lock()
             .expect("no panic")
-            .push((number, job.id().to_owned()));
+            .push((number, attempt.id().to_owned()));
         async move {
             if number % 500 == 499 {
                 Err(number)
@@ -65,20 +65,39 @@ async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
     until(async || total(&tasks).await == 0).await;
     let runs = runs.lock().expect("no panic");
     assert_eq!(runs.len(), 3000 + 2 * 6);
-    assert!(BTreeSet::from_iter(runs.iter().map(|it| &it.1)).len() < 1000);
+    // Each input has one id, and no other input has it.
+    assert_eq!(BTreeSet::from_iter(runs.iter()).len(), 3000);
+    let ids = BTreeSet::from_iter(runs.iter().map(|(_, id)| id));
+    assert_eq!(ids.len(), 3000);
 }
 
 #[tokio::test]
-async fn map_blames_a_failed_batch_on_the_right_input() {
+async fn map_puts_short_inputs_into_few_tasks() -> Tested {
+    let (_cluster, [space, _]) = own_cluster().await.expect("a cluster");
+    let tasks = space.tasks::<u64, bool>("q");
+    // The attempts of one task are stopped together, when it ends.
+    let previous = Mutex::new(None::<Attempt>);
+    let begins_task = move |_, attempt| {
+        let previous = previous.lock().expect("no panic").replace(attempt);
+        std::future::ready(previous.is_none_or(|previous| previous.is_stopped()))
+    };
+    tokio::spawn(tasks.worker().slots(1).run(begins_task));
+    let mut map = tasks.map(0..1000).await?;
+    let mut batches = 0;
+    while let Some(outcome) = map.next_outcome().await? {
+        batches += u32::from(outcome.expect("a result"));
+    }
+    assert!(batches < 300, "{batches}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn map_blames_a_panic_on_the_right_input() {
     let tasks = queue::<u64, u64>("map-crash").await.attempts(1);
-    tokio::spawn(tasks.worker().serve(
-        |_| async {},
-        async |(), inputs: Vec<u64>, _| match inputs.contains(&300) {
-            true => Err("the process has died".into()),
-            // The worker also returns early from each batch.
-            false => Ok(inputs.into_iter().take(9).map(Outcome::Done).collect()),
-        },
-    ));
+    tokio::spawn(tasks.worker().run(async |input, _| {
+        assert_ne!(input, 300, "as planned");
+        input
+    }));
     let mut map = tasks.map(0..400).await.expect("a map");
     for number in 0..400 {
         let result = map

@@ -95,7 +95,7 @@ where
 {
     let worker = queue.worker();
     tokio::select! {
-        claim = worker.claim() => panic!("{} runs", claim.expect("a quorum").job().id()),
+        claim = worker.claim() => panic!("{} runs", claim.expect("a quorum").attempt().id()),
         output = meanwhile => output,
     }
 }

@@ -127,8 +127,8 @@ async fn one_worker_takes_tasks_by_priority_and_then_the_oldest_first() {
     let worker = tasks.worker();
     for number in 0..90 {
         let claim = worker.claim().await.expect("a claim");
-        assert_eq!(claim.inputs(), [number]);
-        drop(claim.finish(vec![Outcome::Done(number)]));
+        assert_eq!(*claim.input(), number);
+        drop(claim.finish(Outcome::Done(number)));
     }
 }
 
@@ -156,12 +156,12 @@ async fn delayed_and_failed_tasks_occupy_no_worker() {
         .push("bad".to_owned())
         .await
         .expect("a task");
-    tokio::spawn(tasks.worker().slots(1).run(|task, job| async move {
-        job.report("a log");
+    tokio::spawn(tasks.worker().slots(1).run(|task, attempt| async move {
+        attempt.report("a log");
         if task == "ok" {
-            Ok(job.attempt())
+            Ok(attempt.number())
         } else {
-            Err(format!("attempt {}", job.attempt()))
+            Err(format!("attempt {}", attempt.number()))
         }
     }));
     assert_eq!(soon.wait().await.expect("a result"), 1);

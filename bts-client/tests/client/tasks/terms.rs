@@ -35,7 +35,7 @@ async fn until_info(task: &Handle<u32>, holds: impl Fn(TaskInfo) -> bool) {
 async fn old_result(queue: &Queue, bob: &Space, name: &str) -> Outcome<Tuple> {
     queue.push_with(1, id(name)).await?;
     let claim = queue.worker().claim().await?;
-    claim.finish(vec![tasks::Outcome::Done(1)]).await?;
+    claim.finish(tasks::Outcome::Done(1)).await?;
     Ok(bob.take(with_id(name)).await?)
 }
 
@@ -133,7 +133,7 @@ async fn signal_of_another_task_ends_no_dependency() -> Outcome {
         .worker()
         .claim()
         .await?
-        .finish(vec![tasks::Outcome::Done(0)])
+        .finish(tasks::Outcome::Done(0))
         .await?;
     let proof = bob
         .rd(bts_client::template!["task signal", _, _, _].template())
@@ -189,9 +189,10 @@ async fn signatures_survive_the_settings_of_a_worker_and_a_retry() -> Outcome {
     worker
         .claim()
         .await?
-        .finish(vec![tasks::Outcome::Done(1)])
+        .finish(tasks::Outcome::Done(1))
         .await?;
-    worker.claim().await?.fail("no").await?;
+    let claim = worker.claim().await?;
+    claim.finish(tasks::Outcome::Failed("no".into())).await?;
     assert_eq!(super::state(&task).await, TaskState::Failed);
     assert!(first.remove().await? && task.retry().await?);
     tokio::spawn(worker.run(async |input, _| input));

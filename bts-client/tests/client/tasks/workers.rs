@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bts_client::Error;
-use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskState};
+use bts_client::tasks::{Attempt, FailureReason, Outcome, Priority, Push, Runner, TaskState};
 use tokio::sync::Semaphore;
 
 use super::*;
@@ -108,18 +108,23 @@ async fn slot_is_busy_until_its_function_has_returned() -> Tested {
     let limited = tasks.clone().time_limit(SHORT).push(0).await?;
     let next = tasks.push(1).await?;
     let is_running = AtomicBool::new(false);
-    tokio::spawn(tasks.worker().slots(1).run_blocking(move |number, job| {
-        assert!(
-            !is_running.swap(true, Ordering::Relaxed),
-            "two functions share a slot"
-        );
-        if number == 0 {
-            // Longer than a worker that ends would wait.
-            std::thread::sleep(7 * TTL);
-        }
-        is_running.store(false, Ordering::Relaxed);
-        job.slot()
-    }));
+    tokio::spawn(
+        tasks
+            .worker()
+            .slots(1)
+            .run_blocking(move |number, attempt| {
+                assert!(
+                    !is_running.swap(true, Ordering::Relaxed),
+                    "two functions share a slot"
+                );
+                if number == 0 {
+                    // Longer than a worker that ends would wait.
+                    std::thread::sleep(7 * TTL);
+                }
+                is_running.store(false, Ordering::Relaxed);
+                attempt.slot()
+            }),
+    );
     assert!(limited.wait().await.is_err());
     assert_eq!(next.wait().await?, 0);
     Ok(())
@@ -133,7 +138,7 @@ async fn running_tasks_have_different_slots_and_their_own_spans() -> Tested {
     let tasks = queue::<u64, usize>("slots").await;
     let pushed = tasks.push_all(0..3).await?;
     let all = Arc::new(tokio::sync::Barrier::new(3));
-    tokio::spawn(tasks.worker().slots(3).run(move |_, job| {
+    tokio::spawn(tasks.worker().slots(3).run(move |_, attempt| {
         let all = Arc::clone(&all);
         async move {
             all.wait().await;
@@ -141,7 +146,7 @@ async fn running_tasks_have_different_slots_and_their_own_spans() -> Tested {
                 tracing::Span::current().metadata().map(|it| it.name()),
                 Some("task")
             );
-            job.slot()
+            attempt.slot()
         }
     }));
     let mut slots = futures_util::future::try_join_all(pushed.iter().map(Handle::wait)).await?;
@@ -164,14 +169,24 @@ async fn idle_worker_ends_while_another_one_is_busy() -> Tested {
     Ok(())
 }
 
+struct SlowToStart;
+
+impl Runner<u64, u64> for SlowToStart {
+    async fn ready(&mut self) {
+        tokio::time::sleep(20 * SHORT).await;
+    }
+
+    async fn run(&mut self, input: u64, _: &Attempt) -> Outcome<u64> {
+        Outcome::Done(input)
+    }
+}
+
 #[tokio::test]
 async fn worker_that_could_not_look_for_tasks_is_not_idle() -> Tested {
     let tasks = queue::<u64, u64>("not-idle").await;
     tasks.push_all([0, 1]).await?;
-    let pause = async |_| tokio::time::sleep(20 * SHORT).await;
-    let serve = async |(), _, _| Ok(vec![Outcome::Done(0)]);
     let worker = tasks.worker().slots(1).idle_timeout(SHORT);
-    assert_eq!(worker.serve(pause, serve).await?.finished, 2);
+    assert_eq!(worker.run_with(|_| SlowToStart).await?.finished, 2);
     Ok(())
 }
 
@@ -190,11 +205,39 @@ async fn dropped_claims_and_claim_futures_strand_nothing() {
         patience += patience / 4;
     }
     let claim = worker.claim().await.expect("a claim");
-    assert_eq!(claim.job().attempt(), 1);
+    assert_eq!(claim.attempt().number(), 1);
     claim
-        .finish(vec![Outcome::Done(2)])
+        .finish(Outcome::Done(2))
         .await
         .expect("it is delivered");
+}
+
+#[tokio::test]
+async fn death_of_a_stopped_worker_does_not_count_against_its_task() -> Tested {
+    let task = queue::<u64, u64>("allocation").await.push(0).await?;
+    let (client, space) = connect("allocation").await;
+    let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(TTL);
+    let stopper = worker.stopper();
+    tokio::spawn(worker.grace(LONG).run(move |_, attempt| {
+        stopper.stop();
+        async move {
+            // A renewal that has this report comes after the stop.
+            tokio::time::sleep(SHORT).await;
+            attempt.report("signalled");
+            pending::<u64>().await
+        }
+    }));
+    until(async || task.info().await.expect("it exists").report == "signalled").await;
+    client.close().await;
+    until(async || state(&task).await == TaskState::Waiting).await;
+    let _claim = queue::<u64, u64>("allocation")
+        .await
+        .worker()
+        .claim()
+        .await?;
+    let info = task.info().await?;
+    assert_eq!(info.lost_claims, 0);
+    Ok(())
 }
 
 #[tokio::test]
@@ -216,11 +259,11 @@ async fn task_that_kills_workers_fails_without_its_neighbour() {
         let claiming = async {
             loop {
                 let claim = worker.claim().await.expect("a claim");
-                if claim.inputs() == [0] {
+                if *claim.input() == 0 {
                     return claim;
                 }
                 claim
-                    .finish(vec![Outcome::Done(1)])
+                    .finish(Outcome::Done(1))
                     .await
                     .expect("it is delivered");
             }
@@ -252,7 +295,7 @@ async fn claim_survives_an_outage_unless_another_worker_gets_the_task() {
     expire().await;
     let other = tasks.worker().claim_ttl(LONG);
     let second = other.claim().await.expect("a claim");
-    let delivered = first.finish(vec![Outcome::Done(1)]).await;
+    let delivered = first.finish(Outcome::Done(1)).await;
     assert!(matches!(delivered, Err(Error::ClaimLost { .. })));
     expire().await;
     // Another slot of the same worker gives the claim back.
@@ -262,7 +305,7 @@ async fn claim_survives_an_outage_unless_another_worker_gets_the_task() {
     }
     expire().await;
     second
-        .finish(vec![Outcome::Done(2)])
+        .finish(Outcome::Done(2))
         .await
         .expect("it is delivered");
     assert_eq!(task.wait().await.expect("a result"), 2);
@@ -302,7 +345,7 @@ async fn retries_do_not_wait_for_a_busy_worker() -> Tested {
         tasks
             .worker()
             .slots(1)
-            .run(async |number, job| match job.attempt() {
+            .run(async |number, attempt| match attempt.number() {
                 1 => Err("the file server is down"),
                 _ => Ok(number),
             }),

@@ -30,9 +30,13 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
         .iter()
         .max_by_key(|it| (it.name == wanted, it.total()));
     let (mut listings, mut checked) = (Vec::new(), Vec::new());
+    let mut holdups = Vec::new();
     if let Some(queue) = selected {
         let tasks = space.tasks::<Field, Field>(&queue.name);
         checked = tasks.first_checked(TASKS_MAX).try_collect().await?;
+        if queue.tasks.unfinished() > 0 {
+            holdups = tasks.holdups().await?;
+        }
         for state in TaskState::ALL.into_iter().filter(|it| queue.count(*it) > 0) {
             let listing = tasks.list(state).take(listed_max(state));
             listings.push(listing.try_collect::<Vec<_>>());
@@ -59,6 +63,7 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
         "more_queues": queues.len() - shown.len(),
         "workers": workers.iter().filter_map(show_worker).take(WORKERS_MAX).collect::<Value>(),
         "checked": checked.iter().map(|it| show_task(client, it)).collect::<Value>(),
+        "holdups": holdups.iter().map(|holdup| shorten_lines(&holdup.to_string())).collect::<Value>(),
         "selected": selected.map(|it| &it.name),
         "tasks": tasks.iter().map(|it| show_task(client, it)).collect::<Value>(),
     }))

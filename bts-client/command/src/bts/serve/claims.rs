@@ -112,14 +112,13 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         }
         claim = within(&queue, work.timeout, "nothing was claimed", worker.claim()) => claim?,
     };
-    // Nothing may be awaited from here on. The caller gets one input of a batch, and `map` pushes the others again.
+    // Nothing may be awaited from here on.
     let name = random_text();
-    let job = claim.job();
-    job.begin_input();
-    let task = claim.inputs().first().map(field_value);
+    let attempt = claim.attempt();
+    let task = field_value(claim.input());
     let mut shown =
-        json!({ "id": job.id(), "task": task, "attempt": job.attempt(), "claim": name });
-    if let Some(directory) = job.directory() {
+        json!({ "id": attempt.id(), "task": task, "attempt": attempt.number(), "claim": name });
+    if let Some(directory) = attempt.directory() {
         shown["directory"] = directory.to_string_lossy().into();
     }
     let held = CallerClaim {
@@ -136,11 +135,11 @@ async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> 
     let Renew { report } = parse(&body)?;
     let mut by_name = lock(&server.claims.by_name);
     let held = by_name.get_mut(&name);
-    let held = held.filter(|it| !it.claim.job().is_stopped());
+    let held = held.filter(|it| !it.claim.attempt().is_stopped());
     let held = held.ok_or_else(lost)?;
     held.renewed = Instant::now();
     if let Some(report) = report {
-        held.claim.job().report(report);
+        held.claim.attempt().report(report);
     }
     answer(json!({}))
 }
@@ -177,7 +176,7 @@ impl Claims {
     /// Drops the claims that have ended or were not renewed in time, and the idle workers.
     pub(super) async fn expire(&self) -> Infallible {
         let has_ended =
-            |it: &CallerClaim| it.claim.job().is_stopped() || it.renewed.elapsed() > it.lease;
+            |it: &CallerClaim| it.claim.attempt().is_stopped() || it.renewed.elapsed() > it.lease;
         loop {
             tokio::time::sleep(TICK).await;
             for (_, ended) in lock(&self.by_name).extract_if(|_, it| has_ended(it)) {
@@ -220,7 +219,10 @@ impl Claims {
     /// Ends a claim, even if the caller disconnects meanwhile. Without an outcome, the task returns to the queue.
     async fn end(&self, name: &str, outcome: Option<Outcome<Field>>) -> Answer {
         let held = lock(&self.by_name).remove(name).ok_or_else(lost)?;
-        held.claim.finish(outcome.into_iter().collect()).await?;
+        match outcome {
+            Some(outcome) => held.claim.finish(outcome).await?,
+            None => held.claim.release().await?,
+        }
         answer(json!({}))
     }
 }

@@ -54,15 +54,15 @@ pub(crate) enum Command {
     /// attempt. With 75, the next attempt is due after the seconds in the last line of the standard output.
     ///
     /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, and the
-    /// number of the attempt in BTS_TASK_ATTEMPT. The inputs of `map` have no ids of their own, except in a job. BTS_TASK_SLOT is a
-    /// number from 0 to --jobs minus 1 that no other running program of this worker has, for example to choose a GPU.
+    /// number of the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is a
+    /// number from 0 to --slots minus 1 that no other running program of this worker has, for example to choose a GPU.
     ///
     /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below $TMPDIR, which has only these files.
     /// So name your own scripts and data by absolute paths. The submitter chooses all files there, which may include a Makefile or a
     /// Python module. So the worker declines such a task unless its own client or one of --from has pushed it.
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
-    /// return to the queue. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
+    /// return to the queue. From the first signal on, no failure counts against them, nor does the death of the worker. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
     /// the worker dies, even by SIGKILL, its programs and their children are killed too. This needs /bin/sh.
     ///
     /// The settings of a task take precedence over --attempts, --backoff and --keep-results. Of two time limits, the shorter one
@@ -176,8 +176,8 @@ pub(crate) struct MapOptions {
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
     /// Number of programs to run here at the same time [default: the number of processors]
-    #[arg(long, short, value_name = "NUMBER", requires = "program")]
-    pub(super) jobs: Option<NonZeroUsize>,
+    #[arg(long, short = 'j', value_name = "NUMBER", requires = "program")]
+    pub(super) slots: Option<NonZeroUsize>,
     /// Inputs end with a NUL byte instead of a line feed, as `find -print0` writes them
     #[arg(long, short = '0')]
     pub(super) null: bool,
@@ -198,8 +198,8 @@ pub(crate) struct MapOptions {
 pub(crate) struct WorkOptions {
     pub(super) queue: String,
     /// Number of tasks to run at the same time [default: the number of processors]
-    #[arg(long, short, value_name = "NUMBER")]
-    pub(super) jobs: Option<NonZeroUsize>,
+    #[arg(long, short = 'j', value_name = "NUMBER")]
+    pub(super) slots: Option<NonZeroUsize>,
     /// Run only the tasks that these clients, or this one, have pushed, and accept their files. Each is a name, a public key or a
     /// certificate file. To protect dependencies too, push with --trust
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]

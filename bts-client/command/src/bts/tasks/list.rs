@@ -1,7 +1,5 @@
 //! `bts tasks ls`: lists the queues, shows one queue, or lists its tasks in one state.
 
-use std::collections::BTreeMap;
-
 use bts_client::Error;
 use bts_client::tasks::{QueueInfo, StateCounts, TaskInfo, TaskState, WorkerInfo};
 use bts_client::{Client, Space};
@@ -9,17 +7,17 @@ use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
 use super::json::{self, with_counts};
-use super::terminal::{self, counted};
+use super::terminal;
 use super::{Queue, print_drops, print_hint, show};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::table::table;
 
-/// Number of running tasks, and of failed ones, that the overview of a queue shows.
+/// Number of running tasks, and of failed ones, that the overview of a queue shows. Also the number of queues whose holdups `ls` explains.
 const SHOWN: usize = 10;
 
 pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failure> {
-    let (queues, workers) = tokio::try_join!(space.queues(), space.workers())?;
+    let queues = space.queues().await?;
     match output.json {
         true => output.lines(queues.iter().map(|it| counts_as_json(it).to_string()))?,
         false if queues.is_empty() => {
@@ -28,8 +26,13 @@ pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failu
         }
         false => output.lines(counts(&queues))?,
     }
-    for queue in &queues {
-        print_notes(queue, &workers, output);
+    queues.iter().for_each(|queue| print_drops(queue, output));
+    for queue in queues
+        .iter()
+        .filter(|queue| queue.tasks.unfinished() > 0)
+        .take(SHOWN)
+    {
+        print_holdups(&space.tasks(&queue.name), output).await?;
     }
     Ok(Exit::Done)
 }
@@ -54,7 +57,7 @@ pub(super) async fn queue(
         first(TaskState::Failed),
     )?;
     workers.retain(|it| it.queue == info.name);
-    if info.total() == 0 || info.workers == 0 {
+    if info.tasks.unfinished() == 0 {
         print_hint(queue, output).await;
     }
     if output.json {
@@ -64,6 +67,7 @@ pub(super) async fn queue(
         object["details"] =
             json!({ "workers": workers, "running": all(&running), "failed": all(&failed) });
         output.line(&object.to_string())?;
+        print_holdups(queue, output).await?;
         return Ok(Exit::Done);
     }
     let mut lines = counts(std::slice::from_ref(&info));
@@ -84,7 +88,8 @@ pub(super) async fn queue(
         }
     }
     output.lines(lines)?;
-    print_notes(&info, &workers, output);
+    print_drops(&info, output);
+    print_holdups(queue, output).await?;
     Ok(Exit::Done)
 }
 
@@ -136,21 +141,11 @@ fn counts(queues: &[QueueInfo]) -> Vec<String> {
     lines
 }
 
-/// Tells the user about results that were dropped, and about tasks that wait for room.
-fn print_notes(queue: &QueueInfo, workers: &[WorkerInfo], output: &Output) {
-    print_drops(queue, output);
-    let own = workers.iter().filter(|it| it.queue == queue.name);
-    let mut full = BTreeMap::<_, u64>::new();
-    for submitter in own.flat_map(|it| &it.full_for) {
-        *full.entry(submitter).or_default() += 1;
+async fn print_holdups(queue: &Queue, output: &Output) -> Result<(), Error> {
+    for holdup in queue.holdups().await? {
+        output.message(&holdup.to_string());
     }
-    for (submitter, workers) in full.into_iter().filter(|_| queue.tasks.unfinished() > 0) {
-        output.message(&format!(
-            "queue {:?}: the tasks of {submitter} wait, because this client's kept results and retries fill its room on {}: remove results with `bts tasks rm`, or raise the quota",
-            queue.name,
-            counted(workers, "worker"),
-        ));
-    }
+    Ok(())
 }
 
 fn counts_as_json(queue: &QueueInfo) -> Value {

@@ -15,10 +15,11 @@ use futures_util::stream::BoxStream;
 use indicatif::ProgressBar;
 
 use super::args::MapOptions;
+use super::holdups::Explainer;
 use super::lines::{self, Reading};
 use super::program::Program;
 use super::terminal::{self, counted};
-use super::{Queue, no_worker_note, results};
+use super::{Queue, results};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::printer::above;
@@ -37,7 +38,6 @@ struct Printer {
     /// The inputs whose outputs are not printed yet.
     inputs: mpsc::Receiver<Field>,
     reading: Arc<Reading>,
-    queue: Queue,
     bar: ProgressBar,
     output: Output,
     failed: u64,
@@ -45,10 +45,8 @@ struct Printer {
     job: Option<(String, u64)>,
     /// For each owner, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
-    /// Whether the user has been told that the queue has no worker.
-    has_warned: bool,
+    explainer: Explainer,
     has_warned_of_command: bool,
-    has_own_worker: bool,
     updated: Instant,
 }
 
@@ -65,40 +63,32 @@ pub(super) async fn run(
     let bar = terminal::progress_bar(queue.name(), TEMPLATE);
     let program = (!options.program.is_empty())
         .then(|| Program::new(&options.program, client, space, bar.clone()));
-    let program = program.transpose()?.map(Arc::new);
+    let program = program.transpose()?;
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
         map = start(&queue, options, lines.boxed(), &reading, &bar, output) => map?,
         () = signals.next() => return Err(interrupted()),
     };
-    let worker = queue.worker_for(&map);
-    let slots = options.jobs.map_or(worker.slot_count(), usize::from);
+    let mut worker = queue.worker_for(&map);
+    if let Some(slots) = options.slots {
+        worker = worker.slots(slots.get());
+    }
     let stopper = worker.stopper();
     let has_own_worker = program.is_some();
-    let serve = |program: Arc<Program>| {
-        worker.slots(slots).serve(
-            |_| async {},
-            move |(), inputs: Vec<Field>, job| {
-                let program = Arc::clone(&program);
-                async move { Ok(program.run_all(&inputs, &job).await) }
-            },
-        )
-    };
+    let serve = |program: Program| worker.run_with(move |_| program.clone());
     let mut serving = pin!(OptionFuture::from(program.map(serve)));
     let mut printer = Printer {
         map,
         inputs,
         reading,
-        queue: queue.clone(),
         bar: bar.clone(),
         output: *output,
         failed: 0,
         job: options.job.as_deref().map(first_id),
         silent: BTreeMap::new(),
-        has_warned: false,
+        explainer: Explainer::new(),
         has_warned_of_command: false,
-        has_own_worker,
         updated: Instant::now(),
     };
     let mut is_serving = has_own_worker;
@@ -311,15 +301,18 @@ impl Printer {
         let (progress, (total, is_all)) = (self.map.progress(), self.reading.count());
         let finished = progress.done + progress.failed;
         self.bar.set_length(total.max(1));
+        if finished > self.bar.position() || finished == total {
+            self.explainer.note_progress();
+        }
         self.bar.set_position(finished);
         self.bar
             .set_message(describe(progress, total, is_all, self.bar.elapsed()));
-        let lacks_workers = progress.slots == Some(0) && !self.has_own_worker && finished < total;
-        if lacks_workers && !self.has_warned {
-            let note = no_worker_note(&self.queue).await;
-            above(&self.bar, || self.output.message(&note));
+        if self.explainer.pause().is_zero() {
+            for message in self.explainer.news(self.map.holdups().await) {
+                above(&self.bar, || self.output.message(&message));
+            }
         }
-        (self.has_warned, self.updated) = (lacks_workers, Instant::now());
+        self.updated = Instant::now();
     }
 }
 

@@ -1,6 +1,7 @@
 //! `bts tasks`: task queues from the shell.
 
 pub(crate) mod args;
+mod holdups;
 pub(crate) mod json;
 mod lines;
 mod list;
@@ -120,13 +121,6 @@ fn print_drops(queue: &QueueInfo, output: &Output) {
             terminal::counted(queue.dropped, "result"),
         ));
     }
-}
-
-/// Returns the note for a user who waits for a queue without workers.
-async fn no_worker_note(queue: &Queue) -> String {
-    let start = || "waiting until one starts (see `bts tasks work --help`)".into();
-    let advice = queue.hint().await.unwrap_or_else(start);
-    format!("queue {:?} has no worker; {advice}", queue.name())
 }
 
 /// Returns the queue with the command line of a program, unless there is none.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use bts_client::tasks::{Job, Outcome};
+use bts_client::tasks::{Attempt, Outcome, Runner};
 use bts_client::{Client, Field, PublicKey, Space};
 use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
@@ -32,13 +32,12 @@ const RETRY_AFTER: i32 = 75;
 const TAIL_BYTES: usize = 4000;
 /// The bytes that are read from a pipe at once. Longer lines of a standard error are passed on in parts.
 const CHUNK_BYTES: usize = 16 << 10;
-/// A batch ends once its outputs have this size.
-const BATCH_BYTES: u64 = 1 << 20;
 /// How long the children of a program that has exited may continue to write.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// How long a program may clean up between SIGTERM and SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(3);
 
+#[derive(Clone)]
 pub(super) struct Program {
     name: OsString,
     /// Where the program was found. A task with files must not replace it.
@@ -50,6 +49,15 @@ pub(super) struct Program {
     /// The worker's client key.
     me: PublicKey,
     pub(super) bar: ProgressBar,
+}
+
+impl Runner<Field, Field> for Program {
+    async fn run(&mut self, input: Field, attempt: &Attempt) -> Outcome<Field> {
+        match self.output_for(&input, attempt).await {
+            Ok(output) => Outcome::Done(field(output)),
+            Err(outcome) => outcome,
+        }
+    }
 }
 
 impl Program {
@@ -74,37 +82,18 @@ impl Program {
         })
     }
 
-    /// Returns the outcomes of the first inputs.
-    pub(super) async fn run_all(&self, inputs: &[Field], job: &Job) -> Vec<Outcome<Field>> {
-        let mut outcomes = Vec::new();
-        let mut bytes = 0;
-        for input in inputs {
-            job.begin_input();
-            let outcome = match self.run(input, job).await {
-                _ if job.is_stopped() => break,
-                Ok(output) => {
-                    bytes += output.len() as u64;
-                    Outcome::Done(field(output))
-                }
-                Err(outcome) => outcome,
-            };
-            let is_declined = matches!(outcome, Outcome::Declined(_));
-            outcomes.push(outcome);
-            if is_declined || job.should_yield() || bytes > BATCH_BYTES.min(self.size_limit / 2) {
-                break;
-            }
-        }
-        outcomes
-    }
-
     /// Returns the output of the program, or else the outcome that says why there is none.
-    async fn run(&self, input: &Field, job: &Job) -> Result<Vec<u8>, Outcome<Field>> {
-        self.check_files(job).map_err(Outcome::Declined)?;
+    async fn output_for(
+        &self,
+        input: &Field,
+        attempt: &Attempt,
+    ) -> Result<Vec<u8>, Outcome<Field>> {
+        self.check_files(attempt).map_err(Outcome::Declined)?;
         let mut task = bytes_of(input);
-        if self.reads_task && is_line(input, job).map_err(Outcome::Failed)? {
+        if self.reads_task && is_line(input, attempt).map_err(Outcome::Failed)? {
             task.push(b'\n');
         }
-        let mut tree = self.start(&task, job).map_err(|error| {
+        let mut tree = self.start(&task, attempt).map_err(|error| {
             let message = format!("cannot start {}: {error}", self.name.display());
             match error.kind() {
                 // No worker could pass this task as an argument.
@@ -114,7 +103,7 @@ impl Program {
                 _ => Outcome::Declined(message),
             }
         })?;
-        job.report("");
+        attempt.report("");
         let (child, has_exited) = (tree.child(), watch::Sender::new(false));
         let (input, output, errors) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take());
@@ -122,7 +111,7 @@ impl Program {
         let exit = async {
             let status = tokio::select! {
                 status = tree.child().wait() => status,
-                () = job.stopped() => {
+                () = attempt.stopped() => {
                     tree.terminate(STOP_TIME).await;
                     Err(ErrorKind::Interrupted.into())
                 }
@@ -130,7 +119,7 @@ impl Program {
             // A filter such as `tee` may outlive the program. Each pipe holds a receiver until it ends.
             let draining = async { tokio::time::timeout(DRAIN_TIME, has_exited.closed()).await };
             if status.as_ref().is_ok_and(ExitStatus::success) && draining.await.is_err() {
-                let (id, bar) = (job.id(), self.bar.clone());
+                let (id, bar) = (attempt.id(), self.bar.clone());
                 let warning = format!(
                     "bts: task {id}: killing children that outlive the program; its output may be incomplete\n"
                 );
@@ -144,7 +133,7 @@ impl Program {
         let ended = tokio::try_join!(
             write(input, &task, &has_exited),
             self.read_output(Reader::new(output, &has_exited)),
-            self.pass_errors_on(Reader::new(errors, &has_exited), job),
+            self.pass_errors_on(Reader::new(errors, &has_exited), attempt),
             exit,
         );
         let failed = |error: io::Error| Outcome::Failed(error.to_string());
@@ -154,14 +143,14 @@ impl Program {
             return Ok(output);
         }
         // The error contains the same text.
-        job.report("");
+        attempt.report("");
         // All clients can read an error, but only the submitter may read the log of a checked task.
-        let errors = if job.is_checked() { "" } else { &errors };
+        let errors = if attempt.is_checked() { "" } else { &errors };
         Err(outcome_of(status, &output, errors))
     }
 
     /// Refuses the task of another client if it brings a file in place of one that the command line names here, such as a script.
-    fn check_files(&self, job: &Job) -> Result<(), String> {
+    fn check_files(&self, attempt: &Attempt) -> Result<(), String> {
         let is_separator = |it: char| it.is_whitespace() || "=;&|<>()'\"`:,".contains(it);
         let arguments = Vec::from_iter(self.arguments.iter().map(|it| it.to_string_lossy()));
         let words = arguments
@@ -169,8 +158,12 @@ impl Program {
             .flat_map(|it| it.split(is_separator).chain([&**it]));
         let named = words.map(|it| Path::new(it.trim_start_matches("./")));
         let mut own = named.filter(|it| *it != Path::new(""));
-        let is_replaced = |word: &&Path| job.files().iter().any(|it| it == word) && word.exists();
-        match own.find(is_replaced).filter(|_| job.submitter() != self.me) {
+        let is_replaced =
+            |word: &&Path| attempt.files().iter().any(|it| it == word) && word.exists();
+        match own
+            .find(is_replaced)
+            .filter(|_| attempt.submitter() != self.me)
+        {
             Some(word) => Err(format!(
                 "it brings a file {word:?} in place of this worker's own: to allow that, start the worker in a directory without this file"
             )),
@@ -178,9 +171,9 @@ impl Program {
         }
     }
 
-    fn start(&self, task: &[u8], job: &Job) -> io::Result<ProcessTree> {
+    fn start(&self, task: &[u8], attempt: &Attempt) -> io::Result<ProcessTree> {
         let mut command = Command::new(&self.name);
-        if let Some(directory) = job.directory() {
+        if let Some(directory) = attempt.directory() {
             command = Command::new(&self.path);
             command.current_dir(directory).env("PWD", directory);
         }
@@ -188,9 +181,9 @@ impl Program {
             command.arg(substituted(argument.as_encoded_bytes(), task)?);
         }
         command
-            .env("BTS_TASK_ID", job.id())
-            .env("BTS_TASK_ATTEMPT", job.attempt().to_string())
-            .env("BTS_TASK_SLOT", job.slot().to_string())
+            .env("BTS_TASK_ID", attempt.id())
+            .env("BTS_TASK_ATTEMPT", attempt.number().to_string())
+            .env("BTS_TASK_SLOT", attempt.slot().to_string())
             .stdin(if self.reads_task {
                 Stdio::piped()
             } else {
@@ -223,17 +216,21 @@ impl Program {
     }
 
     /// Copies whole lines to the worker's standard error, so that the lines of two programs do not mix. Returns the last ones.
-    async fn pass_errors_on(&self, mut pipe: Reader<ChildStderr>, job: &Job) -> io::Result<String> {
+    async fn pass_errors_on(
+        &self,
+        mut pipe: Reader<ChildStderr>,
+        attempt: &Attempt,
+    ) -> io::Result<String> {
         let (mut unprinted, mut tail) = (Vec::new(), Vec::new());
         let mut printing = None;
         loop {
             let known = unprinted.len();
             let has_more = pipe.read(&mut unprinted).await?;
             if has_more {
-                job.log(&unprinted[known..]);
+                attempt.log(&unprinted[known..]);
                 tail.extend_from_slice(&unprinted[known..]);
                 tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
-                job.report(whole_lines(&tail));
+                attempt.report(whole_lines(&tail));
             } else if known > 0 {
                 unprinted.push(b'\n');
             }
@@ -391,14 +388,14 @@ fn bytes_of(task: &Field) -> Vec<u8> {
 }
 
 /// Returns whether a task needs a line feed on the standard input.
-fn is_line(task: &Field, job: &Job) -> Result<bool, String> {
-    if !job.is_checked() {
-        return Ok(job.is_line());
+fn is_line(task: &Field, attempt: &Attempt) -> Result<bool, String> {
+    if !attempt.is_checked() {
+        return Ok(attempt.is_line());
     }
     // A receipt names only the input. The submitter must not get a receipt for another output by pushing it in another way.
     match task {
         Field::Text(text) if !text.contains('\n') => Ok(true),
-        _ if job.is_line() => {
+        _ if attempt.is_line() => {
             Err("a checked line must be UTF-8: push other bytes with --null".into())
         }
         _ => Ok(false),

@@ -1,29 +1,27 @@
 //! `bts tasks wait` and `bts tasks results`: print results, which stay in the queue.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::pin::pin;
-use std::time::Duration;
 
-use bts_client::tasks::{Ended, Failed, FailureReason, Files, Finished, QueueInfo, Verdict};
+use bts_client::tasks::{Ended, Failed, FailureReason, Files, Finished, Verdict};
 use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
 use bts_client::{Error, Field};
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
+use super::holdups::Explainer;
 use super::json::with_result;
-use super::{Queue, no_worker_note, print_drops, print_hint, terminal};
+use super::{Queue, print_drops, print_hint, terminal};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::pipe;
 
 /// Number of tasks for which `wait` waits at the same time.
 const CONCURRENT: usize = 16;
-/// How long `wait` waits before it checks that the queue has a worker.
-const QUIET_TIME: Duration = Duration::from_secs(2);
 /// The paths of files that a process has open.
 const DESCRIPTORS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
 
@@ -60,24 +58,12 @@ async fn print_ends(
     check_destinations(queue, ids, files, receipt).await?;
     let wait = |id| async move { (id, queue.task(id).ended().await) };
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
-    let note = async {
-        tokio::time::sleep(QUIET_TIME).await;
-        let is_stuck = |it: QueueInfo| it.workers == 0 && it.tasks.unfinished() > 0;
-        if queue.info().await.is_ok_and(is_stuck) {
-            output.message(&no_worker_note(queue).await);
-        } else if let Ok(task) = queue.task(&ids[0]).info().await
-            && let Some(verdict) = task.verdict.filter(|_| !task.state.is_finished())
-        {
-            output.message(&format!("waiting for task {}: {verdict}", task.id));
-        }
-    };
-    let mut note = pin!(note.fuse());
     let mut exit = Exit::Done;
-    loop {
+    for awaited in ids {
         let next = tokio::select! {
             biased;
             next = results.next() => next,
-            () = &mut note => continue,
+            never = explain(queue, awaited, output) => match never {},
             () = pipe::closed() => None,
         };
         let Some((id, ended)) = next else {
@@ -100,8 +86,27 @@ async fn print_ends(
             &result,
             verdict.as_ref(),
         ))? {
-            return Ok(exit);
+            break;
         }
+    }
+    Ok(exit)
+}
+
+/// Says why a task does not run, and for a checked task who has answered so far.
+async fn explain(queue: &Queue, id: &str, output: &Output) -> Infallible {
+    let task = queue.task(id);
+    let mut explainer = Explainer::new();
+    tokio::time::sleep(explainer.pause()).await;
+    if let Ok(info) = task.info().await
+        && let Some(verdict) = info.verdict.filter(|_| !info.state.is_finished())
+    {
+        output.message(&format!("waiting for task {id}: {verdict}"));
+    }
+    loop {
+        for message in explainer.news(task.holdups().await) {
+            output.message(&message);
+        }
+        tokio::time::sleep(explainer.pause()).await;
     }
 }
 

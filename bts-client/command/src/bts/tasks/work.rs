@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Job, Outcome, Worked, Worker};
+use bts_client::tasks::{Attempt, Outcome, Runner, Worked, Worker};
 use bts_client::{Client, Field, Space};
 use serde_json::json;
 
@@ -24,10 +24,11 @@ use crate::signals::Signals;
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
 /// Runs the program, and tells the user about it.
-struct Runner {
+#[derive(Clone)]
+struct Reporting {
     program: Program,
     output: Output,
-    counts: Mutex<Counts>,
+    counts: Arc<Mutex<Counts>>,
 }
 
 #[derive(Default)]
@@ -47,11 +48,11 @@ pub(super) async fn run(
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     queue = super::with_command(queue, &options.program);
     let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
-    let runner = Arc::new(Runner {
+    let runner = Reporting {
         program: Program::new(&options.program, client, space, bar.clone())?,
         output: *output,
-        counts: Mutex::default(),
-    });
+        counts: Arc::default(),
+    };
     let printer = Printer::start(bar.clone()).map_err(|it| Failure::new(Exit::Failed, it))?;
     let say = |message: &str| output.message(message);
     bar.set_message("connecting");
@@ -73,10 +74,7 @@ pub(super) async fn run(
     bar.set_message("waiting for tasks");
     let worker = worker(&queue, options);
     let stopper = worker.stopper();
-    let mut serving = pin!(worker.serve(
-        |_| async {},
-        move |(), inputs, job| Arc::clone(&runner).run(inputs, job)
-    ));
+    let mut serving = pin!(worker.run_with(move |_| runner.clone()));
     let mut watching = pin!(watch_cluster(client, say));
     let worked = loop {
         tokio::select! {
@@ -133,8 +131,8 @@ async fn watch_cluster(client: &Client, say: impl Fn(&str)) -> Infallible {
 fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
     let claim_ttl = Duration::from_secs(options.claim_ttl);
     let mut worker = queue.worker().grace(options.grace).claim_ttl(claim_ttl);
-    if let Some(jobs) = options.jobs {
-        worker = worker.slots(jobs.get());
+    if let Some(slots) = options.slots {
+        worker = worker.slots(slots.get());
     }
     if let Some(results) = options.results_max {
         worker = worker.results_max(results);
@@ -169,38 +167,33 @@ fn summary(queue: &str, worked: Worked, as_json: bool) -> String {
     format!("{queue}: {finished} finished, {failed} failed{lost}")
 }
 
-impl Runner {
-    async fn run(
-        self: Arc<Self>,
-        inputs: Vec<Field>,
-        job: Job,
-    ) -> Result<Vec<Outcome<Field>>, String> {
+impl Runner<Field, Field> for Reporting {
+    async fn run(&mut self, input: Field, attempt: &Attempt) -> Outcome<Field> {
+        let task = terminal::task(&input);
         self.count(|counts| counts.running += 1);
-        let outcomes = self.program.run_all(&inputs, &job).await;
+        let outcome = self.program.run(input, attempt).await;
         self.count(|counts| counts.running -= 1);
-        let id = job.id();
-        let attempt = job.attempt();
-        let mut messages = Vec::new();
-        for (input, outcome) in inputs.iter().zip(&outcomes) {
-            if let Some(error) = outcome.error() {
-                self.count(|counts| counts.failed += 1);
-                let task = terminal::task(input);
-                let error = terminal::gist(error);
-                messages.push(format!("task {id} ({task}), attempt {attempt}: {error}"));
-            } else if let Outcome::Done(_) = outcome {
+        let problem = match &outcome {
+            _ if attempt.is_stopped() => Some("stopped".into()),
+            Outcome::Done(_) => {
                 self.count(|counts| counts.done += 1);
+                None
             }
+            other => other.error().map(|error| {
+                self.count(|counts| counts.failed += 1);
+                terminal::gist(error)
+            }),
+        };
+        if let Some(problem) = problem {
+            let (id, number) = (attempt.id(), attempt.number());
+            self.output
+                .message(&format!("task {id} ({task}), attempt {number}: {problem}"));
         }
-        if let Some(input) = inputs.get(outcomes.len()).filter(|_| job.is_stopped()) {
-            let task = terminal::task(input);
-            messages.push(format!("task {id} ({task}), attempt {attempt}: stopped"));
-        }
-        for message in messages {
-            self.output.message(&message);
-        }
-        Ok(outcomes)
+        outcome
     }
+}
 
+impl Reporting {
     fn count(&self, change: impl FnOnce(&mut Counts)) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut counts);

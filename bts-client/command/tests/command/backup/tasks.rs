@@ -104,7 +104,7 @@ async fn finish_three(jobs: &Queue, worker: &tasks::Worker<Vec<u8>, Vec<u8>>) ->
     }
     for _ in 0..3 {
         let result = tasks::Outcome::Done(large(2, 70_000));
-        worker.claim().await?.finish(vec![result]).await?;
+        worker.claim().await?.finish(result).await?;
     }
     Ok(())
 }

@@ -17,14 +17,14 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     let of_eve = of_eve.trusting([alice.public_key()]);
     let answered = queue.push(1).await?;
     let claim = of_eve.worker().claim().await?;
-    claim.finish(vec![tasks::Outcome::Done(1)]).await?;
+    claim.finish(tasks::Outcome::Done(1)).await?;
     let voted = queue
         .clone()
         .checked(Check::by([eve.public_key()]))?
         .push(4)
         .await?;
     let claim = of_eve.worker().claim().await?;
-    claim.finish(vec![tasks::Outcome::Done(4)]).await?;
+    claim.finish(tasks::Outcome::Done(4)).await?;
     of_eve.push_with(2, Push::default().id("plain")).await?;
     let checked = of_eve.checked(Check::by([alice.public_key()]))?;
     checked.push_with(3, Push::default().id("checked")).await?;
@@ -38,7 +38,7 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
             }
         };
         tokio::select! {
-            claim = worker.claim() => panic!("{} runs", claim?.job().id()),
+            claim = worker.claim() => panic!("{} runs", claim?.attempt().id()),
             declined = tokio::time::timeout(Duration::from_secs(120), declined) => declined?,
         }
     }
@@ -67,7 +67,7 @@ async fn only_workers_that_the_submitter_names_finish_a_dependency() -> Outcome 
             .await?;
         let push = "echo deploy | alice tasks push q --id b --after a --trust ann,bob";
         site.expect(push, 0, "");
-        claim.finish(vec![tasks::Outcome::Done(1)]).await?;
+        claim.finish(tasks::Outcome::Done(1)).await?;
         site.expect("bob tasks work q --until-empty --from alice -- cat", 0, "");
         site.expect("alice tasks wait q b", code, text);
         site.expect("alice tasks rm q a b", 0, "");

@@ -83,7 +83,7 @@ async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() ->
     let secret = "the honest result";
     let reporting = paris.queue.worker().until_empty();
     reporting
-        .run(move |_, job| async move { (job.report(secret), text(secret)).1 })
+        .run(move |_, attempt| async move { (attempt.report(secret), text(secret)).1 })
         .await?;
     for cheat in [&kyoto, &eve] {
         cheat.answer(text("evil")).await;

@@ -315,9 +315,9 @@ async fn cancelling_a_task_stops_its_running_runs() -> Outcome {
     let task = alice.checked_by(&[&paris]).push(text("input")).await?;
     let worker = paris.queue.worker().claim_ttl(Duration::from_secs(4));
     let claim = worker.claim().await?;
-    assert_eq!(claim.job().id(), task.id());
+    assert_eq!(claim.attempt().id(), task.id());
     assert!(task.cancel().await?);
-    tokio::time::timeout(PATIENCE, claim.job().stopped()).await?;
+    tokio::time::timeout(PATIENCE, claim.attempt().stopped()).await?;
     Ok(())
 }
 

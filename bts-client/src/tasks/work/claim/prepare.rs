@@ -5,8 +5,6 @@ use std::sync::Arc;
 use bts_core::file::Root;
 use futures_util::{StreamExt, stream};
 
-use super::context::{Context, Scope, Wanted};
-use super::workspace::Workspace;
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::large::reference::Reference;
@@ -14,6 +12,8 @@ use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Parent, Task, batch};
 use crate::tasks::store::Stored;
 use crate::tasks::store::signal::Progress;
+use crate::tasks::work::context::{Context, Scope, Wanted};
+use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
 
 /// Number of dependencies that a worker reads at the same time.
@@ -25,12 +25,12 @@ pub(super) struct Ready {
     pub(super) inputs: Vec<Field>,
     /// The files of the input that the worker's client key pays for, because it has submitted the task.
     pub(super) own_files: Vec<Root>,
-    pub(super) attempt: Attempt,
+    pub(super) means: Means,
 }
 
 /// What the worker needs to record the outcome of an attempt.
-#[derive(Debug, Default)]
-pub(super) struct Attempt {
+#[derive(Debug)]
+pub(super) struct Means {
     /// That of the input, if the task is a run.
     pub(super) fingerprint: Option<Fingerprint>,
     pub(super) workspace: Option<Arc<Workspace>>,
@@ -96,7 +96,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     Ok(Ready {
         inputs: inputs_of(task, input.value).map_err(Obstacle::Declined)?,
         own_files,
-        attempt: Attempt {
+        means: Means {
             fingerprint,
             workspace,
         },

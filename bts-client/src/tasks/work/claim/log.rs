@@ -27,11 +27,11 @@ struct Published {
     page: (u64, usize),
 }
 
-/// Publishes the log until the job is stopped, and then its end. Notes what the log costs the worker.
+/// Publishes the log until the execution is stopped, and then its end. Notes what the log costs the worker.
 pub(super) async fn publish(held: &Held) {
     let mut entries = Vec::new();
     let overdue = async {
-        held.job.stopped().await;
+        held.execution.stopped().await;
         sleep(FINISH_TIME).await;
     };
     let published = tokio::select! {
@@ -40,7 +40,7 @@ pub(super) async fn publish(held: &Held) {
         () = overdue => Ok(()),
     };
     if let Err(error) = published {
-        tracing::warn!(task = held.job.id(), %error, "cannot publish the log of a task");
+        tracing::warn!(task = held.execution.task_id, %error, "cannot publish the log of a task");
     }
     let costs = entries
         .iter()
@@ -54,8 +54,10 @@ async fn keep_publishing(held: &Held, entries: &mut Vec<Option<Published>>) -> R
     let is_owned = matches!(held.claimed.task.terms.parent, Some(Parent::Owner(_)));
     let mut length = 0;
     loop {
-        let is_last = timeout(PUBLISH_EVERY, held.job.stopped()).await.is_ok();
-        let logged = held.job.logged().length;
+        let is_last = timeout(PUBLISH_EVERY, held.execution.stopped())
+            .await
+            .is_ok();
+        let logged = held.execution.logged().length;
         if logged > length && !(is_last && is_owned) {
             match Box::pin(publish_pages(held, entries)).await {
                 Ok(()) => length = logged,
@@ -79,7 +81,7 @@ async fn publish_pages(held: &Held, entries: &mut Vec<Option<Published>>) -> Res
         }
         entries.resize(PAGES_MAX, None);
     }
-    let pages = held.job.logged().pages.clone();
+    let pages = held.execution.logged().pages.clone();
     let publish = async |(number, bytes): (u64, Vec<u8>)| {
         let earlier = entries[log::entry_of(number)].clone();
         Ok::<_, Error>((number, publish_page(held, (number, bytes), earlier).await?))
@@ -128,9 +130,9 @@ fn content_of(held: &Held, number: u64, bytes: Vec<u8>) -> Option<NewTuple> {
     let claimed = &held.claimed;
     let page = Page {
         started: claimed.task.history.started.unwrap_or(0),
-        attempt: held.job.attempt(),
+        attempt: held.execution.number,
         number,
-        bytes: match held.job.is_checked() {
+        bytes: match held.execution.is_checked {
             true => held.worker.setup.runs.encrypt_page(claimed, &bytes)?,
             false => bytes,
         },

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bts_core::message::FoundVersion;
 
-use super::context::{Context, Token};
 use crate::access::{millis, now_ms};
 use crate::clock::uptime;
 use crate::error::Error;
 use crate::tasks::record::tuple::Junk;
 use crate::tasks::record::{Claimant, Event, Step, Task};
 use crate::tasks::store::{Stored, is_interrupted, next_step};
+use crate::tasks::work::context::Context;
 
 /// A version that this worker has written.
 #[derive(Clone, Debug)]
@@ -25,17 +25,25 @@ pub(super) struct Taken {
     pub(super) sent_at: Duration,
 }
 
-/// Tries to replace a claimable version. Returns `None` if it was junk, if another client was faster, or
-/// if `unneeded` ends before the request wins.
+#[derive(Debug)]
+pub(super) enum Take {
+    Won(Box<Taken>),
+    /// Another client was faster.
+    Lost,
+    /// The version was junk, or the worker has given up.
+    Nothing,
+}
+
+/// Tries to replace a claimable version, until `unneeded` ends.
 pub(super) async fn take(
     worker: &Context,
     found: FoundVersion,
-    token: &Token,
+    token: u64,
     is_ahead: bool,
     unneeded: impl Future<Output = ()>,
-) -> Result<Option<Taken>, Error> {
+) -> Result<Take, Error> {
     let queue = worker.queue();
-    let mut taken = match successor(worker, &found, token.value, is_ahead) {
+    let mut taken = match successor(worker, &found, token, is_ahead) {
         Ok(taken) => taken,
         Err(junk) => {
             tokio::select! {
@@ -43,7 +51,7 @@ pub(super) async fn take(
                 removed = Box::pin(remove(worker, &found, junk)) => removed?,
                 () = unneeded => {}
             }
-            return Ok(None);
+            return Ok(Take::Nothing);
         }
     };
     let content = taken.stored.next_content(&taken.stored.task);
@@ -57,19 +65,15 @@ pub(super) async fn take(
     };
     match swapped {
         Some(Ok(Some(hash))) => taken.stored.advance(hash, queue.me()),
-        Some(Ok(None)) => {
-            worker.has_lost_a_race.store(true, Ordering::Relaxed);
-            return Ok(None);
-        }
+        Some(Ok(None)) => return Ok(Take::Lost),
         Some(Err(error)) if !is_interrupted(&error) => return Err(error),
         // The read follows the request, so replicas delay their replies until the request is decided (R-4.2d).
         Some(Err(_)) | None => match Box::pin(queue.current(&found.id)).await? {
-            Some(own) if own.task.claim_token() == Some(token.value) => taken.stored = own,
-            _ => return Ok(None),
+            Some(own) if own.task.claim_token() == Some(token) => taken.stored = own,
+            _ => return Ok(Take::Nothing),
         },
     }
-    token.note_win();
-    Ok(Some(taken))
+    Ok(Take::Won(Box::new(taken)))
 }
 
 /// Returns what a claimable version becomes.
@@ -120,7 +124,7 @@ async fn remove(worker: &Context, found: &FoundVersion, junk: Junk) -> Result<()
 
 fn event_for(worker: &Context, task: &Task, token: u64, is_ahead: bool) -> Event {
     match task.claim_token() {
-        // The worker has slept, and another one of its keepers still holds the task.
+        // The worker has slept, and another one of its claims still holds the task.
         Some(earlier) if worker.has_token(earlier) => Event::Resume,
         _ if task.is_finished() => Event::Announce,
         _ => Event::Claim(Claimant {

@@ -7,19 +7,20 @@ use bts_core::file::Root;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::context::Context;
-use super::job::{Job, OVERRUN_TIME};
-use super::prepare::Attempt;
+use super::prepare::Means;
 use super::take::Taken;
 use crate::clock::uptime;
 use crate::error::Error;
 use crate::large::{self, Attached, transfer};
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, FailureReason, Parent, Success, Task, batch,
+    Event, Failure, FailureKind, FailureReason, Holder, Parent, Renewal, Success, Task, batch,
 };
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
+use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
+use crate::tasks::work::context::Context;
+use crate::tasks::work::scheduler::{Mode, Worked};
 use crate::tuple::Field;
 
 /// Number of renewals within the TTL of a claim.
@@ -28,10 +29,9 @@ const RENEWALS: u32 = 4;
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) worker: Arc<Context>,
-    pub(super) job: Job,
+    pub(super) execution: Arc<Execution>,
     /// The task as it was claimed.
     pub(super) claimed: Stored,
-    was_declined: bool,
     /// See [`Taken::is_doubtful`].
     pub(super) is_doubtful: bool,
     sent_at: Duration,
@@ -65,9 +65,8 @@ impl Held {
     pub(super) fn new(worker: &Arc<Context>, taken: Taken) -> Self {
         Self {
             worker: Arc::clone(worker),
-            job: Job::new(&taken.stored, worker.stopper.clone()),
+            execution: Arc::new(Execution::new(&taken.stored)),
             claimed: taken.stored.clone(),
-            was_declined: taken.was_declined,
             is_doubtful: taken.is_doubtful,
             sent_at: taken.sent_at,
             state: Mutex::new(State::Holding(taken.stored)),
@@ -87,21 +86,43 @@ impl Held {
         self.worker.settings.claim_ttl / RENEWALS
     }
 
-    /// Renews the claim until that fails.
+    /// Renews the claim until that fails. When the worker is stopped, it renews at once, because it may soon be killed.
     pub(super) async fn keep_renewing(&self) -> Error {
-        let mut is_cut = false;
+        let mut last = Renewal::default();
         loop {
             let mut pause = self.renewal_interval();
-            if self.job.has_later_inputs() && !is_cut {
+            if self.execution.has_later_inputs() && last.cut.is_none() {
                 pause = pause.min(OVERRUN_TIME + OVERRUN_TIME / 4);
             }
-            tokio::time::sleep(pause).await;
-            let renewal = self.job.renewal();
-            is_cut = renewal.cut.is_some();
-            if let Err(error) = self.apply(&Event::Renew(renewal)).await {
-                return error;
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep(pause) => {}
+                () = self.worker.until_stopping(), if last.holder != Holder::Stopping => {}
+            }
+            last = self.renewal();
+            match self.apply(&Event::Renew(last.clone())).await {
+                Ok(()) => {}
+                // The last step of the claim has come first.
+                Err(_) if self.has_ended().await => return std::future::pending().await,
+                Err(error) => return error,
             }
         }
+    }
+
+    pub(super) async fn renew(&self) -> Result<(), Error> {
+        self.apply(&Event::Renew(self.renewal())).await
+    }
+
+    fn renewal(&self) -> Renewal {
+        self.execution.renewal(match self.worker.mode() {
+            Mode::Stopping | Mode::Stopped => Holder::Stopping,
+            _ if self.execution.has_started() => Holder::Running,
+            _ => Holder::Waiting,
+        })
+    }
+
+    async fn has_ended(&self) -> bool {
+        !matches!(*self.state.lock().await, State::Holding(_) | State::Lost(_))
     }
 
     /// Notes that the worker pays for files of the task. They count as the same part of its quota for tuples.
@@ -113,7 +134,7 @@ impl Held {
                 .map(|it| it.charged_bytes())
                 .fold(0, u64::saturating_add);
             let part = bytes.min(quota) as f64 / quota as f64;
-            self.add_extra_bytes((part * self.worker.room.quota() as f64) as u64)
+            self.add_extra_bytes((part * self.worker.report().quota as f64) as u64)
                 .await;
         }
         Ok(())
@@ -127,24 +148,24 @@ impl Held {
         }
     }
 
-    pub(super) async fn fail(&self, failure: Failure) -> Result<(), Error> {
-        self.worker.note_attempts(0, 1);
+    async fn fail(&self, failure: Failure) -> Result<Worked, Error> {
         let limits = self.worker.setup.limits;
-        self.apply(&Event::Fail(failure, self.job.reported(), limits))
-            .await
+        self.apply(&Event::Fail(failure, self.execution.reported(), limits))
+            .await?;
+        Ok(Worked {
+            failed: 1,
+            ..Worked::default()
+        })
     }
 
     /// Leaves the task to other workers. The task of a trusting owner, who waits for it, fails if all workers have declined it.
     pub(super) async fn decline(&self, reason: String) -> Result<(), Error> {
         let task = &self.claimed.task;
-        if self.was_declined {
-            self.worker.gate.note_repeated_decline();
-        }
         let is_awaited =
             matches!(task.terms.parent, Some(Parent::Owner(_))) && task.terms.is_trusting;
         if !task.was_declined_by(&self.worker.name) {
             tracing::warn!(
-                task = self.job.id(),
+                task = self.execution.task_id,
                 reason,
                 "leaving a task to other workers"
             );
@@ -157,12 +178,12 @@ impl Held {
         self.apply(&Event::Decline(reason)).await
     }
 
-    /// Records what the function has made of the first inputs.
+    /// Records the outcomes of the first inputs. There must be at least one.
     pub(super) async fn record(
         &self,
         mut items: Vec<batch::Item>,
-        attempt: Attempt,
-    ) -> Result<(), Error> {
+        means: Means,
+    ) -> Result<Worked, Error> {
         items.truncate(self.claimed.task.inputs() as usize);
         let done = items.iter().filter(|it| it.is_ok()).count();
         let failed = items.len() - done;
@@ -173,22 +194,25 @@ impl Held {
                 Err(failure) => return self.fail(failure).await,
             },
         };
-        let delivered = match self.delivery_of(output, attempt).await? {
+        let delivered = match self.delivery_of(output, means).await? {
             Ok(delivery) => self.deliver(delivery).await?,
             Err(why) => Err(why),
         };
         if let Err(why) = delivered {
             return self.fail(Failure::new(FailureKind::Error, why)).await;
         }
-        self.worker.note_attempts(done as u64, failed as u64);
-        Ok(())
+        Ok(Worked {
+            finished: done as u64,
+            failed: failed as u64,
+            lost: 0,
+        })
     }
 
     /// Adds the returned files to an output, and encrypts that of a run. The inner error says why the attempt has failed.
     async fn delivery_of(
         &self,
         output: Field,
-        attempt: Attempt,
+        means: Means,
     ) -> Result<Result<Delivery, String>, Error> {
         let queue = self.worker.queue();
         let mut delivery = Delivery {
@@ -196,9 +220,9 @@ impl Held {
             files: Vec::new(),
             answer: None,
         };
-        if let Some(workspace) = attempt.workspace {
+        if let Some(workspace) = means.workspace {
             let size_limit = queue.space.size_limit();
-            let collect = move || workspace.collect(size_limit, attempt.fingerprint.is_some());
+            let collect = move || workspace.collect(size_limit, means.fingerprint.is_some());
             let files = match queue.entries().shared.blocking(collect).await? {
                 Ok(files) => files,
                 Err(why) => return Ok(Err(why)),
@@ -208,7 +232,7 @@ impl Held {
                 .with_value(delivery.output);
             delivery.files = files.into_values().collect();
         }
-        if let Some(input) = attempt.fingerprint {
+        if let Some(input) = means.fingerprint {
             let runs = self.worker.setup.runs;
             let Some((encrypted, signature)) =
                 runs.answer(queue, &self.claimed, input, delivery.output)
@@ -251,7 +275,7 @@ impl Held {
     }
 
     pub(super) fn lost(&self) -> Error {
-        let id = self.job.id().into();
+        let id = self.execution.task_id.clone();
         Error::ClaimLost { id }
     }
 
@@ -290,7 +314,7 @@ impl Held {
         let success = Success {
             signature: delivery.answer.unwrap_or_else(sign),
             output: output.clone(),
-            report: self.job.reported(),
+            report: self.execution.reported(),
             limits,
         };
         let delivered = self.apply(&Event::Succeed(success)).await;

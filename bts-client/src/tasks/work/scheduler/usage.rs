@@ -14,7 +14,7 @@ use crate::tasks::record::tuple::{Phase, Position, Stage};
 use crate::tuple::Field;
 
 /// The positions by which the tasks that a client key has written are counted.
-pub(super) const COUNTED_BY: [Position; 5] = [
+pub(crate) const COUNTED_BY: [Position; 5] = [
     Position::Queue,
     Position::Phase,
     Position::Stage,
@@ -29,8 +29,8 @@ const DROPPABLE_EIGHTHS: u64 = 3;
 
 /// The bytes that a client key pays for in a space.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Usage {
-    pub(super) quota: u64,
+pub(crate) struct Usage {
+    pub(crate) quota: u64,
     submitters: BTreeMap<PublicKey, Share>,
     droppable: BTreeMap<String, Results>,
 }
@@ -52,7 +52,7 @@ struct Results {
 
 /// Which tasks of a submitter a worker claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admitted {
+pub(crate) enum Admitted {
     All,
     /// Those that its client key pays for already.
     Own,
@@ -60,7 +60,7 @@ pub(super) enum Admitted {
 }
 
 impl Usage {
-    pub(super) fn of(counts: &Counts) -> Self {
+    pub(crate) fn of(counts: &Counts) -> Self {
         let mut usage = Self {
             quota: counts.quota_bytes,
             ..Self::default()
@@ -95,13 +95,13 @@ impl Usage {
     }
 
     /// Returns which tasks of a submitter have room, besides the results of this many claims.
-    pub(super) fn admitted(&self, submitter: &PublicKey, claims: u64) -> Admitted {
+    pub(crate) fn admitted(&self, submitter: &PublicKey, claims: u64) -> Admitted {
         let share = self.submitters.get(submitter).copied().unwrap_or_default();
         share.admitted(self.free(), claims)
     }
 
     /// Returns the submitters for whom there is not enough room, besides the results of this many claims.
-    pub(super) fn full_for(&self, claims: u64) -> impl Iterator<Item = PublicKey> {
+    pub(crate) fn full_for(&self, claims: u64) -> impl Iterator<Item = PublicKey> {
         let free = self.free();
         let is_full =
             move |it: &Share| it.total() > 0 && it.admitted(free, claims) != Admitted::All;
@@ -109,12 +109,12 @@ impl Usage {
         full.map(|it| *it.0)
     }
 
-    pub(super) fn is_limited(&self, claims: u64) -> bool {
+    pub(crate) fn is_limited(&self, claims: u64) -> bool {
         self.full_for(claims).next().is_some()
     }
 
     /// Returns a queue that has too many droppable results, and how many. If they use too many bytes, this is the queue that uses most.
-    pub(super) fn excess<'a>(&'a self, own: &'a str, results_max: u64) -> Option<(&'a str, u64)> {
+    pub(crate) fn excess<'a>(&'a self, own: &'a str, results_max: u64) -> Option<(&'a str, u64)> {
         // The worker's only result stays. It does not count, or a huge one would displace all others.
         let is_counted = |(name, results): &(&String, &Results)| *name != own || results.number > 1;
         let counted = self.droppable.iter().filter(is_counted);
@@ -167,7 +167,7 @@ impl Share {
 }
 
 /// Reads the value of [`Position::Submitter`].
-pub(super) fn key_in(field: &Field) -> Option<PublicKey> {
+pub(crate) fn key_in(field: &Field) -> Option<PublicKey> {
     match field {
         Field::Bytes(bytes) => bytes.as_slice().try_into().ok().map(PublicKey),
         _ => None,

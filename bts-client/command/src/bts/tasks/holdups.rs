@@ -1,0 +1,51 @@
+//! Tells a user who waits why nothing moves.
+
+use std::mem::{Discriminant, discriminant};
+use std::time::{Duration, Instant};
+
+use bts_client::Error;
+use bts_client::tasks::{Cause, Holdup};
+
+/// The command asks after this time without progress. It then asks less often, the longer that lasts.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+const PAUSE_DIVISOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Explainer {
+    still_since: Instant,
+    next_at: Instant,
+    /// The causes that the user knows.
+    said: Vec<Discriminant<Cause>>,
+}
+
+impl Explainer {
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            still_since: now,
+            next_at: now + QUIET_TIME,
+            said: Vec::new(),
+        }
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.still_since = Instant::now();
+        self.next_at = self.still_since + QUIET_TIME;
+    }
+
+    /// Returns the time until the next question.
+    pub(super) fn pause(&self) -> Duration {
+        self.next_at.saturating_duration_since(Instant::now())
+    }
+
+    /// Returns a message for each cause that is new. A failed question has none, because the wait itself reports errors.
+    pub(super) fn news(&mut self, answer: Result<Vec<Holdup>, Error>) -> Vec<String> {
+        let pause = self.still_since.elapsed() / PAUSE_DIVISOR;
+        self.next_at = Instant::now() + pause.clamp(QUIET_TIME, PAUSE_MAX);
+        let mut holdups = answer.unwrap_or_default();
+        holdups.retain(|holdup| !self.said.contains(&discriminant(&holdup.cause)));
+        self.said
+            .extend(holdups.iter().map(|holdup| discriminant(&holdup.cause)));
+        holdups.iter().map(Holdup::to_string).collect()
+    }
+}

@@ -1,0 +1,99 @@
+"""Brings what a task prints into its log.
+
+The worker reads the standard output and the standard error of a child process from pipes. That covers C code and other programs
+too. Threads share these descriptors, and a notebook's streams bypass them. There, a `_Tee` sees what Python code prints.
+"""
+
+import contextlib
+import contextvars
+import logging
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from multiprocessing.connection import Connection
+from typing import Any
+
+log: contextvars.ContextVar[Callable[[str], None]] = contextvars.ContextVar("log")
+"""Appends to the log of the task that runs in this thread or coroutine."""
+
+_NAMES = "stdout", "stderr"
+# The descriptors that the worker reads.
+_captured: list[int] = []
+_lock, _users = threading.Lock(), 0
+os.register_at_fork(after_in_child=lambda: globals().update(_lock=threading.Lock()))
+
+
+def capture(pipes: Iterable[Connection]) -> None:
+    """Make these pipes the standard output and the standard error of this process."""
+    for descriptor, pipe in enumerate(pipes, 1):
+        with pipe:
+            os.dup2(pipe.fileno(), descriptor)
+        _captured.append(descriptor)
+    # Others follow the log while the task runs.
+    with contextlib.suppress(AttributeError, OSError, ValueError):
+        sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
+
+
+@contextlib.contextmanager
+def teeing() -> Iterator[None]:
+    """Copy what Python code prints to `log`, unless it passes through the pipes."""
+    global _users
+    with _lock:
+        _users += 1
+        for name in _NAMES:
+            stream = getattr(sys, name)
+            if stream is not None and type(stream) is not _Tee and not _is_captured(stream):
+                _replace(name, _Tee(stream))
+    try:
+        yield
+    finally:
+        with _lock:
+            _users -= 1
+            for name in _NAMES:
+                if type(tee := getattr(sys, name)) is _Tee and not _users:
+                    _replace(name, tee.original)
+
+
+def flush() -> None:
+    """Empty the buffers, whose contents SIGKILL would lose."""
+    for stream in sys.stdout, sys.stderr:
+        try:
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass
+
+
+class _Tee:
+    def __init__(self, original: Any) -> None:
+        self.original = original
+
+    def write(self, text: str) -> Any:
+        written = self.original.write(text)
+        if (append := log.get(None)) and not _is_captured(self.original):
+            append(text)
+        return written
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.write(line)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.original, name)
+
+
+def _is_captured(stream: Any) -> bool:
+    try:
+        return bool(_captured) and stream.fileno() in _captured
+    except (AttributeError, OSError, ValueError):
+        return False
+
+
+def _replace(name: str, stream: Any) -> None:
+    """Replace a stream of `sys`, also in the handlers of `logging` that have it."""
+    previous = getattr(sys, name)
+    setattr(sys, name, stream)
+    for logger in [logging.root, *logging.root.manager.loggerDict.values()]:
+        for handler in getattr(logger, "handlers", ()):
+            if vars(handler).get("stream") is previous:
+                handler.stream = stream

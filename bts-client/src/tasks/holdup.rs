@@ -1,0 +1,212 @@
+//! Why tasks do not run.
+
+use std::fmt;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::counts;
+use super::found::Found;
+use super::info::unfinished_dependencies;
+use super::record::tuple::{Phase, Position, Stage};
+use super::record::{DECLINED, Status};
+use super::store::presence::{self, WorkerInfo};
+use super::store::{Queue, Stored};
+use super::work::Scope;
+use crate::access::now_ms;
+use crate::error::Error;
+
+/// Number of waiting tasks that stand for all.
+const EXAMINED: usize = 64;
+
+/// Why a task does not run. It displays as one sentence for people. Workers and submitters have written what it says, unverified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Holdup {
+    /// The name of the queue.
+    pub queue: String,
+    /// The id of the task.
+    pub task: String,
+    /// What holds it up.
+    pub cause: Cause,
+}
+
+/// The cause of a [`Holdup`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// No worker serves the task.
+    NoWorker {
+        /// The [question](super::Tasks::hint) whether the user has meant another queue.
+        hint: Option<String>,
+    },
+    /// A worker has declined the task, and no other one has taken it yet.
+    Declined {
+        /// The name of the worker's client, if it is known. Nobody can forge this.
+        client: Option<String>,
+        /// What the worker has said.
+        reason: String,
+    },
+    /// The kept results and retries of the submitter fill its part of the quota of each worker.
+    QuotaFull {
+        /// The name of the submitter.
+        submitter: String,
+    },
+    /// All attempts of each worker fail, so the workers take one task at a time.
+    WorkersFail,
+    /// The task waits for other tasks.
+    Dependencies {
+        /// The ids of those that are not known to be done. Empty if there are dozens.
+        tasks: Vec<String>,
+    },
+    /// The task waits for the end of its delay, or of the back-off after a failed attempt.
+    Delay {
+        /// The time that is left.
+        left: Duration,
+        /// The error of the latest attempt.
+        error: Option<String>,
+    },
+}
+
+impl fmt::Display for Holdup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { queue, task, cause } = self;
+        let one_line = |text: &str| text.trim().replace('\n', " ");
+        match cause {
+            Cause::NoWorker { hint } => {
+                let advice = hint.as_deref().unwrap_or("its tasks wait until one starts");
+                write!(f, "queue {queue:?} has no worker; {advice}")
+            }
+            Cause::Declined { client, reason } => {
+                let of_client = client.as_ref().map(|name| format!(" of {name}"));
+                write!(
+                    f,
+                    "a worker{} has declined task {task}: {}",
+                    of_client.unwrap_or_default(),
+                    one_line(reason)
+                )
+            }
+            Cause::QuotaFull { submitter } => write!(
+                f,
+                "queue {queue:?}: the tasks of {submitter} wait, because this client's kept results and retries fill its room on all workers: remove results with `bts tasks rm`, or raise the quota"
+            ),
+            Cause::WorkersFail => write!(
+                f,
+                "queue {queue:?}: the latest attempts of all workers have failed, so they take one task at a time"
+            ),
+            Cause::Dependencies { tasks } => match &tasks[..] {
+                [] => write!(f, "task {task} waits for other tasks"),
+                [only] => write!(f, "task {task} waits for task {only}"),
+                [others @ .., last] => write!(
+                    f,
+                    "task {task} waits for task {last}, and for up to {} more",
+                    others.len()
+                ),
+            },
+            Cause::Delay { left, error } => {
+                write!(f, "task {task} is due in {} s", left.as_secs_f64().ceil())?;
+                let last_line = error
+                    .as_ref()
+                    .and_then(|error| error.trim().lines().next_back());
+                last_line.map_or(Ok(()), |line| write!(f, ", after a failed attempt: {line}"))
+            }
+        }
+    }
+}
+
+pub(super) async fn of_task(queue: &Queue, found: Found) -> Result<Vec<Holdup>, Error> {
+    let tasks = match found {
+        _ if found.state().is_finished() => return Ok(Vec::new()),
+        Found::Ordinary(stored) => vec![*stored],
+        Found::Checked(tally) => tally.all_runs(queue).await?,
+    };
+    explain(queue, &tasks).await
+}
+
+pub(super) async fn of_scope(queue: &Queue, scope: &Scope) -> Result<Vec<Holdup>, Error> {
+    let first = |count, position, field| {
+        queue
+            .list(scope.template(queue, position, field))
+            .take(count)
+    };
+    let mut tasks: Vec<_> = first(EXAMINED, Position::Stage, Stage::Claimable.into())
+        .try_collect()
+        .await?;
+    if tasks.is_empty() {
+        // Running tasks come first, and have no holdup.
+        tasks = first(1, Position::Phase, Phase::Open.into())
+            .try_collect()
+            .await?;
+    }
+    explain(queue, &tasks).await
+}
+
+/// Returns the first holdup with each cause.
+async fn explain(queue: &Queue, tasks: &[Stored]) -> Result<Vec<Holdup>, Error> {
+    if tasks.is_empty() {
+        return Ok(Vec::new());
+    }
+    let workers = presence::list(&queue.space, Some(&queue.name)).await?;
+    let mut holdups = Vec::<Holdup>::new();
+    for stored in tasks {
+        let is_new = |cause: &Cause| {
+            holdups
+                .iter()
+                .all(|known| discriminant(&known.cause) != discriminant(cause))
+        };
+        let Some(mut cause) = cause_of(queue, stored, &workers).filter(is_new) else {
+            continue;
+        };
+        if let Cause::NoWorker { hint } = &mut cause {
+            *hint = Box::pin(counts::hint(queue)).await;
+        }
+        holdups.push(Holdup {
+            queue: queue.name.clone(),
+            task: stored.task.run_of().unwrap_or(&stored.task.id).into(),
+            cause,
+        });
+    }
+    Ok(holdups)
+}
+
+fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Cause> {
+    let task = &stored.task;
+    let history = &task.history;
+    let submitter = queue.name_of(stored.submitter());
+    let serving = Vec::from_iter(
+        workers
+            .iter()
+            .filter(|worker| worker.serves(task.terms.group.as_ref())),
+    );
+    Some(match task.status {
+        Status::Blocked(_) => Cause::Dependencies {
+            tasks: unfinished_dependencies(task),
+        },
+        Status::Scheduled => Cause::Delay {
+            left: Duration::from_millis(history.due.unwrap_or(0).saturating_sub(now_ms())),
+            error: history.errors.last().cloned(),
+        },
+        Status::Running(_)
+        | Status::Done
+        | Status::Discarded
+        | Status::Failed(_)
+        | Status::Cancelled => return None,
+        _ if serving.is_empty() => Cause::NoWorker { hint: None },
+        Status::Declined(_) => Cause::Declined {
+            client: stored
+                .author
+                .filter(|_| !history.is_passed_on)
+                .map(|key| queue.name_of(key)),
+            reason: history.report.trim_start_matches(DECLINED).into(),
+        },
+        _ if serving
+            .iter()
+            .all(|worker| worker.full_for.contains(&submitter)) =>
+        {
+            Cause::QuotaFull { submitter }
+        }
+        _ if serving.iter().all(|worker| worker.is_failing) => Cause::WorkersFail,
+        Status::Waiting | Status::Expired(_) => return None,
+    })
+}

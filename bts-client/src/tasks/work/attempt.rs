@@ -1,0 +1,290 @@
+//! What a claim shares with the slot that runs its task.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use bts_core::ids::PublicKey;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::mutex::lock;
+use crate::tasks::record::log::Log;
+use crate::tasks::record::{Failure, FailureKind, Holder, InputId, Renewal, batch};
+use crate::tasks::store::Stored;
+
+/// A batch that still runs after this time loses the inputs that have not begun.
+pub(super) const OVERRUN_TIME: Duration = Duration::from_millis(1500);
+
+/// One attempt at one input, as the code that runs it sees it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    id: Arc<str>,
+    execution: Arc<Execution>,
+}
+
+/// The attempts at all inputs of a claimed task.
+#[derive(Debug)]
+pub(super) struct Execution {
+    /// For a run, the id of its checked task.
+    pub(super) task_id: String,
+    pub(super) number: u32,
+    pub(super) is_checked: bool,
+    first_input: Option<InputId>,
+    is_line: bool,
+    inputs: u32,
+    submitter: PublicKey,
+    place: OnceLock<Place>,
+    progress: Mutex<Progress>,
+    report: Mutex<String>,
+    log: Mutex<Log>,
+    is_stopped: watch::Sender<bool>,
+}
+
+/// When and where a task has started.
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) since: Instant,
+    pub(super) slot: usize,
+    /// The directory of a task with files, and the files that it has brought.
+    pub(super) files: Option<(PathBuf, Vec<PathBuf>)>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// The number of inputs that have begun.
+    begun: u32,
+    /// When the input began that runs now.
+    running_since: Option<Instant>,
+    ending: Ending,
+}
+
+/// How a claim is to end.
+#[derive(Debug)]
+pub(super) enum Ending {
+    /// With the outcomes of the first inputs. Without any, the task returns to the queue.
+    Outcomes(Vec<batch::Item>),
+    Decline(String),
+    /// As if the claim had expired.
+    Lose,
+}
+
+impl Attempt {
+    /// Returns the id of the input. It is the same in every attempt, so it can make side effects idempotent. It is the id of the
+    /// task, except that each input of a [`map`](crate::tasks::Tasks::map) has an id of its own, whichever task carries it.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the number of this attempt, beginning with 1.
+    pub fn number(&self) -> u32 {
+        self.execution.number
+    }
+
+    /// Returns the number of the worker's slot, beginning with 0. No other input of this worker runs with this number until
+    /// this one has ended. So the number can choose a GPU or a directory. It is 0 after [`claim`](super::Worker::claim).
+    pub fn slot(&self) -> usize {
+        self.execution.place.get().map_or(0, |place| place.slot)
+    }
+
+    /// Returns whether the input was pushed as a [line](crate::tasks::Tasks::lines).
+    pub fn is_line(&self) -> bool {
+        self.execution.is_line
+    }
+
+    /// Returns whether the task is [checked](crate::tasks::Tasks::checked). Its result must then depend only on its input.
+    pub fn is_checked(&self) -> bool {
+        self.execution.is_checked
+    }
+
+    /// Returns the client that has [submitted](crate::tasks#submitters) the task. No other client can have chosen its input or its files.
+    pub fn submitter(&self) -> PublicKey {
+        self.execution.submitter
+    }
+
+    /// Returns the fresh directory of a task with [files](crate::tasks::Tasks::with_files). It has the files that the task has brought.
+    /// Write the files to return there. The worker removes it after the attempt, and a helper process does so if the worker dies.
+    pub fn directory(&self) -> Option<&Path> {
+        self.execution
+            .files()
+            .map(|(directory, _)| directory.as_path())
+    }
+
+    /// Returns the files that the task has brought, relative to its [directory](Self::directory).
+    pub fn files(&self) -> &[PathBuf] {
+        self.execution.files().map_or(&[], |(_, files)| files)
+    }
+
+    /// Appends to the log of the task, which others can [read](crate::tasks::Handle::logs) after about a second. Only its
+    /// submitter can read the log of a checked task.
+    pub fn log(&self, bytes: impl AsRef<[u8]>) {
+        self.execution.logged().append(bytes.as_ref());
+    }
+
+    /// Sets a text for people, such as the progress or the end of a log. While the task runs, they see its last line, with a delay
+    /// of a few seconds. Afterwards they see 2,000 bytes.
+    pub fn report(&self, text: impl Into<String>) {
+        *lock(&self.execution.report) = text.into();
+    }
+
+    /// Returns whether the attempt is over: the task was cancelled, reached its time limit or was given to another worker, or the
+    /// worker is stopping. The worker ignores any outcome from then on.
+    pub fn is_stopped(&self) -> bool {
+        self.execution.is_stopped()
+    }
+
+    /// Waits until [`is_stopped`](Self::is_stopped).
+    pub async fn stopped(&self) {
+        self.execution.stopped().await;
+    }
+}
+
+impl Default for Ending {
+    fn default() -> Self {
+        Self::Outcomes(Vec::new())
+    }
+}
+
+impl Execution {
+    pub(super) fn new(claimed: &Stored) -> Self {
+        let task = &claimed.task;
+        Self {
+            task_id: task.run_of().unwrap_or(&task.id).into(),
+            number: task.history.failures.saturating_add(1),
+            is_checked: task.run_of().is_some(),
+            first_input: task.terms.first_input,
+            is_line: task.terms.is_line,
+            inputs: task.inputs(),
+            submitter: claimed.submitter(),
+            place: OnceLock::new(),
+            progress: Mutex::default(),
+            report: Mutex::default(),
+            log: Mutex::default(),
+            is_stopped: watch::Sender::new(false),
+        }
+    }
+
+    pub(super) fn start(&self, place: Place) {
+        self.place.get_or_init(|| place);
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.place.get().is_some()
+    }
+
+    pub(super) fn files(&self) -> Option<&(PathBuf, Vec<PathBuf>)> {
+        self.place.get()?.files.as_ref()
+    }
+
+    /// Returns the time since the start.
+    pub(super) fn elapsed(&self) -> Duration {
+        self.place
+            .get()
+            .map_or(Duration::ZERO, |place| place.since.elapsed())
+    }
+
+    /// Begins the attempt at the next input.
+    pub(super) fn begin_input(self: &Arc<Self>) -> Attempt {
+        let mut progress = lock(&self.progress);
+        let id = match self.first_input {
+            Some(first) => first.plus(progress.begun.into()).to_string().into(),
+            None => self.task_id.as_str().into(),
+        };
+        progress.begun += 1;
+        progress.running_since = Some(Instant::now());
+        let execution = Arc::clone(self);
+        Attempt { id, execution }
+    }
+
+    /// Lets the input that runs fail if it has reached this limit, and stops the execution then. Otherwise returns when to ask again.
+    pub(super) fn enforce(&self, limit: Duration) -> Option<Duration> {
+        let mut progress = lock(&self.progress);
+        let running = progress.running_since.filter(|_| !self.is_stopped());
+        let Some(since) = running else {
+            return Some(limit.max(Duration::from_millis(1)));
+        };
+        let left = limit.saturating_sub(since.elapsed());
+        if !left.is_zero() {
+            return Some(left);
+        }
+        if let Ending::Outcomes(outcomes) = &mut progress.ending {
+            let error = format!("the time limit of {limit:?} has passed");
+            outcomes.push(Err(Failure::new(FailureKind::TimeLimit, error)));
+        }
+        self.stop();
+        None
+    }
+
+    /// Notes the outcome of the input that runs, unless the execution is stopped.
+    pub(super) fn end_input(&self, outcome: batch::Item) {
+        let mut progress = lock(&self.progress);
+        progress.running_since = None;
+        if !self.is_stopped()
+            && let Ending::Outcomes(outcomes) = &mut progress.ending
+        {
+            outcomes.push(outcome);
+        }
+    }
+
+    /// Lets the claim end in another way, unless an input has an outcome or the execution is stopped.
+    pub(super) fn end_otherwise(&self, ending: Ending) {
+        let mut progress = lock(&self.progress);
+        progress.running_since = None;
+        let has_no_outcome =
+            matches!(&progress.ending, Ending::Outcomes(outcomes) if outcomes.is_empty());
+        if has_no_outcome && !self.is_stopped() {
+            progress.ending = ending;
+        }
+    }
+
+    /// Stops the execution, and returns how its claim is to end.
+    pub(super) fn finish(&self) -> Ending {
+        self.stop();
+        std::mem::take(&mut lock(&self.progress).ending)
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopped.send_replace(true);
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        *self.is_stopped.borrow()
+    }
+
+    pub(super) async fn stopped(&self) {
+        let _ = self
+            .is_stopped
+            .subscribe()
+            .wait_for(|is_stopped| *is_stopped)
+            .await;
+    }
+
+    pub(super) fn logged(&self) -> MutexGuard<'_, Log> {
+        lock(&self.log)
+    }
+
+    /// Returns whether a batch has inputs that have not begun.
+    pub(super) fn has_later_inputs(&self) -> bool {
+        lock(&self.progress).begun.max(1) < self.inputs
+    }
+
+    /// A run reports nothing, because all clients could read it, and a log often has the hash of the result.
+    pub(super) fn reported(&self) -> String {
+        if self.is_checked {
+            String::new()
+        } else {
+            lock(&self.report).clone()
+        }
+    }
+
+    /// Returns what the next renewal of the claim is to record.
+    pub(super) fn renewal(&self, holder: Holder) -> Renewal {
+        let begun = lock(&self.progress).begun;
+        let is_overrun = self.elapsed() >= OVERRUN_TIME && (1..self.inputs).contains(&begun);
+        Renewal {
+            holder,
+            report: self.reported(),
+            cut: is_overrun.then_some(begun),
+        }
+    }
+}

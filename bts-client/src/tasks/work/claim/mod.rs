@@ -1,0 +1,419 @@
+//! The I/O of one claim. One future takes a task, prepares it, offers it to a slot, and records how it has ended. It tells the scheduler
+//! of each step, and waits for its orders. It runs on the client's thread, and renews the claim all the while.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `take` | wins the claim |
+//! | `prepare` | checks that the task may run now, and reads its input |
+//! | `held`, `log` | renew the claim, record outcomes, and publish the log |
+
+mod held;
+mod log;
+mod prepare;
+mod take;
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::codec::encoded_len;
+use bts_core::message::FoundVersion;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+use super::attempt::{Ending, Place};
+use super::context::{Context, Token};
+use super::mailbox::{FreeSlot, Mailbox, Message, Order};
+use super::offer::Offer;
+use super::scheduler::{self, ClaimId, End, Ran, Won, Worked};
+use crate::error::Error;
+use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
+use crate::tasks::record::{Event, FailureReason, LOST_BEFORE_ALONE, TaskState};
+use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
+use held::{Held, State};
+use prepare::{Obstacle, Ready, is_wanted, prepare};
+use take::{Take, Taken, take};
+
+struct Claim {
+    id: ClaimId,
+    worker: Arc<Context>,
+    mailbox: Mailbox,
+    orders: Orders,
+    /// Becomes true when the client closes. The client then waits until this receiver is dropped.
+    closing: watch::Receiver<bool>,
+    /// Tells the slot, once it has the task, whether its outcomes were recorded.
+    recorded: Option<oneshot::Sender<Result<(), Error>>>,
+    end: End,
+}
+
+struct Orders {
+    receiver: mpsc::UnboundedReceiver<Order>,
+}
+
+/// Why a task has left its slot.
+enum Left {
+    /// The slot has dropped its offer.
+    Dropped,
+    TimeLimit,
+    /// The entry with which the task ends no longer wants it.
+    Unwanted,
+}
+
+/// Starts to claim a version. Returns the channel for the scheduler's orders.
+pub(super) fn start(
+    worker: Arc<Context>,
+    mailbox: Mailbox,
+    id: ClaimId,
+    found: FoundVersion,
+    is_ahead: bool,
+) -> mpsc::UnboundedSender<Order> {
+    let client = &worker.queue().entries().shared;
+    let (orders, receiver) = mpsc::unbounded_channel();
+    let token = worker.new_token();
+    let mut claim = Claim {
+        id,
+        worker: Arc::clone(&worker),
+        mailbox,
+        orders: Orders { receiver },
+        closing: client.closing.subscribe(),
+        recorded: None,
+        end: End::default(),
+    };
+    let running = Box::pin(async move {
+        let result = claim.run(found, token, is_ahead).await;
+        claim.report(result);
+    });
+    client
+        .spawn(running)
+        .expect("the driver runs in the client's process");
+    orders
+}
+
+impl Orders {
+    /// The driver ends when the client closes. A task that has not started then returns to the queue.
+    async fn next(&mut self) -> Order {
+        self.receiver.recv().await.unwrap_or(Order::Release)
+    }
+
+    /// Waits for the only order that can come while the scheduler expects an event. Later calls of `next` return it again.
+    async fn released(&mut self) {
+        self.next().await;
+        self.receiver.close();
+    }
+}
+
+impl Claim {
+    async fn run(
+        &mut self,
+        found: FoundVersion,
+        token: Token,
+        is_ahead: bool,
+    ) -> Result<(), Error> {
+        let worker = Arc::clone(&self.worker);
+        let taken = match take(
+            &worker,
+            found,
+            token.value,
+            is_ahead,
+            self.orders.released(),
+        )
+        .await?
+        {
+            Take::Won(taken) => *taken,
+            Take::Lost => {
+                self.end.has_lost_a_race = true;
+                return Ok(());
+            }
+            Take::Nothing => return Ok(()),
+        };
+        let state = match taken.stored.task.claim_token() {
+            Some(value) if value == token.value => self.hold(taken).await?,
+            // The task belongs to an earlier claim of this worker again.
+            Some(_) => return Ok(()),
+            None => State::Ended(taken.stored),
+        };
+        // The outcome is recorded. What is left undone here expires, or is done by another worker.
+        match Box::pin(tidy_up(worker.queue(), state)).await {
+            Ok(size) => self.end.size = size,
+            Err(error) => tracing::warn!(%error, "cannot tell the dependants of a task"),
+        }
+        Ok(())
+    }
+
+    /// Tells the scheduler and the slot how the claim has ended.
+    fn report(mut self, result: Result<(), Error>) {
+        match &result {
+            Ok(()) => {}
+            Err(Error::ClaimLost { .. }) => {
+                self.end.worked.lost += u64::from(self.recorded.is_some())
+            }
+            Err(error) => self.end.error = Some(error.clone()),
+        }
+        let end = std::mem::take(&mut self.end);
+        self.tell(scheduler::Event::Ended(self.id, end));
+        if let Some(recorded) = self.recorded {
+            let _ = recorded.send(result);
+        }
+    }
+
+    fn tell(&self, event: scheduler::Event) {
+        let _ = self.mailbox.send(Message::Event(event));
+    }
+
+    /// Keeps the claim until it ends.
+    async fn hold(&mut self, taken: Taken) -> Result<State, Error> {
+        let was_declined = taken.was_declined;
+        let held = Held::new(&self.worker, taken);
+        let won = Won {
+            round_trip: held.age(),
+            is_suspect: held.claimed.task.lost_claims() >= LOST_BEFORE_ALONE,
+            was_declined,
+        };
+        self.tell(scheduler::Event::Won(self.id, won));
+        let ended = tokio::select! {
+            biased;
+            ended = self.serve(&held, won) => ended,
+            error = held.keep_renewing() => Err(error),
+        };
+        if let Err(error) = &ended
+            && !held.execution.is_stopped()
+        {
+            tracing::warn!(task = held.execution.task_id, %error, "stopping a task");
+        }
+        held.execution.stop();
+        ended.map(|()| held.into_state())
+    }
+
+    /// Lets a slot run the task if it may run, and applies the step that ends the claim.
+    async fn serve(&mut self, held: &Held, won: Won) -> Result<(), Error> {
+        let (ready, slot) = match self.until_started(held).await {
+            Ok(started) => started,
+            Err(Obstacle::Declined(reason)) => {
+                held.execution.stop();
+                self.tell(scheduler::Event::Ran(self.id, Ran::Declined));
+                return held.decline(reason).await;
+            }
+            Err(Obstacle::Event(event)) => {
+                held.execution.stop();
+                log_obstacle(held, &event);
+                return held.apply(&event).await;
+            }
+            Err(Obstacle::Failed(error)) => return Err(error),
+        };
+        held.execution.start(Place {
+            since: Instant::now(),
+            slot: slot.number,
+            files: ready
+                .means
+                .workspace
+                .as_ref()
+                .map(|workspace| (workspace.path.clone(), workspace.files())),
+        });
+        // A crash counts against some tasks only from now on. A worker that has slept may have lost the claim.
+        if won.is_suspect || held.is_doubtful || held.age() > 2 * held.renewal_interval() {
+            held.renew().await?;
+        }
+        self.run_in_slot(held, ready, slot).await
+    }
+
+    async fn until_started(&mut self, held: &Held) -> Result<(Ready, FreeSlot), Obstacle> {
+        let release = || Obstacle::Event(Event::Release);
+        let Order::Prepare = self.orders.next().await else {
+            return Err(release());
+        };
+        let preparing = async {
+            let ready = prepare(&held.worker, &held.claimed).await?;
+            held.add_files(&ready.own_files)
+                .await
+                .map_err(Obstacle::Failed)?;
+            Ok(ready)
+        };
+        let ready = tokio::select! {
+            biased;
+            () = self.orders.released() => Err(release()),
+            ready = preparing => ready,
+        }?;
+        self.tell(scheduler::Event::Prepared(self.id));
+        match self.orders.next().await {
+            Order::Start(slot) => Ok((ready, slot)),
+            _ => Err(release()),
+        }
+    }
+
+    async fn run_in_slot(
+        &mut self,
+        held: &Held,
+        ready: Ready,
+        slot: FreeSlot,
+    ) -> Result<(), Error> {
+        let Ready { inputs, means, .. } = ready;
+        let size_limit = held.worker.queue().space.size_limit();
+        let (offer, offered) =
+            Offer::new(&held.execution, inputs, means.workspace.clone(), size_limit);
+        self.recorded = Some(offered.recorded);
+        // If the slot is gone, this drops the offer.
+        let _ = slot.offer.send(Ok(offer));
+        let running = async {
+            let left = self.until_left(held, offered.dropped).await;
+            let ending = held.execution.finish();
+            self.settle(held, left?, ending).await
+        };
+        let (ending, ()) = tokio::join!(biased; running, log::publish(held));
+        match ending? {
+            None => held.apply(&Event::Remove).await,
+            Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
+                held.apply(&Event::Release).await
+            }
+            Some(Ending::Outcomes(outcomes)) => {
+                self.end.worked = held.record(outcomes, means).await?;
+                Ok(())
+            }
+            // The reason may hold for the first input alone. The map makes a task of each input, so that none waits for another.
+            Some(Ending::Decline(reason)) if held.claimed.task.is_batch() => {
+                held.apply(&Event::Abort(FailureReason::Declined, reason))
+                    .await
+            }
+            Some(Ending::Decline(reason)) => held.decline(reason).await,
+            Some(Ending::Lose) => held.apply(&Event::Lose).await,
+        }
+    }
+
+    /// Waits until the slot has ended the task, or for a reason to overrule it.
+    async fn until_left(
+        &mut self,
+        held: &Held,
+        dropped: oneshot::Receiver<()>,
+    ) -> Result<Left, Error> {
+        tokio::select! {
+            biased;
+            _ = dropped => Ok(Left::Dropped),
+            () = enforce_time_limit(held) => Ok(Left::TimeLimit),
+            unwanted = until_unwanted(held) => unwanted.map(|()| Left::Unwanted),
+            // The input may still be running, so the claim is left to expire.
+            () = closes(&mut self.closing) => Err(Error::Closed),
+        }
+    }
+
+    /// Tells the scheduler how the inputs have fared. Returns how the claim is to end, or `None` if the task is to go.
+    async fn settle(
+        &mut self,
+        held: &Held,
+        left: Left,
+        mut ending: Ending,
+    ) -> Result<Option<Ending>, Error> {
+        if !matches!(left, Left::Dropped)
+            && let Some(recorded) = self.recorded.take()
+        {
+            // The slot's own outcome comes too late now.
+            let _ = recorded.send(Err(held.lost()));
+        }
+        let ran = match left {
+            Left::Dropped => ran(held, &ending),
+            Left::TimeLimit | Left::Unwanted => Ran::Other,
+        };
+        self.tell(scheduler::Event::Ran(self.id, ran));
+        if let Left::Unwanted = left {
+            self.end.worked = Worked {
+                lost: 1,
+                ..Worked::default()
+            };
+            return Ok(None);
+        }
+        if let (Ran::Failure, Ending::Outcomes(outcomes)) = (ran, &mut ending)
+            && let Order::Forgive = self.orders.next().await
+        {
+            outcomes.truncate(
+                outcomes
+                    .iter()
+                    .take_while(|outcome| outcome.is_ok())
+                    .count(),
+            );
+        }
+        Ok(Some(ending))
+    }
+}
+
+pub(super) async fn closes(closing: &mut watch::Receiver<bool>) {
+    let _ = closing.wait_for(|is_closing| *is_closing).await;
+}
+
+fn ran(held: &Held, ending: &Ending) -> Ran {
+    let has_files = held.execution.files().is_some();
+    match ending {
+        Ending::Outcomes(outcomes) if outcomes.iter().any(Result::is_err) => Ran::Failure,
+        Ending::Outcomes(outcomes)
+            if !outcomes.is_empty() && !has_files && encoded_len(outcomes) <= OUTPUT_BYTES_MAX =>
+        {
+            Ran::SmallSuccess
+        }
+        Ending::Outcomes(_) | Ending::Lose => Ran::Other,
+        Ending::Decline(_) => Ran::Declined,
+    }
+}
+
+fn log_obstacle(held: &Held, event: &Event) {
+    let reason = match event {
+        Event::Block(..) => "it waits for a dependency",
+        Event::Postpone => "its delay has not passed",
+        Event::Remove => "its submitter no longer wants it",
+        Event::Abort(_, error) => error,
+        _ => return,
+    };
+    let queue = &held.worker.queue().name;
+    tracing::debug!(
+        queue,
+        task = held.execution.task_id,
+        "the worker does not start a task, because {reason}"
+    );
+}
+
+/// Waits until an input has run for its time limit, and lets it fail. The limit counts for each input of a batch anew.
+async fn enforce_time_limit(held: &Held) {
+    let limits = held.claimed.task.terms.limits.on(held.worker.setup.limits);
+    let Some(limit) = limits.time_limit_ms.map(Duration::from_millis) else {
+        return pending().await;
+    };
+    while let Some(pause) = held.execution.enforce(limit) {
+        sleep(pause).await;
+    }
+}
+
+/// Waits until the entry with which the task ends no longer wants it. The timer of the claim has taken the place of that expiry.
+async fn until_unwanted(held: &Held) -> Result<(), Error> {
+    if held.claimed.task.terms.parent.is_none() {
+        return pending().await;
+    }
+    loop {
+        sleep(held.renewal_interval()).await;
+        if !Box::pin(is_wanted(&held.worker, &held.claimed)).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Follows the last step that this worker has applied to a task. Returns the bytes of its quota that the task uses now.
+async fn tidy_up(queue: &Queue, state: State) -> Result<Option<u64>, Error> {
+    let mut written = match state {
+        State::Ended(written) => written,
+        State::Discarded(stored) => return remove_signals(queue, &stored).await.map(|()| None),
+        State::Holding(_) | State::Removed | State::Lost(_) => return Ok(None),
+    };
+    let announced = queue.announce(&mut written).await?;
+    if written.task.state() == TaskState::Done {
+        remove_signals(queue, &written).await?;
+    }
+    Ok((announced != Applied::Removed).then(|| written.task.size(written.extra_bytes)))
+}
+
+/// Removes the signals that only this task has used.
+async fn remove_signals(queue: &Queue, succeeded: &Stored) -> Result<(), Error> {
+    if !succeeded.task.has_dependencies() {
+        return Ok(());
+    }
+    let all = queue.dependencies_of(succeeded).await?;
+    let own = all.filter(|all| !all.are_shared).map(|all| all.list);
+    let remove = |awaited| async move { patiently(|| queue.remove_signal(&awaited)).await };
+    let signals = stream::iter(own.unwrap_or_default()).map(Ok);
+    signals.try_for_each_concurrent(CONCURRENT, remove).await
+}

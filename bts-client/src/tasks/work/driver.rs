@@ -1,0 +1,339 @@
+//! The driver of the scheduler. It runs on the client's thread, and logs each decision with its reason.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bts_core::message::FoundVersion;
+use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+use super::claim::{self, closes};
+use super::context::Context;
+use super::mailbox::{FreeSlot, Mailbox, Message, Order};
+use super::offer::Offer;
+use super::requests;
+use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, SlotId, Time};
+use super::stopper::Stopper;
+use crate::error::Error;
+use crate::host;
+use crate::tasks::record::tuple::Position;
+use crate::tasks::store::presence;
+use crate::tuple::Field;
+
+/// tokio cannot sleep for any time.
+const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The program's end of a driver. The driver ends after this is dropped and all claims have ended, or when the client closes.
+#[derive(Debug)]
+pub(super) struct Handle {
+    pub(super) context: Arc<Context>,
+    mailbox: Mailbox,
+    next_slot: AtomicU64,
+}
+
+struct Driver {
+    worker: Arc<Context>,
+    scheduler: Scheduler,
+    began: Instant,
+    mailbox: Mailbox,
+    slots: BTreeMap<SlotId, FreeSlot>,
+    /// Each claim, with the unverified id of its task.
+    claims: BTreeMap<ClaimId, (mpsc::UnboundedSender<Order>, Field)>,
+    search: Option<BoxFuture<'static, SearchResult>>,
+    /// What the last search has reserved.
+    reserved: std::vec::IntoIter<FoundVersion>,
+    other_requests: FuturesUnordered<BoxFuture<'static, Event>>,
+    /// The stopper, once the worker has its own slots, and how many of its calls the scheduler knows.
+    stopper: Option<(Stopper, u8)>,
+    is_abandoned: bool,
+    waits_because: Option<&'static str>,
+    /// The worker is visible to others until this is dropped.
+    _alive: watch::Sender<()>,
+}
+
+type SearchResult = Result<(Searched, Vec<FoundVersion>), Error>;
+
+/// Tells the driver that a slot no longer waits, unless it has got an answer.
+struct Waiting<'a> {
+    mailbox: &'a Mailbox,
+    slot: Option<SlotId>,
+}
+
+impl Handle {
+    /// Starts the driver, and makes the worker visible.
+    pub(super) fn start(context: Context) -> Self {
+        let context = Arc::new(context);
+        let (mailbox, messages) = mpsc::unbounded_channel();
+        let (alive, is_alive) = watch::channel(());
+        let entries = context.queue().entries();
+        let weak = Arc::downgrade(&context);
+        let describe = move || weak.upgrade().map(|context| context.info());
+        let ttl = context.settings.claim_ttl;
+        let maintaining = presence::maintain(
+            entries.clone(),
+            describe,
+            ttl,
+            Arc::clone(&context.contact),
+            is_alive,
+        );
+        let driver = Driver {
+            worker: Arc::clone(&context),
+            scheduler: Scheduler::new(&context.queue().name, context.settings, host::rng()),
+            began: Instant::now(),
+            mailbox: mailbox.clone(),
+            slots: BTreeMap::new(),
+            claims: BTreeMap::new(),
+            search: None,
+            reserved: Vec::new().into_iter(),
+            other_requests: FuturesUnordered::new(),
+            stopper: None,
+            is_abandoned: false,
+            waits_because: None,
+            _alive: alive,
+        };
+        // Only a forked process cannot spawn, and the worker has checked that.
+        let _ = entries.shared.spawn(maintaining);
+        let _ = entries
+            .shared
+            .spawn(driver.run(messages, entries.shared.closing.subscribe()));
+        Self {
+            context,
+            mailbox,
+            next_slot: AtomicU64::new(0),
+        }
+    }
+
+    /// Tells the scheduler that the worker's own slots begin.
+    pub(super) fn run(&self, stopper: Stopper) {
+        let _ = self.mailbox.send(Message::Run(stopper));
+    }
+
+    /// Waits for a task for the slot with this number. If the future is dropped, the task that was meant for it returns to the queue.
+    pub(super) async fn offer_for(&self, number: usize) -> Result<Offer, Error> {
+        loop {
+            let slot = SlotId(self.next_slot.fetch_add(1, Ordering::Relaxed));
+            let (offer, offered) = oneshot::channel();
+            let free = Message::SlotFree(slot, FreeSlot { number, offer });
+            self.mailbox.send(free).or(Err(Error::Closed))?;
+            let mut waiting = Waiting {
+                mailbox: &self.mailbox,
+                slot: Some(slot),
+            };
+            let offered = offered.await;
+            waiting.slot.take();
+            if let Ok(offer) = offered {
+                return offer;
+            }
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let _ = self.mailbox.send(Message::Event(Event::Abandon));
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(slot) = self.slot {
+            let _ = self.mailbox.send(Message::Event(Event::SlotGone(slot)));
+        }
+    }
+}
+
+impl Driver {
+    async fn run(
+        mut self,
+        mut messages: mpsc::UnboundedReceiver<Message>,
+        mut closing: watch::Receiver<bool>,
+    ) {
+        let mut wake_at = None;
+        while !(self.is_abandoned && self.worker.mode() == Mode::Ended) {
+            let pause = wake_at.map(|time: Time| time.saturating_sub(self.began.elapsed()));
+            tokio::select! {
+                biased;
+                () = closes(&mut closing) => return,
+                () = next_stop(&mut self.stopper) => self.handle(Event::Stop),
+                Some(message) = messages.recv() => self.receive(message),
+                Some(searched) = OptionFuture::from(self.search.as_mut()) => self.on_searched(searched),
+                Some(event) = self.other_requests.next() => self.handle(event),
+                Some(()) = OptionFuture::from(pause.map(|pause| sleep(pause.min(SLEEP_MAX)))) => {}
+            }
+            // One plan serves all messages that have arrived.
+            for _ in 0..messages.len() {
+                messages
+                    .try_recv()
+                    .into_iter()
+                    .for_each(|message| self.receive(message));
+            }
+            let plan = self.scheduler.plan(self.began.elapsed());
+            wake_at = plan.wake_at;
+            let claims_before = self.claims.len();
+            self.execute(plan);
+            if self.claims.len() > claims_before {
+                // The new claims send their requests before the next search.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn receive(&mut self, message: Message) {
+        let event = match message {
+            Message::Run(stopper) => {
+                self.stopper = Some((stopper, 0));
+                Event::Run
+            }
+            Message::SlotFree(id, slot) => {
+                self.slots.insert(id, slot);
+                Event::SlotFree(id)
+            }
+            Message::Event(event) => event,
+        };
+        match &event {
+            Event::Abandon => self.is_abandoned = true,
+            Event::SlotGone(slot) => drop(self.slots.remove(slot)),
+            Event::Ended(claim, _) => drop(self.claims.remove(claim)),
+            _ => {}
+        }
+        self.handle(event);
+    }
+
+    fn on_searched(&mut self, searched: SearchResult) {
+        self.search = None;
+        let answer = searched.map(|(answer, reserved)| {
+            self.reserved = reserved.into_iter();
+            answer
+        });
+        self.handle(Event::Searched(answer));
+    }
+
+    fn handle(&mut self, event: Event) {
+        if let Event::Tidied(Err(error)) = &event {
+            tracing::warn!(%error, "cannot count or drop old results");
+        }
+        self.scheduler.handle(self.began.elapsed(), event);
+    }
+
+    fn execute(&mut self, plan: Plan) {
+        self.worker.set_report(self.scheduler.report());
+        for (effect, reason) in plan.effects {
+            self.log(&effect, reason);
+            self.apply(effect);
+        }
+        let earlier = std::mem::replace(&mut self.waits_because, plan.waits_because);
+        if let Some(reason) = plan.waits_because.filter(|reason| Some(*reason) != earlier) {
+            tracing::debug!(
+                queue = self.worker.queue().name,
+                "the worker claims nothing, because {reason}"
+            );
+        }
+    }
+
+    fn apply(&mut self, effect: Effect) {
+        let worker = Arc::clone(&self.worker);
+        match effect {
+            Effect::Search(search) => {
+                self.search = Some(async move { requests::search(&worker, search).await }.boxed())
+            }
+            Effect::CancelSearch => self.search = None,
+            Effect::Tidy(request) => {
+                let tidying = async move { Event::Tidied(requests::tidy(&worker, request).await) };
+                self.other_requests.push(tidying.boxed());
+            }
+            Effect::Look(look) => {
+                let looking = async move { Event::Looked(requests::look(&worker, look).await) };
+                self.other_requests.push(looking.boxed());
+            }
+            Effect::Claim { claim, is_ahead } => {
+                let found = self
+                    .reserved
+                    .next()
+                    .expect("the scheduler claims only what was reserved");
+                let task = id_in(&found);
+                let orders = claim::start(worker, self.mailbox.clone(), claim, found, is_ahead);
+                self.claims.insert(claim, (orders, task));
+            }
+            Effect::Prepare(claim) => self.order(claim, Order::Prepare),
+            Effect::Start(claim, slot) => {
+                // The slot may have left after the scheduler has chosen it.
+                let order = self
+                    .slots
+                    .remove(&slot)
+                    .map_or(Order::Release, Order::Start);
+                self.order(claim, order);
+            }
+            Effect::Release(claim) => self.order(claim, Order::Release),
+            Effect::Record(claim) => self.order(claim, Order::Record),
+            Effect::Forgive(claim) => self.order(claim, Order::Forgive),
+            Effect::Refuse(slot) => {
+                if let Some((slot, error)) = self.slots.remove(&slot).zip(worker.report().error) {
+                    let _ = slot.offer.send(Err(error));
+                }
+            }
+            Effect::Enter(mode) => worker.enter(mode),
+        }
+    }
+
+    fn order(&self, claim: ClaimId, order: Order) {
+        if let Some((orders, _)) = self.claims.get(&claim) {
+            let _ = orders.send(order);
+        }
+    }
+
+    fn log(&self, effect: &Effect, reason: &str) {
+        if !tracing::enabled!(tracing::Level::DEBUG) {
+            return;
+        }
+        let task = match effect {
+            Effect::Claim { .. } => self.reserved.as_slice().first().map(id_in),
+            _ => effect
+                .claim()
+                .and_then(|claim| Some(self.claims.get(&claim)?.1.clone())),
+        };
+        let task = match &task {
+            Some(Field::Text(id)) => Some(id.as_str()),
+            _ => None,
+        };
+        tracing::debug!(
+            queue = self.worker.queue().name,
+            task,
+            "the worker {effect}, because {reason}"
+        );
+    }
+}
+
+/// The client has closed, unless the worker has ended.
+impl Drop for Driver {
+    fn drop(&mut self) {
+        if self.worker.mode() != Mode::Ended {
+            let mut report = self.scheduler.report();
+            report.error.get_or_insert(Error::Closed);
+            self.worker.set_report(report);
+            self.worker.enter(Mode::Ended);
+        }
+    }
+}
+
+async fn next_stop(stopper: &mut Option<(Stopper, u8)>) {
+    let Some((stopper, seen)) = stopper else {
+        return pending().await;
+    };
+    stopper.more_than(*seen).await;
+    *seen += 1;
+}
+
+fn id_in(found: &FoundVersion) -> Field {
+    found
+        .tuple
+        .0
+        .get(Position::Id as usize)
+        .cloned()
+        .unwrap_or(false.into())
+}

@@ -1,0 +1,35 @@
+//! The messages between the driver, the slots and the claims of a worker.
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::offer::Offer;
+use super::scheduler::{Event, SlotId};
+use super::stopper::Stopper;
+use crate::error::Error;
+
+pub(super) type Mailbox = mpsc::UnboundedSender<Message>;
+
+/// What the driver receives.
+#[derive(Debug)]
+pub(super) enum Message {
+    Run(Stopper),
+    SlotFree(SlotId, FreeSlot),
+    Event(Event),
+}
+
+/// A slot that waits for a task. If this is dropped, the slot asks again.
+#[derive(Debug)]
+pub(super) struct FreeSlot {
+    pub(super) number: usize,
+    pub(super) offer: oneshot::Sender<Result<Offer, Error>>,
+}
+
+/// What a claim receives: the [effects](super::scheduler::Effect) with these names.
+#[derive(Debug)]
+pub(super) enum Order {
+    Prepare,
+    Start(FreeSlot),
+    Release,
+    Record,
+    Forgive,
+}

@@ -1,0 +1,75 @@
+//! A claim, as a program sees it that has a loop of its own.
+
+use std::marker::PhantomData;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::attempt::{Attempt, Ending};
+use super::offer::Offer;
+use super::outcome::Outcome;
+use crate::error::Error;
+
+/// One input that this process works on. The client renews the claim in the background. Dropping the claim returns the task to the
+/// queue, without counting an attempt.
+///
+/// Of a batch of `map`, the claim has the first input, and `map` pushes the others again.
+#[derive(Debug)]
+pub struct Claim<T, R> {
+    input: T,
+    attempt: Attempt,
+    offer: Offer,
+    result: PhantomData<fn(R)>,
+}
+
+impl<T: DeserializeOwned, R> Claim<T, R> {
+    /// Returns `None` after it has declined a task whose input it cannot convert.
+    pub(super) async fn accept(mut offer: Offer) -> Result<Option<Self>, Error> {
+        let Some((input, attempt)) = offer.begin_input() else {
+            return match offer.end().await {
+                Ok(()) | Err(Error::ClaimLost { .. }) => Ok(None),
+                Err(error) => Err(error),
+            };
+        };
+        Ok(Some(Self {
+            input,
+            attempt,
+            offer,
+            result: PhantomData,
+        }))
+    }
+}
+
+impl<T, R: Serialize> Claim<T, R> {
+    /// Returns the value that was pushed.
+    pub fn input(&self) -> &T {
+        &self.input
+    }
+
+    /// Returns the attempt, which tells whether the task is still wanted.
+    pub fn attempt(&self) -> &Attempt {
+        &self.attempt
+    }
+
+    /// Records the outcome. A result that cannot be stored counts as a failed attempt. Dropping the future does not stop the delivery.
+    ///
+    /// Fails with [`Error::ClaimLost`] if the attempt was stopped.
+    pub fn finish(
+        mut self,
+        outcome: Outcome<R>,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
+        self.offer.end_input(outcome);
+        self.offer.end()
+    }
+
+    /// Returns the task to the queue, like dropping the claim. The future waits for that, and fails like [`finish`](Self::finish).
+    pub fn release(self) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
+        self.offer.end()
+    }
+
+    /// Returns the task to the queue as if the claim had expired, in the background. Call this if you have passed the task to
+    /// another process that no longer responds. A task that kills all such processes then fails in the end.
+    pub fn lose(self) {
+        self.offer.execution.end_otherwise(Ending::Lose);
+    }
+}

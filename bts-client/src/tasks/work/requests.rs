@@ -1,0 +1,171 @@
+//! Executes the requests of the scheduler.
+
+use std::future::ready;
+use std::pin::pin;
+use std::time::Duration;
+
+use bts_core::client::{Reserved, TakeCallback};
+use bts_core::ids::PublicKey;
+use bts_core::message::FoundVersion;
+use bts_core::template::{Origin, Pattern, Template};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::timeout;
+
+use super::context::Context;
+use super::scheduler::{Admitted, COUNTED_BY, Look, Search, Searched, Tidied, Tidy, Usage, key_in};
+use crate::access::now_ms;
+use crate::entries::TakeOutcome;
+use crate::error::Error;
+use crate::tasks::record::tuple::{self, Phase, Position, Stage, VERSION};
+use crate::tasks::store::{CONCURRENT, Queue, drops, is_temporary, junk, patiently, presence};
+use crate::tuple::Field;
+
+/// A full quota may hold up the report of a drop, which must not hold up the drop.
+const REPORT_TIME: Duration = Duration::from_secs(5);
+
+/// Returns the answer, with the versions that it has reserved.
+pub(super) async fn search(
+    worker: &Context,
+    search: Search,
+) -> Result<(Searched, Vec<FoundVersion>), Error> {
+    let queue = worker.queue();
+    let reserved = match search {
+        Search::Reserve {
+            count,
+            has_lost_a_race,
+        } => {
+            queue
+                .entries()
+                .reserve(claimable(worker), true, count, has_lost_a_race)
+                .await?
+        }
+        Search::ReserveFrom(sources) => Box::pin(reserve_from(worker, sources)).await?,
+        Search::ListWorkers => {
+            let workers = Box::pin(presence::list(&queue.space, Some(&queue.name))).await?;
+            let others = workers
+                .iter()
+                .filter(|other| other.name != worker.name && !other.is_failing);
+            let finished = others
+                .map(|other| other.finished)
+                .reduce(u64::saturating_add);
+            return Ok((Searched::Workers(finished), Vec::new()));
+        }
+    };
+    let answer = Searched::Reserved {
+        count: reserved.found.len(),
+        was_contended: reserved.was_contended,
+    };
+    Ok((answer, reserved.found))
+}
+
+pub(super) async fn tidy(worker: &Context, request: Tidy) -> Result<Tidied, Error> {
+    let queue = worker.queue();
+    match request {
+        Tidy::Count => Ok(Tidied::Counted(patiently(|| count(queue)).await?)),
+        Tidy::Survey => {
+            let (usage, submitters) = tokio::try_join!(count(queue), submitters(worker))?;
+            Ok(Tidied::Surveyed(usage, submitters))
+        }
+        Tidy::Drop {
+            queue: name,
+            results,
+        } => {
+            // After an interruption, the next count shows what is left to do.
+            let has_more = match drop_oldest(&Queue::new(&queue.space, &name), results).await {
+                Err(error) if is_temporary(&error) => true,
+                dropped => dropped?,
+            };
+            Ok(Tidied::Dropped { has_more })
+        }
+    }
+}
+
+pub(super) async fn look(worker: &Context, look: Look) -> Result<bool, Error> {
+    match look {
+        Look::Unfinished => {
+            worker
+                .queue()
+                .may_take_a_task(worker.in_scope(Position::Phase, Phase::Open))
+                .await
+        }
+        // The scheduler has heard of a task that the worker claims during the first look when the second one ends.
+        Look::Claimable => Ok(has_claimable(worker).await? || has_claimable(worker).await?),
+    }
+}
+
+fn claimable(worker: &Context) -> Template {
+    worker.in_scope(Position::Stage, Stage::Claimable)
+}
+
+async fn reserve_from(
+    worker: &Context,
+    sources: Vec<(PublicKey, Admitted)>,
+) -> Result<Reserved, Error> {
+    let queue = worker.queue();
+    for (submitter, admitted) in sources {
+        let mut source = claimable(worker).with_origin(Origin::Creator(submitter));
+        if admitted == Admitted::Own {
+            source = source.with_origin(Origin::Author(queue.me()));
+            source.patterns[Position::Submitter as usize] =
+                Pattern::Exact(Field::Bytes(submitter.0.into()));
+        }
+        let reserved = queue.entries().reserve(source, false, 1, false).await?;
+        if !reserved.found.is_empty() {
+            return Ok(reserved);
+        }
+    }
+    Ok(Reserved::default())
+}
+
+/// Counts only the tasks of which this client key is the author, so no other client can mislead the worker.
+async fn count(queue: &Queue) -> Result<Usage, Error> {
+    let all = tuple::template([(Position::Version, VERSION.into())]);
+    let own = all.with_origin(Origin::Author(queue.me()));
+    let by = COUNTED_BY.map(|position| position as u8).into();
+    Ok(Usage::of(&queue.entries().count(own, by).await?))
+}
+
+/// Returns the submitters that have claimable tasks.
+async fn submitters(worker: &Context) -> Result<Vec<PublicKey>, Error> {
+    let queue = worker.queue();
+    let by_submitter = [Position::Submitter as u8];
+    let verify = |found: &FoundVersion| queue.verify(found).map(drop);
+    let waiting = junk::count(queue.entries(), (claimable(worker), &by_submitter), verify).await?;
+    let keys = waiting
+        .iter()
+        .filter_map(|(values, _)| key_in(values.first()?));
+    Ok(keys.filter(|key| queue.admits(*key)).collect())
+}
+
+/// Reports and drops this many results. Returns false if there were fewer.
+async fn drop_oldest(queue: &Queue, results: u64) -> Result<bool, Error> {
+    let report = || timeout(REPORT_TIME, patiently(|| drops::report(queue, results)));
+    let reported = report().await;
+    let droppable = queue.work([(Position::Stage, Stage::Droppable.into())]);
+    let own = droppable.with_origin(Origin::Author(queue.me()));
+    // Workers that drop results at the same time would compete for the versions of a listing. Takes avoid each other.
+    let take = |_| {
+        queue
+            .entries()
+            .take(own.clone(), false, TakeCallback::any())
+    };
+    let takes = stream::iter(0..results).map(take);
+    let taken: Vec<_> = takes.buffer_unordered(CONCURRENT / 4).try_collect().await?;
+    match reported {
+        Ok(reported) => reported?,
+        Err(_) => report().await.unwrap_or(Ok(()))?,
+    }
+    Ok(!taken
+        .iter()
+        .any(|taken| matches!(taken, TakeOutcome::Absent)))
+}
+
+/// Returns whether the worker could claim a task that has not just been declined.
+async fn has_claimable(worker: &Context) -> Result<bool, Error> {
+    let queue = worker.queue();
+    let listed = queue.list(claimable(worker));
+    let mut offered = pin!(listed.try_filter(|stored| ready(queue.may_take(stored))));
+    // Declined tasks come last.
+    let first = offered.try_next().await?;
+    Ok(first.is_some_and(|stored| !stored.task.is_declined_at(now_ms())))
+}

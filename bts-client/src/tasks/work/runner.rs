@@ -1,0 +1,140 @@
+//! The one way to run an input, and its implementations for functions.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, mpsc};
+
+use tokio::sync::oneshot;
+use tracing::Span;
+
+use super::attempt::Attempt;
+use super::outcome::{Outcome, TaskOutput};
+
+/// Runs the inputs of one slot of a worker, one after the other. Pass it to [`Worker::run_with`](super::Worker::run_with).
+///
+/// Implement this for a slot that keeps something between its inputs, such as a process, a connection or a loaded model. The worker
+/// takes care of everything else: claims, batches, time limits, retries, files and logs. The example `interpreter` is a whole program.
+///
+/// ```
+/// use bts_client::tasks::{Attempt, Outcome, Runner};
+///
+/// /// Numbers the inputs of its slot.
+/// struct Counter(u64);
+///
+/// impl Runner<String, String> for Counter {
+///     async fn run(&mut self, input: String, _: &Attempt) -> Outcome<String> {
+///         self.0 += 1;
+///         Outcome::Done(format!("{}. {input}", self.0))
+///     }
+/// }
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (_cluster, space) = bts_cluster::playground().await?;
+/// let lines = space.tasks::<String, String>("lines");
+/// tokio::spawn(lines.worker().slots(1).run_with(|_slot| Counter(0)));
+/// assert_eq!(lines.push("first".to_owned()).await?.wait().await?, "1. first");
+/// # Ok(()) }
+/// ```
+pub trait Runner<T, R>: Send + 'static {
+    /// Waits until the runner can take an input, for example until its process has started. The slot claims no task before, and this
+    /// time counts against no time limit. The worker calls this before each input, and may drop the future when it no longer needs it.
+    fn ready(&mut self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Runs one input. A panic is a failed attempt.
+    ///
+    /// Once the attempt is [stopped](Attempt::stopped), clean up and return any outcome. The slot stays busy until then, and a worker that
+    /// was stopped keeps the task from other workers. But a worker that ends waits only for five seconds, and then drops the future.
+    fn run(&mut self, input: T, attempt: &Attempt) -> impl Future<Output = Outcome<R>> + Send;
+
+    /// Ends what the runner has started. The worker calls this last, unless its own future is dropped.
+    fn close(&mut self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+}
+
+/// Runs an async function, and drops its future when the attempt is stopped.
+pub(super) struct Function<F>(pub(super) Arc<F>);
+
+/// Runs a blocking function on a thread of its own. `spawn_blocking` is unsuitable, because tokio would wait for a blocked task when
+/// the process exits.
+pub(super) struct Blocking<F> {
+    function: Arc<F>,
+    /// The thread ends when this is dropped.
+    thread: Option<mpsc::Sender<Call>>,
+}
+
+type Call = Box<dyn FnOnce() + Send>;
+
+impl<T: Send, R, F, Fut> Runner<T, R> for Function<F>
+where
+    F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output: TaskOutput<R>> + Send,
+{
+    async fn run(&mut self, input: T, attempt: &Attempt) -> Outcome<R> {
+        tokio::select! {
+            biased;
+            () = attempt.stopped() => Outcome::Failed("stopped".into()),
+            output = self.0(input, attempt.clone()) => output.into_outcome(),
+        }
+    }
+}
+
+impl<F> Blocking<F> {
+    pub(super) fn new(function: Arc<F>) -> Self {
+        Self {
+            function,
+            thread: None,
+        }
+    }
+
+    fn thread(&mut self) -> std::io::Result<&mpsc::Sender<Call>> {
+        if let Some(thread) = self.thread.take() {
+            return Ok(self.thread.insert(thread));
+        }
+        let (thread, calls) = mpsc::channel::<Call>();
+        let runtime = tokio::runtime::Handle::current();
+        let serve = move || {
+            let _runtime = runtime.enter();
+            calls.into_iter().for_each(|call| call());
+        };
+        std::thread::Builder::new()
+            .name("bts-task".into())
+            .spawn(serve)?;
+        Ok(self.thread.insert(thread))
+    }
+}
+
+impl<T: Send + 'static, R: Send + 'static, F, O> Runner<T, R> for Blocking<F>
+where
+    F: Fn(T, Attempt) -> O + Send + Sync + 'static,
+    O: TaskOutput<R>,
+{
+    async fn run(&mut self, input: T, attempt: &Attempt) -> Outcome<R> {
+        let (sender, outcome) = oneshot::channel();
+        let function = Arc::clone(&self.function);
+        let attempt = attempt.clone();
+        let span = Span::current();
+        let call = move || {
+            let _span = span.enter();
+            let outcome =
+                catch_unwind(AssertUnwindSafe(|| function(input, attempt).into_outcome()));
+            let _ = sender.send(outcome.unwrap_or_else(|panic| panicked(&*panic)));
+        };
+        match self.thread() {
+            Ok(thread) => drop(thread.send(Box::new(call))),
+            Err(error) => return Outcome::Declined(format!("cannot start a thread: {error}")),
+        }
+        outcome.await.unwrap_or_else(|_| {
+            self.thread = None;
+            Outcome::Failed("the thread of the slot has ended".into())
+        })
+    }
+}
+
+pub(super) fn panicked<R>(panic: &(dyn Any + Send)) -> Outcome<R> {
+    let text = panic.downcast_ref::<&str>().copied();
+    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    Outcome::Failed(format!("panicked: {}", text.unwrap_or("(no message)")))
+}

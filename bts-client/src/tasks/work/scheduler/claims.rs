@@ -1,0 +1,224 @@
+//! What becomes of each claim: which slot it gets, when it starts, and whether its failure counts.
+
+use std::time::Duration;
+
+use super::events::{ClaimId, Effect, End, Mode, Ran, SlotId, Time, Won};
+use super::{Scheduler, Stage};
+
+/// How long a worker pauses when only declined tasks are left.
+const DECLINED_PAUSE: Duration = Duration::from_secs(1);
+/// A batch system signals a program and its worker in any order. So a worker records a failure only after it has lived on for as long
+/// as the attempt took, within these limits.
+const DOUBT_MIN: Duration = Duration::from_millis(100);
+const DOUBT_MAX: Duration = Duration::from_secs(1);
+
+impl Scheduler {
+    pub(super) fn on_won(&mut self, id: ClaimId, won: Won) {
+        self.pace.note_round_trip(won.round_trip);
+        let until = self.now + self.pace.patience();
+        if let Some(claim) = self.claims.get_mut(&id) {
+            claim.won = Some(won);
+            if let Stage::Taking { .. } = claim.stage {
+                claim.stage = Stage::Won { until };
+            }
+        }
+    }
+
+    pub(super) fn on_prepared(&mut self, id: ClaimId) {
+        let Some(Stage::Preparing { slot, since }) = self.stage(id) else {
+            return;
+        };
+        if self.alone.is_some() {
+            self.release(id, "another task runs alone");
+        } else if self.won(id).is_suspect {
+            self.alone = Some(id);
+            self.set_stage(id, Stage::Prepared { slot, since });
+        } else {
+            self.start(id, slot, since, "its input is at hand");
+        }
+    }
+
+    pub(super) fn on_ran(&mut self, id: ClaimId, ran: Ran) {
+        if ran == Ran::Declined && self.won(id).was_declined {
+            self.pause(DECLINED_PAUSE, "only declined tasks are left");
+        }
+        let Some(Stage::Running { since }) = self.stage(id) else {
+            return;
+        };
+        let took = self.now - since;
+        if ran != Ran::Declined {
+            self.looking.idle_since = self.now;
+        }
+        // Failures must not make a worker claim faster. Neither must large results, which wait in memory until they are uploaded.
+        if ran == Ran::SmallSuccess && self.has_own_slots {
+            self.pace.note_success(self.now, took);
+        } else {
+            self.pace.reset();
+        }
+        if ran != Ran::Failure {
+            return self.set_stage(id, Stage::Recording);
+        }
+        self.health.note_failure();
+        self.claims
+            .entry(id)
+            .and_modify(|claim| claim.has_failed = true);
+        let doubt = if self.has_own_slots {
+            took.clamp(DOUBT_MIN, DOUBT_MAX)
+        } else {
+            Duration::ZERO
+        };
+        self.set_stage(
+            id,
+            Stage::Failed {
+                until: self.now + doubt,
+            },
+        );
+    }
+
+    pub(super) fn on_ended(&mut self, id: ClaimId, end: End) {
+        let Some(mut claim) = self.claims.remove(&id) else {
+            return;
+        };
+        self.alone.take_if(|alone| *alone == id);
+        if let Some(slot) = claim.stage.slot() {
+            self.free_slots.push_front(slot);
+        } else if let Stage::Running { .. } = claim.stage {
+            self.looking.idle_since = self.now;
+        }
+        self.searching.has_lost_a_race |= end.has_lost_a_race;
+        self.worked.finished += end.worked.finished;
+        self.worked.failed += end.worked.failed;
+        self.worked.lost += end.worked.lost;
+        if end.worked.finished > 0 {
+            self.health.note_success();
+        } else if end.worked.failed > 0 && !claim.has_failed {
+            self.health.note_failure();
+        }
+        // A program that claims by itself learns the errors of a started task from its claim.
+        if let Some(error) = end
+            .error
+            .filter(|_| self.has_own_slots || !claim.stage.is_at_risk())
+        {
+            self.fail(error);
+        }
+        if end.size.is_some_and(|size| self.room.add(id, size)) {
+            claim.stage = Stage::Counting;
+            self.claims.insert(id, claim);
+        }
+    }
+
+    pub(super) fn on_slot_gone(&mut self, slot: SlotId) {
+        if let Some(id) = self.ids(|stage| stage.slot() == Some(slot)).pop() {
+            self.release(id, "its slot no longer waits");
+        }
+        self.free_slots.retain(|free| *free != slot);
+        self.release_surplus("no slot waits for it");
+    }
+
+    /// Returns the newest of the tasks for which neither a slot waits nor the worker claims ahead.
+    pub(super) fn release_surplus(&mut self, reason: &'static str) {
+        let places = self.usable_slots() + self.ahead();
+        for id in self.ids(Stage::lacks_slot).into_iter().skip(places) {
+            self.release(id, reason);
+        }
+    }
+
+    /// Gives the free slots to the oldest claims. A slot stays free for one that is not won yet, so that tasks keep their order.
+    pub(super) fn assign_slots(&mut self) {
+        for id in self
+            .ids(Stage::lacks_slot)
+            .into_iter()
+            .take(self.usable_slots())
+        {
+            if let Some(Stage::Won { .. }) = self.stage(id)
+                && let Some(slot) = self.free_slots.pop_front()
+            {
+                self.set_stage(
+                    id,
+                    Stage::Preparing {
+                        slot,
+                        since: self.now,
+                    },
+                );
+                self.emit(Effect::Prepare(id), "it has a slot");
+            }
+        }
+    }
+
+    /// Applies the rules that depend on the time, or on other claims.
+    pub(super) fn review_claims(&mut self) {
+        let is_limited = self.room.is_limited(0);
+        let stages = self.claims.iter().map(|(id, claim)| (*id, claim.stage));
+        for (id, stage) in Vec::from_iter(stages) {
+            match stage {
+                // Such a claim may wait for quota, and must not keep the worker from the tasks of other submitters.
+                Stage::Taking { assumes_room: true } if is_limited => {
+                    self.release(id, "a submitter lacks room")
+                }
+                Stage::Won { until } if self.has_come(until) => {
+                    self.release(id, "no slot has become free in time")
+                }
+                // A suspect must not share the blame for a crash with a task whose outcome is not recorded yet.
+                Stage::Prepared { slot, since } if self.count(Stage::is_at_risk) == 0 => {
+                    self.start(
+                        id,
+                        slot,
+                        since,
+                        "it may kill workers, and no other task runs now",
+                    );
+                }
+                Stage::Failed { .. } if self.mode >= Mode::Stopping => {
+                    self.set_stage(id, Stage::Recording);
+                    self.emit(
+                        Effect::Forgive(id),
+                        "it may have got the same signal as its worker",
+                    );
+                }
+                Stage::Failed { until } if self.has_come(until) => {
+                    self.set_stage(id, Stage::Recording);
+                    self.emit(Effect::Record(id), "it has failed, and its worker lives on");
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn start(&mut self, id: ClaimId, slot: SlotId, since: Time, reason: &'static str) {
+        self.set_stage(id, Stage::Running { since });
+        self.emit(Effect::Start(id, slot), reason);
+    }
+
+    fn release(&mut self, id: ClaimId, reason: &'static str) {
+        if let Some(slot) = self.stage(id).and_then(Stage::slot) {
+            self.free_slots.push_front(slot);
+        }
+        self.alone.take_if(|alone| *alone == id);
+        self.set_stage(id, Stage::Releasing);
+        self.emit(Effect::Release(id), reason);
+    }
+
+    fn ids(&self, is_chosen: impl Fn(Stage) -> bool) -> Vec<ClaimId> {
+        let chosen = self
+            .claims
+            .iter()
+            .filter(|(_, claim)| is_chosen(claim.stage));
+        chosen.map(|(id, _)| *id).collect()
+    }
+
+    fn stage(&self, id: ClaimId) -> Option<Stage> {
+        self.claims.get(&id).map(|claim| claim.stage)
+    }
+
+    fn set_stage(&mut self, id: ClaimId, stage: Stage) {
+        self.claims
+            .entry(id)
+            .and_modify(|claim| claim.stage = stage);
+    }
+
+    fn won(&self, id: ClaimId) -> Won {
+        self.claims
+            .get(&id)
+            .and_then(|claim| claim.won)
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,90 @@
+//! When a worker ends: because it is stopped, its queue is empty, or it is idle.
+
+use std::time::Duration;
+
+use super::Scheduler;
+use super::events::{Effect, Look, Mode};
+use crate::error::Error;
+
+/// Shortest and longest pause between two looks at the queue.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+impl Scheduler {
+    pub(super) fn on_stop(&mut self) {
+        if self.mode >= Mode::Stopping {
+            return self.enter(Mode::Stopped, "the program has stopped it twice");
+        }
+        self.grace_ends = self.now.saturating_add(self.settings.grace);
+        self.enter(Mode::Stopping, "the program has stopped it");
+    }
+
+    pub(super) fn on_looked(&mut self, answer: Result<bool, Error>) {
+        let Some((look, idle_since)) = self.looking.current.take() else {
+            return;
+        };
+        let has_stayed_idle = !self.holds_a_task() && self.looking.idle_since == idle_since;
+        match (answer, look) {
+            (Err(error), _) => self.fail(error),
+            (Ok(false), Look::Unfinished) => self.enter(Mode::Finishing, "all tasks have finished"),
+            (Ok(false), Look::Claimable) if has_stayed_idle => {
+                self.enter(Mode::Finishing, "it is idle, and no task waits")
+            }
+            (Ok(_), _) => {
+                self.looking.pause = (2 * self.looking.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+                self.looking.next_at = self.now + self.looking.pause;
+            }
+        }
+    }
+
+    pub(super) fn plan_end(&mut self) {
+        let mode = self.mode;
+        match mode {
+            Mode::Working if self.has_own_slots => self.look(),
+            Mode::Working | Mode::Ended => {}
+            _ if self.claims.is_empty() => self.enter(Mode::Ended, "it holds no claim"),
+            Mode::Stopping if self.has_come(self.grace_ends) => {
+                self.enter(Mode::Stopped, "the grace period is over")
+            }
+            Mode::Finishing | Mode::Stopping | Mode::Stopped => {}
+        }
+    }
+
+    pub(super) fn enter(&mut self, mode: Mode, reason: &'static str) {
+        if mode > self.mode {
+            self.mode = mode;
+            self.emit(Effect::Enter(mode), reason);
+            self.release_surplus("the worker is ending");
+        }
+    }
+
+    /// Asks the replicas whether the worker is still needed. The time alone proves nothing, because the worker may have slept, or the
+    /// cluster may have been down.
+    fn look(&mut self) {
+        if self.holds_a_task() {
+            self.looking.pause = Duration::ZERO;
+            self.looking.next_at = self.now + PAUSE_MIN;
+            return;
+        }
+        let idle_since = self.looking.idle_since;
+        let idle_at = self
+            .settings
+            .idle_timeout
+            .map(|timeout| idle_since.saturating_add(timeout));
+        let (look, reason) = if idle_at.is_some_and(|time| self.has_come(time)) {
+            (Look::Claimable, "it has run no task for a while")
+        } else if self.settings.until_empty {
+            (Look::Unfinished, "it is to end with its queue")
+        } else {
+            return;
+        };
+        if self.looking.current.is_none() && self.has_come(self.looking.next_at) {
+            self.looking.current = Some((look, idle_since));
+            self.emit(Effect::Look(look), reason);
+        }
+    }
+
+    fn holds_a_task(&self) -> bool {
+        self.claims.values().any(|claim| claim.won.is_some())
+    }
+}

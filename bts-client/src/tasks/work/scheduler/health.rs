@@ -1,0 +1,87 @@
+//! Whether a worker's host seems broken. Its tasks would fail fast, so it would use up the attempts of all. Such a worker pauses before
+//! each search, if another one is not failing.
+
+use std::time::Duration;
+
+use super::events::Time;
+use crate::tasks::record::doubled;
+
+/// After this many failed attempts in a row, a worker may be broken.
+const FAILURES_OF_BROKEN: u32 = 3;
+/// The pause doubles up to a limit, which is higher once the others have finished tasks meanwhile.
+const PAUSE_MS: u64 = 250;
+const PAUSE_MAX_MS: u64 = 5_000;
+const PROVEN_PAUSE_MAX_MS: u64 = 60_000;
+/// How often a worker that pauses checks that the reason remains.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    /// The attempts that have failed since the last success.
+    failures: u32,
+    /// How many inputs the other workers had finished when this one first looked.
+    finished_by_others: Option<u64>,
+    /// When the pause before the next search began.
+    pausing_since: Option<Time>,
+    /// Whether the end of this pause is settled.
+    has_asked: bool,
+}
+
+impl Health {
+    pub(super) fn is_failing(&self) -> bool {
+        self.failures >= FAILURES_OF_BROKEN
+    }
+
+    /// Returns whether the worker must ask how the others fare before it searches.
+    pub(super) fn must_ask(&self) -> bool {
+        self.is_failing() && !self.has_asked
+    }
+
+    pub(super) fn note_success(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(super) fn note_failure(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    pub(super) fn note_search(&mut self) {
+        self.pausing_since = None;
+        self.has_asked = false;
+    }
+
+    /// Returns how long the worker pauses, before it searches or asks again.
+    pub(super) fn on_workers(&mut self, now: Time, finished_by_others: Option<u64>) -> Duration {
+        let since = *self.pausing_since.get_or_insert(now);
+        let pause = finished_by_others.map_or(Duration::ZERO, |finished| self.pause(finished));
+        let left = pause.saturating_sub(now - since);
+        self.has_asked = left <= CHECK_EVERY;
+        left.min(CHECK_EVERY)
+    }
+
+    fn pause(&mut self, finished_by_others: u64) -> Duration {
+        let at_first = *self.finished_by_others.get_or_insert(finished_by_others);
+        let max_ms = if finished_by_others > at_first {
+            PROVEN_PAUSE_MAX_MS
+        } else {
+            PAUSE_MAX_MS
+        };
+        let doublings = self.failures.saturating_sub(FAILURES_OF_BROKEN);
+        Duration::from_millis(doubled(PAUSE_MS, doublings, max_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failing_worker_pauses_long_only_if_others_succeed() {
+        let mut health = Health {
+            failures: 99,
+            ..Health::default()
+        };
+        let pauses = [7, 7, 8].map(|finished| health.pause(finished).as_secs());
+        assert_eq!(pauses, [5, 5, 60]);
+    }
+}

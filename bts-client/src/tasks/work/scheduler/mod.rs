@@ -1,0 +1,306 @@
+//! The scheduler: the whole policy of a worker, as a state machine without I/O, clock or lock. docs/tasks.md has its table.
+//!
+//! The driver passes events to [`Scheduler::handle`], and then executes the result of [`Scheduler::plan`].
+//!
+//! | module | contents |
+//! |---|---|
+//! | `events` | the inputs and outputs |
+//! | `pace`, `health`, `room`, `usage` | how far to claim ahead, whether the host seems broken, and how much of the quota is left |
+//! | `search`, `claims`, `ending` | the rules: when to look for tasks, what becomes of each claim, and when to end |
+
+mod claims;
+mod ending;
+mod events;
+mod health;
+mod pace;
+mod room;
+mod search;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bts_core::ids::PublicKey;
+use rand::rngs::StdRng;
+
+pub use events::Worked;
+pub(crate) use events::{
+    ClaimId, Effect, End, Event, Look, Mode, Plan, Ran, Search, Searched, Settings, SlotId, Tidied,
+    Tidy, Time, Won,
+};
+use health::Health;
+use pace::Pace;
+use room::{Next, Room};
+pub(crate) use usage::{Admitted, COUNTED_BY, Usage, key_in};
+
+use crate::error::Error;
+
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    settings: Settings,
+    now: Time,
+    random: StdRng,
+    plan: Plan,
+    mode: Mode,
+    /// See [`Event::Run`].
+    has_own_slots: bool,
+    /// The slots that wait for a task, the longest waiting first.
+    free_slots: VecDeque<SlotId>,
+    claims: BTreeMap<ClaimId, Claim>,
+    next_claim: u64,
+    /// The task that runs alone, or is the next to do so.
+    alone: Option<ClaimId>,
+    searching: Searching,
+    looking: Looking,
+    grace_ends: Time,
+    pace: Pace,
+    health: Health,
+    room: Room,
+    worked: Worked,
+    error: Option<Error>,
+}
+
+/// What others see of a worker.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) worked: Worked,
+    pub(crate) is_failing: bool,
+    /// The submitters whose tasks wait for room.
+    pub(crate) full_for: Vec<PublicKey>,
+    /// The quota for tuples in bytes, or 0 before the first count.
+    pub(crate) quota: u64,
+    /// The latest error. It ends a worker with its own slots.
+    pub(crate) error: Option<Error>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    stage: Stage,
+    won: Option<Won>,
+    /// Whether the worker's health already reflects a failure of this task.
+    has_failed: bool,
+}
+
+/// A claim passes these stages in this order, but may skip some.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The replicas vote. If room is *assumed*, the latest count has shown room for all submitters.
+    Taking {
+        assumes_room: bool,
+    },
+    /// Waits for a slot until this time.
+    Won {
+        until: Time,
+    },
+    Preparing {
+        slot: SlotId,
+        since: Time,
+    },
+    /// A suspect waits until no other task runs.
+    Prepared {
+        slot: SlotId,
+        since: Time,
+    },
+    Running {
+        since: Time,
+    },
+    /// Waits until this time whether the worker is stopped too.
+    Failed {
+        until: Time,
+    },
+    Recording,
+    Releasing,
+    /// Has ended, but holds up further claims until the worker has counted what it costs.
+    Counting,
+}
+
+#[derive(Debug, Default)]
+struct Searching {
+    /// The search that runs, and when it began.
+    current: Option<(Search, Time)>,
+    /// No search begins before this time, for this reason.
+    paused: (Time, &'static str),
+    /// The number of recent searches that were contended.
+    contended: u32,
+    /// Whether another client has taken a reserved task since the last search began.
+    has_lost_a_race: bool,
+}
+
+/// Finds out whether the worker is still needed.
+#[derive(Debug, Default)]
+struct Looking {
+    /// The look that runs, with the value of `idle_since` at its start.
+    current: Option<(Look, Time)>,
+    next_at: Time,
+    pause: Duration,
+    /// When the latest attempt has ended.
+    idle_since: Time,
+}
+
+impl Scheduler {
+    pub(crate) fn new(queue: &str, settings: Settings, random: StdRng) -> Self {
+        Self {
+            settings,
+            now: Time::ZERO,
+            random,
+            plan: Plan::default(),
+            mode: Mode::Working,
+            has_own_slots: false,
+            free_slots: VecDeque::new(),
+            claims: BTreeMap::new(),
+            next_claim: 0,
+            alone: None,
+            searching: Searching::default(),
+            looking: Looking::default(),
+            grace_ends: Time::MAX,
+            pace: Pace::new(settings.slots),
+            health: Health::default(),
+            room: Room::new(queue, settings.results_max),
+            worked: Worked::default(),
+            error: None,
+        }
+    }
+
+    pub(crate) fn handle(&mut self, now: Time, event: Event) {
+        self.now = now;
+        match event {
+            Event::Run => {
+                self.has_own_slots = true;
+                self.looking.idle_since = now;
+                self.error = None;
+            }
+            Event::Stop => self.on_stop(),
+            Event::Abandon => self.enter(Mode::Finishing, "the program has dropped the worker"),
+            Event::SlotFree(slot) => self.free_slots.push_back(slot),
+            Event::SlotGone(slot) => self.on_slot_gone(slot),
+            Event::Searched(answer) => self.on_searched(answer),
+            Event::Tidied(answer) => self.on_tidied(answer),
+            Event::Looked(answer) => self.on_looked(answer),
+            Event::Won(claim, won) => self.on_won(claim, won),
+            Event::Prepared(claim) => self.on_prepared(claim),
+            Event::Ran(claim, ran) => self.on_ran(claim, ran),
+            Event::Ended(claim, end) => self.on_ended(claim, end),
+        }
+    }
+
+    /// Returns the effects of the events since the last plan, and of the time that has passed.
+    pub(crate) fn plan(&mut self, now: Time) -> Plan {
+        self.now = now;
+        self.assign_slots();
+        self.review_claims();
+        self.plan.waits_because = self.search().err();
+        if let Some(request) = self.room.next_request() {
+            self.emit(
+                Effect::Tidy(request),
+                "the worker must know what is left of its quota",
+            );
+        }
+        self.plan_end();
+        std::mem::take(&mut self.plan)
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        Report {
+            worked: self.worked,
+            is_failing: self.health.is_failing(),
+            full_for: self.room.full_for(),
+            quota: self.room.quota(),
+            error: self.error.clone(),
+        }
+    }
+
+    fn on_tidied(&mut self, answer: Result<Tidied, Error>) {
+        let next = match answer {
+            Ok(answer) => self.room.on_answer(self.now, answer),
+            Err(error) => {
+                if self.room.is_awaited() {
+                    self.fail(error);
+                }
+                self.room.give_up()
+            }
+        };
+        match next {
+            Next::Ask(request) => {
+                self.emit(Effect::Tidy(request), "the worker keeps too many results")
+            }
+            Next::Done(counted) => self.claims.retain(|claim, _| !counted.contains(claim)),
+        }
+    }
+
+    /// Ends a worker with its own slots. Otherwise tells the slots that wait.
+    fn fail(&mut self, error: Error) {
+        if self.has_own_slots {
+            self.error.get_or_insert(error);
+            return self.enter(Mode::Stopped, "a request has failed");
+        }
+        self.error = Some(error);
+        while let Some(slot) = self.free_slots.pop_front() {
+            self.emit(Effect::Refuse(slot), "a request has failed");
+        }
+    }
+
+    fn emit(&mut self, effect: Effect, reason: &'static str) {
+        self.plan.effects.push((effect, reason));
+    }
+
+    /// Returns whether a time has come. Otherwise asks for a plan at this time.
+    fn has_come(&mut self, time: Time) -> bool {
+        if time > self.now {
+            self.plan.wake_at = Some(self.plan.wake_at.map_or(time, |earlier| earlier.min(time)));
+        }
+        time <= self.now
+    }
+
+    fn count(&self, is_counted: impl Fn(Stage) -> bool) -> usize {
+        self.claims
+            .values()
+            .filter(|claim| is_counted(claim.stage))
+            .count()
+    }
+
+    /// Returns how many tasks the worker holds besides those that its slots wait for.
+    fn ahead(&self) -> usize {
+        if self.mode != Mode::Working {
+            return 0;
+        }
+        self.pace.ahead(self.now).min(self.room.ahead_max())
+    }
+
+    /// Returns how many slots may get a task now. A slot does not wait while its outcome is recorded, but it runs only one task
+    /// further than the worker claims ahead.
+    fn usable_slots(&self) -> usize {
+        let unrecorded_max = self.settings.slots.saturating_mul(1 + self.ahead());
+        let is_behind = self.has_own_slots && self.count(Stage::is_unrecorded) > unrecorded_max;
+        if self.mode != Mode::Working || is_behind {
+            return 0;
+        }
+        self.free_slots.len()
+    }
+}
+
+impl Stage {
+    fn lacks_slot(self) -> bool {
+        matches!(self, Self::Taking { .. } | Self::Won { .. })
+    }
+
+    fn slot(self) -> Option<SlotId> {
+        match self {
+            Self::Preparing { slot, .. } | Self::Prepared { slot, .. } => Some(slot),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a crash of the worker would count against the task.
+    fn is_at_risk(self) -> bool {
+        matches!(
+            self,
+            Self::Running { .. } | Self::Failed { .. } | Self::Recording
+        )
+    }
+
+    fn is_unrecorded(self) -> bool {
+        matches!(self, Self::Failed { .. } | Self::Recording | Self::Counting)
+    }
+}

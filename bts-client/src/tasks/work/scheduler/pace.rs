@@ -1,0 +1,120 @@
+//! How many tasks a worker claims *ahead*, besides one for each free slot.
+//!
+//! While its tasks are *short*, it claims as many as its slots have lately needed for two round trips, which is the time to search and to
+//! claim. Each short task raises this number by at most one, so it doubles with each batch, like the window of TCP in slow start.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bts_core::limits::RESERVED_AT_ONCE_MAX;
+
+use super::events::Time;
+
+/// The time to get new tasks, in round trips.
+const LEAD_ROUND_TRIPS: u32 = 2;
+/// A task is short if it takes less than the time to get new tasks, or than this.
+const SHORT_MIN: Duration = Duration::from_millis(50);
+/// A claim waits for a slot for the time to get new tasks, or for this time.
+const PATIENCE_MIN: Duration = Duration::from_millis(200);
+/// Short tasks no longer count when none has finished for this many times that wait.
+const STALE_FACTOR: u32 = 2;
+/// A claim that takes longer has met an outage, which says nothing about the next one.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    slots: u32,
+    /// The durations of the latest short tasks, the oldest first.
+    short_tasks: VecDeque<Duration>,
+    /// When the latest of them has finished, or a later pause of the worker ends.
+    fresh_at: Time,
+    round_trip: Duration,
+}
+
+impl Pace {
+    pub(super) fn new(slots: usize) -> Self {
+        Self {
+            slots: slots.try_into().unwrap_or(u32::MAX),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn ahead(&self, now: Time) -> usize {
+        if now < self.stale_at() {
+            self.short_tasks.len()
+        } else {
+            0
+        }
+    }
+
+    /// Returns when the short tasks no longer count.
+    pub(super) fn stale_at(&self) -> Time {
+        self.fresh_at + STALE_FACTOR * self.patience()
+    }
+
+    /// Returns how long a claim waits for a slot.
+    pub(super) fn patience(&self) -> Duration {
+        PATIENCE_MIN.max(LEAD_ROUND_TRIPS * self.round_trip)
+    }
+
+    /// Returns whether the latest tasks were short, however long ago that was.
+    pub(super) fn has_short_tasks(&self) -> bool {
+        !self.short_tasks.is_empty()
+    }
+
+    pub(super) fn note_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip.min(ROUND_TRIP_MAX);
+    }
+
+    /// A pause of the worker says nothing about the tasks, so they still count afterwards.
+    pub(super) fn note_pause(&mut self, now: Time, pause: Duration) {
+        if self.ahead(now) > 0 {
+            self.fresh_at = self.fresh_at.max(now + pause);
+        }
+    }
+
+    /// Notes that a task has succeeded after this time in its slot.
+    pub(super) fn note_success(&mut self, now: Time, took: Duration) {
+        let lead = SHORT_MIN.max(LEAD_ROUND_TRIPS * self.round_trip);
+        if took >= lead || self.ahead(now) == 0 {
+            self.reset();
+        }
+        if took >= lead {
+            return;
+        }
+        self.short_tasks.push_back(took);
+        while self.short_tasks.len() > RESERVED_AT_ONCE_MAX
+            || self.short_tasks.iter().sum::<Duration>() > lead * self.slots
+        {
+            self.short_tasks.pop_front();
+        }
+        self.fresh_at = self.fresh_at.max(now);
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.short_tasks.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn only_recent_short_tasks_are_claimed_ahead() {
+        let mut pace = Pace::new(2);
+        let mut after = |now: u32, tasks: usize, took: u32| {
+            (0..tasks).for_each(|_| pace.note_success(now * MS, took * MS));
+            pace.ahead(now * MS)
+        };
+        assert_eq!(after(0, 3, 1), 3);
+        assert_eq!(after(0, 100, 1), 64);
+        assert_eq!(after(0, 100, 10), 10, "two slots need these for 50 ms");
+        assert_eq!(after(0, 1, 50), 0, "the task was long");
+        assert_eq!(after(0, 3, 1), 3);
+        assert_eq!(after(400, 0, 1), 0, "nothing has finished lately");
+        assert_eq!(after(400, 1, 1), 1);
+    }
+}

@@ -1,0 +1,200 @@
+//! Keeps a worker within its quota. It counts again after it has added some tasks, and then drops the oldest results that nobody has
+//! asked to keep, if there are too many. `usage.rs` says which submitters have room.
+
+use std::time::Duration;
+
+use bts_core::ids::PublicKey;
+
+use super::events::{ClaimId, Tidied, Tidy, Time};
+use super::usage::{Admitted, Usage};
+
+/// A worker counts again when it has added this part of its quota or of the number of results, or [`ADDED_MAX`] tasks.
+const QUOTA_DIVISOR: u64 = 48;
+const RESULTS_DIVISOR: u64 = 16;
+const ADDED_MAX: u64 = 256;
+/// About the most that a task and its result use of a quota, without large values.
+const TASK_BYTES_MAX: u64 = 40 << 10;
+/// A worker drops this part of the excess before it counts again, because other workers may be dropping results too.
+const EXCESS_DIVISOR: u64 = 3;
+/// A worker stops after it has found a small excess this often, because other workers may keep adding results.
+const SMALL_DROPS_MAX: u32 = 3;
+/// How often a worker that lacks room looks for tasks, and for new room.
+pub(super) const SURVEY_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    queue: String,
+    results_max: u64,
+    /// `None` before the first count.
+    usage: Option<Usage>,
+    /// What the worker has written since a count last became due.
+    added_tasks: u64,
+    added_bytes: u64,
+    /// The claims that have made a count due.
+    due: Vec<ClaimId>,
+    /// Whether a search waits for a count.
+    is_awaited: bool,
+    /// The submitters that seemed to have claimable tasks at this time.
+    submitters: Option<(Time, Vec<PublicKey>)>,
+    round: Option<Round>,
+}
+
+/// Counts and drops in turns.
+#[derive(Debug, Default)]
+struct Round {
+    /// The claims that wait for this round. Without any, it drops nothing.
+    claims: Vec<ClaimId>,
+    small_drops: u32,
+    is_last_drop: bool,
+}
+
+/// How a round goes on.
+#[derive(Debug)]
+pub(super) enum Next {
+    Ask(Tidy),
+    /// It has ended, and these claims no longer wait.
+    Done(Vec<ClaimId>),
+}
+
+impl Room {
+    pub(super) fn new(queue: &str, results_max: u64) -> Self {
+        Self {
+            queue: queue.into(),
+            results_max,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_known(&self) -> bool {
+        self.usage.is_some()
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Returns whether some submitter would lack room once this many claims have delivered their results.
+    pub(super) fn is_limited(&self, claims: u64) -> bool {
+        self.usage
+            .as_ref()
+            .is_some_and(|usage| usage.is_limited(claims))
+    }
+
+    pub(super) fn full_for(&self) -> Vec<PublicKey> {
+        self.usage
+            .iter()
+            .flat_map(|usage| usage.full_for(0))
+            .collect()
+    }
+
+    pub(super) fn quota(&self) -> u64 {
+        self.usage.as_ref().map_or(0, |usage| usage.quota)
+    }
+
+    /// Returns how many tasks of any size the worker may claim ahead. They use no more than it may add between two counts.
+    pub(super) fn ahead_max(&self) -> usize {
+        let tasks = self.quota() / QUOTA_DIVISOR / TASK_BYTES_MAX;
+        tasks.try_into().unwrap_or(usize::MAX)
+    }
+
+    /// Returns the submitters that have claimable tasks and room, besides the results of this many claims. Returns `None` if the worker
+    /// must count first, which it then does.
+    pub(super) fn sources(&mut self, now: Time, claims: u64) -> Option<Vec<(PublicKey, Admitted)>> {
+        self.submitters.take_if(|(at, _)| now >= *at + SURVEY_EVERY);
+        self.is_awaited = self.submitters.is_none();
+        let (usage, (_, submitters)) = self.usage.as_ref().zip(self.submitters.as_ref())?;
+        let all = submitters
+            .iter()
+            .map(|key| (*key, usage.admitted(key, claims)));
+        Some(
+            all.filter(|(_, admitted)| *admitted != Admitted::Nothing)
+                .collect(),
+        )
+    }
+
+    /// Notes that a claim has left a task of this size. Returns whether the claim now waits for a count.
+    pub(super) fn add(&mut self, claim: ClaimId, bytes: u64) -> bool {
+        self.added_tasks += 1;
+        self.added_bytes += bytes;
+        let is_due = self.added_bytes >= self.quota() / QUOTA_DIVISOR
+            || self.added_tasks >= self.added_max();
+        if is_due {
+            self.added_tasks = 0;
+            self.added_bytes = 0;
+            self.due.push(claim);
+        }
+        is_due
+    }
+
+    /// Begins a round, if one is needed and none runs.
+    pub(super) fn next_request(&mut self) -> Option<Tidy> {
+        if self.round.is_some() || (self.due.is_empty() && !self.is_awaited) {
+            return None;
+        }
+        self.round = Some(Round {
+            claims: std::mem::take(&mut self.due),
+            ..Round::default()
+        });
+        Some(if self.is_awaited && self.is_known() {
+            Tidy::Survey
+        } else {
+            Tidy::Count
+        })
+    }
+
+    pub(super) fn on_answer(&mut self, now: Time, answer: Tidied) -> Next {
+        let request = match answer {
+            Tidied::Counted(usage) => {
+                self.is_awaited &= self.is_known();
+                self.on_usage(usage)
+            }
+            Tidied::Surveyed(usage, submitters) => {
+                self.is_awaited = false;
+                self.submitters = Some((now, submitters));
+                self.on_usage(usage)
+            }
+            Tidied::Dropped { has_more } => {
+                let goes_on = self.round.as_ref().is_some_and(|round| !round.is_last_drop);
+                (has_more && goes_on).then_some(Tidy::Count)
+            }
+        };
+        request.map_or_else(|| self.end_round(), Next::Ask)
+    }
+
+    /// Ends the round after an error.
+    pub(super) fn give_up(&mut self) -> Next {
+        self.is_awaited = false;
+        self.end_round()
+    }
+
+    /// Returns the results to drop, if there are too many.
+    fn on_usage(&mut self, usage: Usage) -> Option<Tidy> {
+        let small = EXCESS_DIVISOR.max(self.added_max() / EXCESS_DIVISOR);
+        let usage = self.usage.insert(usage);
+        let round = self
+            .round
+            .as_mut()
+            .filter(|round| !round.claims.is_empty())?;
+        let (queue, excess) = usage.excess(&self.queue, self.results_max)?;
+        round.small_drops += u32::from(excess < small);
+        // A count may not show the latest takes yet, so another drop would take too many of this queue's results.
+        let drops_max = if queue == self.queue {
+            1
+        } else {
+            SMALL_DROPS_MAX
+        };
+        round.is_last_drop = round.small_drops >= drops_max;
+        Some(Tidy::Drop {
+            queue: queue.into(),
+            results: excess.div_ceil(EXCESS_DIVISOR).min(ADDED_MAX),
+        })
+    }
+
+    fn end_round(&mut self) -> Next {
+        Next::Done(self.round.take().unwrap_or_default().claims)
+    }
+
+    fn added_max(&self) -> u64 {
+        ADDED_MAX.min(self.results_max / RESULTS_DIVISOR)
+    }
+}

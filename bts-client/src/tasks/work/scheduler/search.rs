@@ -1,0 +1,184 @@
+//! When a worker looks for tasks, and how many it claims. The claims of one search leave together, so they share a signature, packets
+//! and disk syncs.
+
+use std::time::Duration;
+
+use bts_core::limits::RESERVED_AT_ONCE_MAX;
+use rand::RngExt;
+use rand::seq::SliceRandom;
+
+use super::events::{ClaimId, Effect, Mode, Search, Searched, Time};
+use super::room::SURVEY_EVERY;
+use super::{Claim, Scheduler, Stage};
+use crate::error::Error;
+
+/// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter. It pauses for this time, so that
+/// the next search finds more.
+const GATHER: Duration = Duration::from_millis(20);
+/// Workers with short tasks wait for the cluster, so competing for tasks only slows all of them down. They back off instead: for about
+/// the time of the contended search, doubled for each one before it.
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+/// Number of submitters among which a worker that lacks room chooses at once.
+const SUBMITTERS_MAX: usize = 16;
+
+impl Scheduler {
+    /// Begins a search, unless one runs. Otherwise returns why the worker waits.
+    pub(super) fn search(&mut self) -> Result<(), &'static str> {
+        if self.ahead() > 0 {
+            self.has_come(self.pace.stale_at());
+        }
+        self.cancel_useless_search();
+        if self.searching.current.is_some() {
+            return Ok(());
+        }
+        let count = self.wanted()?;
+        // Waiting until half of the tasks ahead are used up makes claims come in batches.
+        if self.count(Stage::lacks_slot) > self.usable_slots() + self.ahead() / 2 {
+            return Err("it has enough tasks");
+        }
+        let (paused_until, reason) = self.searching.paused;
+        if !self.has_come(paused_until) {
+            return Err(reason);
+        }
+        let (search, reason) = self.next_search(count)?;
+        if search != Search::ListWorkers {
+            self.health.note_search();
+        }
+        self.searching.current = Some((search.clone(), self.now));
+        self.emit(Effect::Search(search), reason);
+        Ok(())
+    }
+
+    pub(super) fn on_searched(&mut self, answer: Result<Searched, Error>) {
+        let Some((search, began)) = self.searching.current.take() else {
+            return;
+        };
+        match answer {
+            Ok(Searched::Reserved {
+                count,
+                was_contended,
+            }) => {
+                self.claim(count, matches!(search, Search::Reserve { .. }));
+                self.pause_after(&search, began, count, was_contended);
+            }
+            Ok(Searched::Workers(finished)) => {
+                let pause = self.health.on_workers(self.now, finished);
+                self.pause(pause, "all its attempts fail, so other workers go first");
+            }
+            Err(error) => self.fail(error),
+        }
+    }
+
+    pub(super) fn pause(&mut self, pause: Duration, reason: &'static str) {
+        self.searching.paused = self.searching.paused.max((self.now + pause, reason));
+    }
+
+    /// Returns how many further tasks the worker should claim, or why it should claim none.
+    fn wanted(&self) -> Result<usize, &'static str> {
+        let places = self.usable_slots() + self.ahead();
+        match places.saturating_sub(self.count(Stage::lacks_slot)) {
+            _ if self.mode != Mode::Working => Err("it is ending"),
+            _ if self.alone.is_some() => Err("a task runs alone"),
+            0 if self.usable_slots() < self.free_slots.len() => {
+                Err("its outcomes are not recorded yet")
+            }
+            0 => Err("no slot needs a task"),
+            // A worker that may be broken tries one task at a time.
+            _ if self.health.is_failing() => Ok(1),
+            wanted => Ok(wanted.min(RESERVED_AT_ONCE_MAX)),
+        }
+    }
+
+    fn cancel_useless_search(&mut self) {
+        let Some((search, _)) = &self.searching.current else {
+            return;
+        };
+        let reason = match self.wanted() {
+            Err(reason) => reason,
+            Ok(_) if matches!(search, Search::Reserve { .. }) && self.room.is_limited(0) => {
+                "a submitter lacks room"
+            }
+            Ok(_) => return,
+        };
+        self.searching.current = None;
+        self.emit(Effect::CancelSearch, reason);
+    }
+
+    fn next_search(&mut self, count: usize) -> Result<(Search, &'static str), &'static str> {
+        if self.health.must_ask() {
+            return Ok((Search::ListWorkers, "all its attempts fail"));
+        }
+        let claims = self.claims.len() as u64;
+        if self.room.is_known() && !self.room.is_limited(claims + count as u64 - 1) {
+            let has_lost_a_race = std::mem::take(&mut self.searching.has_lost_a_race);
+            return Ok((
+                Search::Reserve {
+                    count,
+                    has_lost_a_race,
+                },
+                "it has room for tasks",
+            ));
+        }
+        let sources = self.room.sources(self.now, claims);
+        let mut sources = sources.ok_or("it counts what is left of its quota")?;
+        sources.shuffle(&mut self.random);
+        sources.truncate(SUBMITTERS_MAX);
+        // Each claim changes the room for the next, so this reserves only one task.
+        Ok((
+            Search::ReserveFrom(sources),
+            "it has room only for some submitters",
+        ))
+    }
+
+    fn claim(&mut self, reserved: usize, assumes_room: bool) {
+        for _ in 0..reserved.min(self.wanted().unwrap_or(0)) {
+            let is_ahead = self.count(Stage::lacks_slot) >= self.usable_slots();
+            let claim = ClaimId(self.next_claim);
+            self.next_claim += 1;
+            let new = Claim {
+                stage: Stage::Taking { assumes_room },
+                won: None,
+                has_failed: false,
+            };
+            self.claims.insert(claim, new);
+            let reason = if is_ahead {
+                "its tasks are short"
+            } else {
+                "a slot is free"
+            };
+            self.emit(Effect::Claim { claim, is_ahead }, reason);
+        }
+    }
+
+    fn pause_after(&mut self, search: &Search, began: Time, reserved: usize, was_contended: bool) {
+        let Search::Reserve {
+            count,
+            has_lost_a_race,
+        } = *search
+        else {
+            if reserved == 0 {
+                self.pause(SURVEY_EVERY, "no submitter for whom it has room has a task");
+            }
+            return;
+        };
+        let was_contended = was_contended || has_lost_a_race;
+        let earlier = self.searching.contended;
+        self.searching.contended = if was_contended {
+            earlier.saturating_add(1)
+        } else {
+            earlier / 2
+        };
+        let (pause, reason) = if was_contended && self.pace.has_short_tasks() {
+            let factor = 2u32.saturating_pow(self.searching.contended);
+            let mean = (self.now - began).saturating_mul(factor).min(BACKOFF_MAX);
+            let pause = mean.mul_f64(0.5 + self.random.random::<f64>());
+            (pause, "it competes with other workers for short tasks")
+        } else if (2..count).contains(&reserved) {
+            (GATHER, "it has caught up with the submitters")
+        } else {
+            return;
+        };
+        self.pace.note_pause(self.now, pause);
+        self.pause(pause, reason);
+    }
+}

@@ -1,0 +1,377 @@
+//! Gives the scheduler events, and asserts its effects.
+
+use bts_core::client::Counts;
+use rand::SeedableRng;
+
+use super::*;
+use crate::tasks::record::tuple::{self, Phase};
+use crate::tuple::Field;
+
+const MS: Duration = Duration::from_millis(1);
+const QUOTA: u64 = 1 << 30;
+const ALICE: PublicKey = PublicKey([1; 32]);
+const BOB: PublicKey = PublicKey([2; 32]);
+const FIRST: ClaimId = ClaimId(0);
+const SECOND: ClaimId = ClaimId(1);
+
+struct Worker {
+    scheduler: Scheduler,
+    now: Time,
+    wake_at: Option<Time>,
+    next_slot: u64,
+}
+
+fn settings() -> Settings {
+    Settings {
+        slots: 2,
+        grace: 25_000 * MS,
+        until_empty: false,
+        files_from_anybody: false,
+        idle_timeout: None,
+        claim_ttl: 15_000 * MS,
+        results_max: 100_000,
+    }
+}
+
+/// Returns the usage by this many results of alice, each of this size.
+fn usage(stage: tuple::Stage, size: u64, number: u64) -> Usage {
+    let alice = Field::Bytes(ALICE.0.into());
+    let fields = vec![
+        "q".into(),
+        Phase::Finished.into(),
+        stage.into(),
+        alice,
+        size.into(),
+    ];
+    Usage::of(&Counts {
+        groups: [(fields, number)].into_iter().collect(),
+        quota_bytes: QUOTA,
+    })
+}
+
+fn reserve(count: usize) -> Effect {
+    Effect::Search(Search::Reserve {
+        count,
+        has_lost_a_race: false,
+    })
+}
+
+fn reserved(count: usize) -> Event {
+    Event::Searched(Ok(Searched::Reserved {
+        count,
+        was_contended: false,
+    }))
+}
+
+fn ended(finished: u64, size: u64) -> End {
+    End {
+        worked: Worked {
+            finished,
+            ..Worked::default()
+        },
+        size: Some(size),
+        ..End::default()
+    }
+}
+
+impl Worker {
+    /// Returns a worker that has counted its quota, and searches for one task.
+    fn new(settings: Settings) -> Self {
+        let mut worker = Self {
+            scheduler: Scheduler::new("q", settings, StdRng::seed_from_u64(1)),
+            now: Time::ZERO,
+            wake_at: None,
+            next_slot: 0,
+        };
+        worker.on(Event::Run);
+        assert_eq!(worker.free_slot(), [Effect::Tidy(Tidy::Count)]);
+        let counted = Tidied::Counted(usage(tuple::Stage::Held, 0, 0));
+        assert_eq!(worker.on(Event::Tidied(Ok(counted))), [reserve(1)]);
+        worker
+    }
+
+    fn on(&mut self, event: Event) -> Vec<Effect> {
+        self.scheduler.handle(self.now, event);
+        self.after(Duration::ZERO)
+    }
+
+    fn after(&mut self, time: Duration) -> Vec<Effect> {
+        self.now += time;
+        let plan = self.scheduler.plan(self.now);
+        self.wake_at = plan.wake_at;
+        plan.effects.into_iter().map(|(effect, _)| effect).collect()
+    }
+
+    /// Asserts that the scheduler has asked for a plan after exactly this time, and returns it.
+    fn wakes_after(&mut self, time: Duration) -> Vec<Effect> {
+        assert_eq!(self.wake_at, Some(self.now + time));
+        self.after(time)
+    }
+
+    fn free_slot(&mut self) -> Vec<Effect> {
+        self.next_slot += 1;
+        self.on(Event::SlotFree(SlotId(self.next_slot)))
+    }
+
+    /// Answers the search with one task, and prepares it.
+    fn prepare(&mut self, won: Won) -> (ClaimId, Vec<Effect>) {
+        let claim = ClaimId(self.scheduler.next_claim);
+        self.on(reserved(1));
+        assert_eq!(self.on(Event::Won(claim, won)), [Effect::Prepare(claim)]);
+        (claim, self.on(Event::Prepared(claim)))
+    }
+
+    fn start(&mut self) -> ClaimId {
+        let (claim, effects) = self.prepare(Won::default());
+        assert_eq!(effects, [Effect::Start(claim, SlotId(self.next_slot))]);
+        claim
+    }
+}
+
+#[test]
+fn scheduler_claims_one_task_for_each_free_slot_and_keeps_their_order() {
+    let mut worker = Worker::new(settings());
+    assert_eq!(worker.free_slot(), []);
+    let claims = [FIRST, SECOND].map(|claim| Effect::Claim {
+        claim,
+        is_ahead: false,
+    });
+    assert_eq!(worker.on(reserved(3)), claims);
+    assert_eq!(
+        worker.on(Event::SlotGone(SlotId(2))),
+        [Effect::Release(SECOND)]
+    );
+    assert_eq!(worker.on(Event::Won(SECOND, Won::default())), []);
+    assert_eq!(
+        worker.on(Event::Won(FIRST, Won::default())),
+        [Effect::Prepare(FIRST)]
+    );
+    assert_eq!(
+        worker.on(Event::SlotGone(SlotId(1))),
+        [Effect::Release(FIRST)]
+    );
+}
+
+#[test]
+fn scheduler_claims_ahead_after_a_short_task_and_returns_what_gets_no_slot() {
+    let mut worker = Worker::new(settings());
+    worker.start();
+    assert_eq!(
+        worker.on(Event::Ran(FIRST, Ran::SmallSuccess)),
+        [reserve(1)]
+    );
+    assert_eq!(
+        worker.on(reserved(1)),
+        [Effect::Claim {
+            claim: SECOND,
+            is_ahead: true
+        }]
+    );
+    assert_eq!(worker.on(Event::Won(SECOND, Won::default())), []);
+    assert_eq!(
+        worker.wakes_after(200 * MS),
+        [Effect::Release(SECOND), reserve(1)]
+    );
+    assert_eq!(worker.wakes_after(200 * MS), [Effect::CancelSearch]);
+}
+
+#[test]
+fn scheduler_gives_the_slot_of_a_task_that_cannot_run_to_the_next() {
+    let mut worker = Worker::new(settings());
+    worker.on(reserved(1));
+    worker.on(Event::Won(
+        FIRST,
+        Won {
+            was_declined: true,
+            ..Won::default()
+        },
+    ));
+    worker.on(Event::Ran(FIRST, Ran::Declined));
+    assert_eq!(worker.on(Event::Ended(FIRST, ended(0, 4000))), []);
+    assert_eq!(worker.wakes_after(1000 * MS), [reserve(1)]);
+    worker.start();
+}
+
+#[test]
+fn scheduler_does_not_outrun_its_outcomes() {
+    let mut worker = Worker::new(Settings {
+        slots: 1,
+        ..settings()
+    });
+    worker.start();
+    worker.on(Event::Ran(FIRST, Ran::Other));
+    assert_eq!(worker.free_slot(), [reserve(1)]);
+    worker.start();
+    worker.on(Event::Ran(SECOND, Ran::Other));
+    assert_eq!(worker.free_slot(), []);
+    assert_eq!(worker.on(Event::Ended(FIRST, ended(1, 4000))), [reserve(1)]);
+}
+
+#[test]
+fn scheduler_runs_a_suspect_alone() {
+    let mut worker = Worker::new(settings());
+    worker.start();
+    worker.free_slot();
+    let (suspect, effects) = worker.prepare(Won {
+        is_suspect: true,
+        ..Won::default()
+    });
+    assert_eq!(effects, []);
+    assert_eq!(worker.on(Event::Ran(FIRST, Ran::Other)), []);
+    assert_eq!(worker.free_slot(), []);
+    assert_eq!(
+        worker.on(Event::Ended(FIRST, ended(1, 4000))),
+        [Effect::Start(suspect, SlotId(2))]
+    );
+    assert_eq!(worker.on(Event::Ran(suspect, Ran::Other)), []);
+    assert_eq!(
+        worker.on(Event::Ended(suspect, ended(1, 4000))),
+        [reserve(1)]
+    );
+}
+
+#[test]
+fn scheduler_counts_a_failure_only_if_the_worker_lives_on() {
+    for is_stopped in [false, true] {
+        let mut worker = Worker::new(settings());
+        worker.start();
+        worker.after(60_000 * MS);
+        assert_eq!(worker.on(Event::Ran(FIRST, Ran::Failure)), []);
+        assert_eq!(worker.after(999 * MS), []);
+        if is_stopped {
+            assert_eq!(
+                worker.on(Event::Stop),
+                [Effect::Enter(Mode::Stopping), Effect::Forgive(FIRST)]
+            );
+        } else {
+            assert_eq!(worker.wakes_after(MS), [Effect::Record(FIRST)]);
+        }
+    }
+}
+
+#[test]
+fn scheduler_lets_others_go_first_while_all_its_attempts_fail() {
+    let mut worker = Worker::new(settings());
+    for failures in 1..=3 {
+        let claim = worker.start();
+        worker.on(Event::Ran(claim, Ran::Failure));
+        worker.wakes_after(100 * MS);
+        worker.on(Event::Ended(claim, ended(0, 4000)));
+        let search = if failures < 3 {
+            reserve(1)
+        } else {
+            Effect::Search(Search::ListWorkers)
+        };
+        assert_eq!(worker.free_slot(), [search]);
+    }
+    assert_eq!(
+        worker.on(Event::Searched(Ok(Searched::Workers(Some(7))))),
+        []
+    );
+    assert_eq!(worker.wakes_after(250 * MS), [reserve(1)]);
+}
+
+#[test]
+fn scheduler_serves_only_the_submitters_that_have_room() {
+    let mut worker = Worker::new(settings());
+    worker.start();
+    worker.on(Event::Ran(FIRST, Ran::Other));
+    worker.free_slot();
+    assert_eq!(
+        worker.on(Event::Ended(FIRST, ended(1, QUOTA))),
+        [Effect::Tidy(Tidy::Count)]
+    );
+    let full = usage(tuple::Stage::Held, QUOTA / 10, 7);
+    let counted = worker.on(Event::Tidied(Ok(Tidied::Counted(full.clone()))));
+    assert_eq!(counted, [Effect::CancelSearch, Effect::Tidy(Tidy::Survey)]);
+    let surveyed = worker.on(Event::Tidied(Ok(Tidied::Surveyed(full, vec![ALICE, BOB]))));
+    assert_eq!(
+        surveyed,
+        [Effect::Search(Search::ReserveFrom(vec![(
+            BOB,
+            Admitted::All
+        )]))]
+    );
+    assert_eq!(worker.scheduler.report().full_for, [ALICE]);
+    assert_eq!(worker.on(reserved(0)), []);
+    assert_eq!(worker.wakes_after(1000 * MS), [Effect::Tidy(Tidy::Survey)]);
+}
+
+#[test]
+fn scheduler_drops_surplus_results_before_it_ends() {
+    let mut worker = Worker::new(Settings {
+        results_max: 1,
+        ..settings()
+    });
+    worker.start();
+    worker.on(Event::Stop);
+    worker.on(Event::Ran(FIRST, Ran::SmallSuccess));
+    assert_eq!(
+        worker.on(Event::Ended(FIRST, ended(1, 4000))),
+        [Effect::Tidy(Tidy::Count)]
+    );
+    let counted = Tidied::Counted(usage(tuple::Stage::Droppable, 4000, 2));
+    let drop = Tidy::Drop {
+        queue: "q".into(),
+        results: 1,
+    };
+    assert_eq!(worker.on(Event::Tidied(Ok(counted))), [Effect::Tidy(drop)]);
+    let dropped = Tidied::Dropped { has_more: true };
+    assert_eq!(
+        worker.on(Event::Tidied(Ok(dropped))),
+        [Effect::Enter(Mode::Ended)]
+    );
+}
+
+#[test]
+fn scheduler_stops_its_tasks_after_the_grace_period() {
+    let mut worker = Worker::new(settings());
+    worker.start();
+    worker.free_slot();
+    assert_eq!(
+        worker.on(Event::Stop),
+        [Effect::Enter(Mode::Stopping), Effect::CancelSearch]
+    );
+    assert_eq!(
+        worker.wakes_after(25_000 * MS),
+        [Effect::Enter(Mode::Stopped)]
+    );
+    assert_eq!(
+        worker.on(Event::Ended(FIRST, End::default())),
+        [Effect::Enter(Mode::Ended)]
+    );
+}
+
+#[test]
+fn scheduler_is_idle_only_if_the_replicas_confirm_it() {
+    let mut worker = Worker::new(Settings {
+        idle_timeout: Some(5000 * MS),
+        ..settings()
+    });
+    assert_eq!(
+        worker.wakes_after(5000 * MS),
+        [Effect::Look(Look::Claimable)]
+    );
+    worker.start();
+    worker.on(Event::Ran(FIRST, Ran::Other));
+    worker.on(Event::Ended(FIRST, ended(1, 4000)));
+    assert_eq!(
+        worker.on(Event::Looked(Ok(false))),
+        [],
+        "a task has run meanwhile"
+    );
+    assert_eq!(
+        worker.wakes_after(5000 * MS),
+        [Effect::Look(Look::Claimable)]
+    );
+    let finished = [Mode::Finishing, Mode::Ended].map(Effect::Enter);
+    assert_eq!(worker.on(Event::Looked(Ok(false))), finished);
+}
+
+#[test]
+fn scheduler_ends_after_an_error() {
+    let mut worker = Worker::new(settings());
+    let stopped = [Mode::Stopped, Mode::Ended].map(Effect::Enter);
+    assert_eq!(worker.on(Event::Searched(Err(Error::Closed))), stopped);
+    assert!(worker.scheduler.report().error.is_some());
+}
