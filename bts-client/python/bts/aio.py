@@ -407,8 +407,9 @@ class Queue:
         For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
 
         job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
-            The same call continues the job later, and ``CLIENT/NAME`` collects that of another client. It runs no finished input again. Other inputs under the same
-            name raise `MalformedError`. Results stay for a week, unless `keep_results` says otherwise.
+            A later call with this name runs only the inputs that are new, have failed, or have other files. It cannot notice that the
+            workers' function has changed: choose another name then. ``CLIENT/NAME`` collects the job of another client. Results stay
+            for a week, unless `keep_results` says otherwise.
         """
         return Map(self, inputs, job, return_exceptions)._begin()
 

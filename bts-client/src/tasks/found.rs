@@ -30,7 +30,7 @@ pub(super) enum Found {
 }
 
 /// The task that an id stands for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Target {
     /// A checked task of this client comes first, because any client can write an ordinary one with the same id, and with any result.
     Any,

@@ -86,7 +86,7 @@ pub use info::TaskInfo;
 pub(crate) use internal::queue_and_id;
 pub use internal::{is_internal, is_internal_template};
 pub use logs::LogPart;
-pub use map::{Map, MapProgress};
+pub use map::{JobPlan, Map, MapProgress};
 pub use push::{Dependency, Push};
 pub use record::{Priority, TaskState};
 pub use results::Finished;
@@ -213,9 +213,11 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Names the command that the workers of this handle run. Its `map` [reports](Map::unexpected_worker) a worker that names
-    /// another command, or none. Other clients see only a short hash. This detects mistakes, but a malicious worker can lie.
-    #[doc(hidden)]
+    /// Names the code that the workers of this handle run, for example by a command line or a version. Other clients see only a short
+    /// hash. This detects mistakes, but a malicious worker can lie.
+    ///
+    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers with another one, or with none, decline its
+    /// tasks. Other maps, and checked jobs, only [report](Map::unexpected_worker) such a worker.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
         self.command = Some(record::hash_of(command));
@@ -329,8 +331,8 @@ impl<T, R> Tasks<T, R> {
         )
     }
 
-    /// Returns a [local](Self::with_local_workers) worker that runs only the inputs of this map or job.
-    #[doc(hidden)]
+    /// Returns a *local* worker, which runs only the inputs of this map or job, and leaves the other tasks of the queue untouched. Other
+    /// workers still get these inputs too.
     pub fn worker_for(&self, map: &Map<R>) -> Worker<T, R> {
         self.worker_in(map.scope.clone())
     }

@@ -209,29 +209,22 @@ impl<T, R> Tasks<T, R> {
         self.queue.new_task(input, self.terms.clone())
     }
 
-    /// Adds a task, unless one of these rivals has its id. Fails if that one cannot stand for it. A checked task has only rivals of
+    /// Adds a task, unless another one has its id. Fails if that one cannot stand for it. A checked task has only rivals of
     /// its own client key.
-    pub(super) async fn push_unique(
-        &self,
-        task: &Task,
-        rivals: Rivals,
-    ) -> Result<Handle<R>, Error> {
+    async fn push_unique(&self, task: &Task) -> Result<Handle<R>, Error> {
         let queue = &self.queue;
         let id = task.id.clone();
         let mut packed = task.clone();
         let files = queue.pack(&mut packed, self.check.is_some()).await?;
         let Some(check) = &self.check else {
-            return match submit::push_unique(queue, &packed, &files, rivals).await? {
+            return match submit::push_unique(queue, &packed, &files, Rivals::All).await? {
                 Pushed::New(entry) => Ok(self.new_handle(id, Target::Ordinary(entry))),
                 Pushed::Existing(older) => self.older(*older, task).await,
             };
         };
         match checked::push(queue, check, &packed, &files).await? {
             Pushed::New(entry) => Ok(self.new_handle(id, Target::Checked(entry))),
-            Pushed::Existing(older) => {
-                check_job(&older.task.terms, task)?;
-                Ok(Handle::new(queue, id, Target::Checked(older.version)))
-            }
+            Pushed::Existing(older) => Ok(Handle::new(queue, id, Target::Checked(older.version))),
         }
     }
 
@@ -273,7 +266,7 @@ impl<T, R> Tasks<T, R> {
 
     async fn push_one(&self, mut task: Task, has_chosen_id: bool) -> Result<Handle<R>, Error> {
         if has_chosen_id || self.check.is_some() {
-            return Box::pin(self.push_unique(&task, Rivals::All)).await;
+            return Box::pin(self.push_unique(&task)).await;
         }
         let files = self.queue.pack(&mut task, false).await?;
         let target = self.write(&task, &files).await?;
@@ -319,8 +312,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns the handle of the ordinary task that has kept `new` from using its id. If this handle verifies results, the two tasks
     /// must be alike, because any client can keep an old task with its result.
-    pub(super) async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
-        check_job(&older.task.terms, new)?;
+    async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
         if self.queue.trusted.is_some()
             && let Err(why) = submit::check_same(&self.queue, &older, new).await?
         {
@@ -330,13 +322,10 @@ impl<T, R> Tasks<T, R> {
             );
             return Err(Error::invalid("id")(reason));
         }
-        if new.terms.job_inputs.is_none()
-            && let Some(changed) = self.queue.changed_file(&older, &new.input).await?
-        {
+        if let Some(changed) = self.queue.changed_file(&older, &new.input).await? {
             tracing::warn!(
                 task = new.id,
-                "the task keeps an older version of the file {}: remove it, or choose another id",
-                changed.name
+                "the task keeps an older version of the file {changed}: remove it, or choose another id"
             );
         }
         Ok(Handle::new(
@@ -373,17 +362,5 @@ impl<T, R> Tasks<T, R> {
             true => Err(Error::LeaseLost),
             false => Ok(()),
         }
-    }
-}
-
-/// Fails if a new task belongs to a job, and an older task with its id or its job's name belongs to other inputs.
-pub(super) fn check_job(older: &Terms, new: &Task) -> Result<(), Error> {
-    match &new.terms.group {
-        Some(Group::Job(name)) if older.job_inputs != new.terms.job_inputs => {
-            Err(Error::invalid("job")(format!(
-                "the queue has a job {name:?} with other inputs: give the same inputs in the same order, with the same files to send and to return, remove that job, or choose another name"
-            )))
-        }
-        _ => Ok(()),
     }
 }

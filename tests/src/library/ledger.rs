@@ -59,6 +59,8 @@ pub(super) struct Input {
     /// Whether each owner runs it.
     pub(super) is_checked: bool,
     pub(super) attempts: Vec<Attempt>,
+    /// How often its job was started. Each run repeats a failure.
+    pub(super) job_runs: usize,
     /// The result that a program has read.
     pub(super) result: Option<String>,
     /// When a program has last seen that it has failed.
@@ -375,7 +377,7 @@ impl Ledger {
         } else {
             ATTEMPTS
         };
-        let allowed = attempts * (1 + self.retries_at.len());
+        let allowed = attempts * (input.job_runs.max(1) + self.retries_at.len());
         match earlier.iter().filter(is_counted).count() {
             failed if failed >= allowed && input.behavior != Behavior::NeedsService => {
                 Err("a task has no more attempts than it was given")

@@ -7,7 +7,7 @@ use bts_client::Error;
 use bts_client::tasks::Map;
 use tokio::time::sleep;
 
-use super::lab::{Faults, Lab, Program};
+use super::lab::{Faults, Lab, Program, Queue};
 use super::ledger::{Behavior, Input, Submission};
 use super::plan::Length;
 use super::pushes::draw_behavior;
@@ -64,34 +64,32 @@ pub(super) async fn map(lab: Arc<Lab>) {
     }
 }
 
-/// Begins a job, leaves it, continues it until it has all results, and removes it.
+/// Begins a job with some of its inputs in another order, leaves it, repeats it until it has all results, and removes it.
 async fn job(lab: &Arc<Lab>) {
     let numbers = add_inputs(lab, false);
-    let values: Vec<_> = numbers
-        .iter()
-        .map(|it| lab.ledger().value_of(*it))
-        .collect();
-    let begin = {
-        let values = values.clone();
-        async move |program: Program| {
-            let map = program.queue().map_job(JOB, values).await;
-            sleep(program.lab.up_to(5)).await;
-            drop(map);
-        }
+    let count = 1 + lab.rng().index(numbers.len());
+    let first = Vec::from_iter(numbers[..count].iter().rev().copied());
+    let begin = async move |program: Program| {
+        let map = run_job(&program, &program.queue(), &first).await;
+        sleep(program.lab.up_to(5)).await;
+        drop(map);
     };
     lab.run("bob", Faults::SleepsAndCrashes, begin).await;
     sleep(lab.up_to(20)).await;
     let finish = move |program: Program| async move {
         let queue = program.queue_in(&program.space.without_timeout());
         let finishing = async {
-            let map = queue.map_job(JOB, values.clone()).await?;
+            let map = run_job(&program, &queue, &numbers).await?;
             read(&program, map, &numbers).await?;
-            queue.map_job(JOB, [String::new()]).await.map(drop)
+            let mut done = numbers.clone();
+            done.retain(|number| program.lab.ledger().inputs[*number].result.is_some());
+            let plan = run_job(&program, &queue, &done).await?.plan();
+            Ok::<_, Error>(plan.filter(|plan| plan.done != done.len() as u64))
         };
         match finishing.await {
-            Err(Error::Invalid { what: "job", .. }) => program.lab.ledger().mark("job finished"),
+            Ok(None) => program.lab.ledger().mark("job finished"),
             other => program.lab.ledger().violate(format!(
-                "a job outlasts all faults, and keeps its inputs: {other:?}"
+                "a job outlasts all faults, and keeps its results: {other:?}"
             )),
         }
     };
@@ -102,6 +100,21 @@ async fn job(lab: &Arc<Lab>) {
         while program.queue().remove_job(JOB).await.is_err() {}
     };
     lab.run("bob", Faults::None, remove).await;
+}
+
+async fn run_job(
+    program: &Program,
+    queue: &Queue,
+    numbers: &[usize],
+) -> Result<Map<String>, Error> {
+    let mut values = Vec::new();
+    for number in numbers {
+        let mut ledger = program.lab.ledger();
+        values.push(ledger.value_of(*number));
+        ledger.inputs[*number].job_runs += 1;
+        ledger.inputs[*number].failed_at = None;
+    }
+    queue.map_job(JOB, values).await
 }
 
 fn add_inputs(lab: &Lab, is_short: bool) -> Vec<usize> {

@@ -32,7 +32,8 @@ fn shell_job_converts_200_files_despite_a_liar_and_two_kills() {
         convert='gzip -n < "$1" > "$1.gz" && sha256sum "$1" > "$1.sum" && wc -l < "$1"'
         (cd local; for it in $(cat ../inputs); do sh -c "$convert" sh $it; done > ../expected)
         map() { cd here; exec bts tasks map scans --job night --file {} --return {}.gz --return {}.sum < ../inputs; }
-        worker bob scans -j 2 --claim-ttl 2 -- sh -c "[ \$(wc -l < $PWD/ran) -lt 20 ] || { touch $PWD/stuck; sleep 100; }; echo >> $PWD/ran; $convert" sh {}
+        worker bob scans -j 2 --claim-ttl 2 -- sh -c "[ \$(wc -l < $PWD/ran) -lt 20 ] || ! grep -qxF $(head -1 inputs) $PWD/ran ||
+            { touch $PWD/stuck; sleep 100; }; echo \$1 >> $PWD/ran; $convert" sh {}
         touch ran; (map) > out 2> map.log & submitter=$!
         eventually 'test -e stuck && test -s out'; kill -9 $w $submitter
         worker bob scans -j 4 -- sh -c "$convert" sh {}
@@ -55,7 +56,7 @@ fn shell_files_are_shared_returned_and_compared() {
         printf 'a b\nc\nmissing\n/etc/passwd\n../x\n' | code bts tasks map up --file up --file {} --return {}.up 2> errors
         cat 'a b.up' c.up; grep -c 'cannot read missing\|must be a relative path' errors
         echo c | bts tasks map up --job j --file up --file {} --return {}.up 2> errors
-        echo changed > c; echo c | code bts tasks map up --job j --file up --file {} --return {}.up 2> errors; grep -c '"c" has changed' errors
+        echo changed > c; echo c | code bts tasks map up --job j --file up --file {} --return {}.up 2> errors; grep -c 'with other files' errors
         echo c | push up --file up --file c --return c.up --return empty
         code bob tasks wait up $(cat ids) --return {}.up 2> errors; grep -c 'another client has written its input' errors
         bts tasks wait up $(cat ids) --return {}.up; cat c.up; test ! -e empty
@@ -65,18 +66,18 @@ fn shell_files_are_shared_returned_and_compared() {
     with_workers(
         &site,
         script,
-        "code 1\nA\n3\ncode 2\n1\ncode 2\n1\nCHANGED\n1\nlocal\n",
+        "code 1\nA\n3\ncode 0\n1\ncode 2\n1\nCHANGED\n1\nlocal\n",
     );
 }
 
 #[test]
-fn shell_job_with_a_corrected_script_repeats_only_its_failures() {
+fn shell_job_with_a_corrected_script_repeats_all_inputs() {
     let site = Site::start();
     let script = r#"echo '[ $1 = a ] && echo old' > script; touch a b; worker bob q -- sh script {}
         job() { code bts tasks map q --job j --attempts 1 --file script --file {} 2> errors; }
         printf 'a\nb\nmissing\n' | job; bts tasks results q 2> errors
-        printf 'a\nb\n' | job; grep -c '(task j:1) failed' errors
-        echo 'echo new' > script; printf 'a\nb\n' | job; grep -c '"script" has changed' errors
+        printf 'a\nb\n' | job; grep -c '(task j:[0-9a-f]*) failed' errors
+        echo 'echo new' > script; printf 'a\nb\n' | job; grep -c '2 to run again with other files' errors
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
         echo a | push q --id x --file a --return a; bts tasks show q x | grep -c '^files\|^returns'
         bts tasks wait q x 2>&1 | grep -c 'only --return saves'
@@ -84,7 +85,7 @@ fn shell_job_with_a_corrected_script_repeats_only_its_failures() {
     with_workers(
         &site,
         script,
-        "code 2\nold\ncode 1\n1\nold\nnew\ncode 0\n1\ncode 2\n1\n2\n1\n1\n",
+        "code 2\nold\ncode 1\n1\nnew\nnew\ncode 0\n1\ncode 2\n1\n2\n1\n1\n",
     );
 }
 
@@ -123,7 +124,8 @@ fn shell_returned_file_replaces_only_what_bts_has_written_or_sent() {
         echo edited >> a.out; map corrected; map again; grep -c 'a.out.bts-new-2.*--overwrite' errors; cat a.out a.out.bts-new*
         map again --job j; map again --job j --overwrite; cat a.out; ls | grep -c bts-new
         echo equal > a.out; map equal; map other; echo mine > a.out; chmod 600 a.out; map sent --file a.out; cat a.out; stat -c %a a.out
-        echo mine > target; ln -sf target a.out; code bts tasks wait q j:0 --return a.out 2> errors; cat a.out
+        echo mine > target; ln -sf target a.out; id=$(bts --json tasks ls q --state done | grep -o 'j:[0-9a-f]*')
+        code bts tasks wait q $id --return a.out 2> errors; cat a.out
         echo mine > receipt; echo a | push c --id a --workers alice; bts tasks work c --until-empty -- true > worked
         wait_for() { code bts tasks wait c a --receipt receipt "$@" 2> errors; }
         wait_for; cat receipt; wait_for --overwrite; cmp receipt receipt.bts-new

@@ -10,12 +10,11 @@ const SMALL_QUOTA: &str = "[limits]\nstored_bytes_per_client = 1048576";
 fn shell_job_is_continued_after_a_crash_listed_and_removed() {
     let site = Site::start();
     let script = r#"seq 4 > in; input=in; start map q --job night
-        eventually 'grep "is in the queue with 4 inputs" log'; kill -9 $w
+        eventually 'grep "has 4 inputs: 4 new" log'; kill -9 $w
         work q -j 1 -- sh -c 'echo $0 >> ran; [ $0 != 3 ] && echo $0 || exit 65' {} > worked 2> log
         code bob tasks map q --job alice/night < in 2> log; bts tasks ls | tr -s ' '
-        seq 5 | code bts tasks map q --job night 2>&1 | cut -c 1-70
-        bts tasks retry q; bts tasks rm q night:0 > removed
-        bts tasks map q --job night -- echo {} < in 2> log; grep -q missing=1 log; wc -l < ran
+        start work q -- sh -c 'echo $0 >> ran; echo $0' {}
+        seq 5 | tac | bts tasks map q --job night 2>&1; wc -l < ran
         bts tasks rm q --job night; code bts tasks rm q --job night 2> log"#;
     let printed = r#"1
 2
@@ -26,18 +25,58 @@ q 0 0 0 0 3 1 0 0
 
 JOB QUEUE BLOCKED SCHEDULED WAITING RUNNING DONE FAILED CANCELLED
 night q 0 0 0 0 3 1 0
-bts: invalid job: the queue has a job "night" with other inputs: give 
-code 2
-1 task retried
-1
-2
+bts: job night has 5 inputs: 3 done, 1 new, 1 to run again after a failure; you may stop this command, and repeat it later for the results
+5
+4
 3
-4
-4
-4 tasks removed
+2
+1
+6
+5 tasks removed
 code 2
 "#;
     step(&site, script, printed);
+}
+
+#[test]
+fn shell_job_prints_the_results_of_todays_program() {
+    let site = Site::start();
+    let script = r#"job() { seq 2 | bts tasks map q --job night -- "$@" 2> log | xargs; cut -d : -f 3 log | cut -d ';' -f 1; }
+        job echo old {}; job echo new {}; job echo new {}
+        for text in one two; do printf '#!/bin/sh\necho %s\n' $text > program; chmod +x program; job ./program; done
+        rm program; job; counts q"#;
+    let printed = "old 1 old 2
+ 2 new
+new 1 new 2
+ 2 to run again with another command
+new 1 new 2
+ 2 done
+one one
+ 2 to run again with another command
+two two
+ 2 to run again with another command
+two two
+ 2 done
+q 0 0 0 0 2 0 0 0
+";
+    step(&site, script, printed);
+}
+
+#[test]
+fn shell_job_runs_no_waiting_input_with_an_old_script() {
+    let site = Site::start();
+    let script = r#"echo 'echo old $1' > script; seq 3 > in; input=in; start map q --job night --file script
+        eventually 'grep "3 new" log'; kill -9 $w; echo 'echo new $1' > script
+        bts tasks map q --job night --file script -- sh script {} < in 2> log; counts q"#;
+    step(&site, script, "new 1\nnew 2\nnew 3\nq 0 0 0 0 3 0 0 0\n");
+}
+
+#[test]
+fn shell_job_does_not_take_its_own_result_for_a_change() {
+    let site = Site::start();
+    let script = r#"job() { echo a | bts tasks map q --job night --file {} --return {} -- sh -c 'echo x >> $0' {} 2> log; wc -l < a; }
+        echo x > a; job; job; echo y >> a; job; chmod +x a; job; rm a; job"#;
+    step(&site, script, "2\n2\n4\n5\n5\n");
 }
 
 #[test]

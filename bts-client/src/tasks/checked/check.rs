@@ -42,6 +42,13 @@ impl Check {
         Self { deadline, ..self }
     }
 
+    /// Returns the owners in a fixed order, and how many must agree.
+    pub(crate) fn quorum(&self) -> (Vec<PublicKey>, Option<usize>) {
+        let mut owners = self.owners.clone();
+        owners.sort();
+        (owners, self.threshold().ok())
+    }
+
     pub(crate) fn owner_count(&self) -> usize {
         self.owners.len()
     }

@@ -1,85 +1,101 @@
 //! Jobs: maps whose tasks stay without their submitter.
 //!
-//! A job is nothing but its tasks. The task for the input at position `N` has the id `NAME:N`, so no crash and no second submitter can
-//! add it twice. Each task carries the hash of all inputs, so any one of them shows whether a job has the same inputs.
+//! A job is nothing but its tasks. The id of each is the name of the job with the hash of its [recipe](super::plan), so no crash and no
+//! second submitter can add it twice.
 //!
 //! A job belongs to the client key that has begun it. The tasks of other keys neither count nor occupy an id. So no client can
 //! answer for a job, or block it, by using its name first. Another client can collect and run the tasks of a job, but adds none.
 
 use std::borrow::Borrow;
-use std::convert::Infallible;
-use std::sync::{Arc, Once, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::ids::PublicKey;
-use data_encoding::BASE64;
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::template::Origin;
+use data_encoding::BASE64_NOPAD;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::results::{Driver, Map, News, removed};
+use super::driver::Driver;
+use super::plan::{self, Course, Likeness, LocalFiles, Older, Planned, Run};
+use super::requests::ID_HASH_BYTES;
+use super::results::{COUNT_EVERY, Map, News, Port};
+use super::submitter::{Event, Input, Lifetime, Queued};
 use crate::access::millis;
 use crate::calls;
 use crate::error::Error;
+use crate::failed::Failed;
 use crate::tasks::Tasks;
-use crate::tasks::checked::entry;
+use crate::tasks::checked::entry::{self, Entry};
 use crate::tasks::counts::{Census, OnOverflow};
-use crate::tasks::found::{Change, Ended, Found, Target, failure};
-use crate::tasks::handle::Handle;
-use crate::tasks::push::check_job;
+use crate::tasks::found::Target;
+use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{Fingerprint, Form, Group, Task, TaskState, check_id};
-use crate::tasks::store::parcels::Changed;
-use crate::tasks::store::{CONCURRENT, Stored, is_interrupted};
-use crate::tasks::submit::Rivals;
+use crate::tasks::record::{FailureReason, Fingerprint, Form, Group, Recipe, TaskState, check_id};
+use crate::tasks::store::{Queue, Stored, recheck_after};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
 /// How long the results of a job stay, unless the submitter says otherwise.
 const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Number of results that are read at the same time.
-const READS_AT_ONCE: usize = 32;
+/// Number of tasks whose files are compared at the same time.
+const COMPARED_AT_ONCE: usize = 8;
 /// A job spends at most about this part of its time on counting, however much junk there is.
 const COUNTING_DIVISOR: u32 = 10;
+const INPUT_HASH_BYTES: usize = 16;
 
-/// The tasks of one job.
+/// One run of a job, before its first push.
 struct Job {
     /// Has the terms of the job.
     tasks: Tasks<Field, Field>,
     name: String,
     /// The client that has begun the job.
     submitter: PublicKey,
-    /// Tells the user that a shared file has changed.
-    warned: Once,
+    run: Run,
+}
+
+/// A task of an earlier run, whose files have not been compared yet.
+struct Listed {
+    older: Older,
+    entry: VersionId,
+    /// Its input and its output, if it has files.
+    parcels: Option<(Field, Field)>,
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without this process. Once this
     /// call has returned, you may close the map or the laptop.
     ///
-    /// The same call continues the job, on any host with this client key: it pushes the inputs that are missing, and returns all results. No finished
-    /// input runs again, and a failed one only after a [retry](Self::retry_failed). Each result stays for a week, or
-    /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
-    /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
+    /// Repeat the call on any host with this client key to get the results. It runs only what is out of date, as make does: inputs that
+    /// are new or have failed, and those whose [files](Self::with_files) or [command](Self::command) have changed. The order of the
+    /// inputs does not matter. [`Map::plan`] has the numbers. A file that is missing on this host, or a handle without a command,
+    /// never counts as a change.
+    ///
+    /// Each result stays for a week, or [as long as you say](Self::keep_results), or until a newer one has replaced it, or until you
+    /// [remove the job](Self::remove_job). Unfinished tasks that no input needs any more are removed. Each input is a task of its own.
+    /// This suits inputs that take seconds or more.
     ///
     /// The name `CLIENT/NAME` collects the job of another client. This pushes nothing, so a missing input counts as failed.
     ///
-    /// Fails with [`Error::Invalid`] if the job has other inputs, if the named client has no such job, if the name would be no good
-    /// [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned) or keeps no results.
+    /// Fails with [`Error::Invalid`] if the named client's job has none of the inputs, if the job is checked and this handle is not, if
+    /// the name would be no good [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned)
+    /// or keeps no results.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let squares = space.tasks::<u64, u64>("squares");
     /// tokio::spawn(squares.worker().run(|number, _| async move { number * number }));
-    /// for _day in ["today", "tomorrow"] {
-    ///     let mut results = squares.map_job("night", [2, 3]).await?;
-    ///     assert_eq!(results.next().await.transpose()?, Some(4));
-    ///     assert_eq!(results.next().await.transpose()?, Some(9));
-    /// }
+    /// let mut today = squares.map_job("night", [2]).await?;
+    /// assert_eq!(today.next().await.transpose()?, Some(4));
+    ///
+    /// let mut tomorrow = squares.map_job("night", [3, 2]).await?;
+    /// assert_eq!(tomorrow.plan().map(|plan| (plan.done, plan.new)), Some((1, 1)));
+    /// assert_eq!(tomorrow.next().await.transpose()?, Some(9));
     /// assert_eq!(squares.remove_job("night").await?, 2);
     /// # Ok(()) }
     /// ```
@@ -88,260 +104,285 @@ impl<T: Serialize, R> Tasks<T, R> {
         name: &str,
         inputs: impl IntoIterator<Item: Borrow<T>>,
     ) -> Result<Map<R>, Error> {
-        let inputs = self.to_fields(inputs)?;
-        let fingerprints = Vec::from_iter(inputs.iter().map(Fingerprint::of));
-        let mut job = Job::new(self.cast(), name, &fingerprints)?;
-        let form = self.queue.files.form();
-        // Only the names of returned files need the inputs.
-        let kept = inputs.iter().map(|it| {
-            if form == Form::Files {
-                it.clone()
-            } else {
-                false.into()
-            }
-        });
-        let kept = Vec::from_iter(kept);
-        let targets = calls::run(job.submit(inputs)).await?;
-        let targets = Vec::from_iter(targets.into_iter().zip(kept));
+        let values = self.to_fields(inputs)?;
+        let fingerprints = Vec::from_iter(values.iter().map(Fingerprint::of));
+        let job = Job::new(self.cast(), name)?;
+        let keys = job.keys_of(&fingerprints);
+        let mut driver = Driver::new(job.tasks.clone(), Lifetime::Job);
+        let submitting = async {
+            let mut planned = job.plan(&keys, &values).await?;
+            job.feed(&mut driver, &mut planned, keys, values);
+            driver.submit().await?;
+            Ok(planned)
+        };
+        let planned = calls::run(Box::pin(submitting)).await?;
         let scope = Scope::Job {
             name: job.name.clone(),
             submitter: job.submitter,
             inputs: Arc::new(fingerprints.into_iter().collect()),
             are_lines: self.terms.is_line,
-            form,
+            form: self.queue.files.form(),
         };
-        let drive = {
-            let scope = scope.clone();
-            async move |mut driver: Driver| {
-                let work = job.run(targets, &scope, driver.outputs, &driver.news);
-                driver.stop.or(work).await
+        let news = Arc::clone(&driver.news);
+        let slots = driver.slot_counts(scope.clone());
+        let queue = driver.tasks.queue.clone();
+        let counting = keep_counting(queue, job.name, planned.other_successes, Arc::clone(&news));
+        let drive = async move |mut port: Port| {
+            let running = driver.run(stream::empty().boxed(), slots, port.outputs);
+            tokio::select! {
+                biased;
+                ended = port.stop.or(running) => ended,
+                never = counting => match never {},
             }
         };
-        Ok(Map::start(&self.queue, scope, drive))
+        let mut map = Map::start(&self.queue, scope, news, drive);
+        map.plan = Some(planned.summary);
+        Ok(map)
     }
 }
 
 impl Job {
-    fn new(
-        mut tasks: Tasks<Field, Field>,
-        name: &str,
-        inputs: &[Fingerprint],
-    ) -> Result<Self, Error> {
+    fn new(mut tasks: Tasks<Field, Field>, name: &str) -> Result<Self, Error> {
         let invalid = Error::invalid("job");
         let (submitter, name) = tasks.queue.job_named(name)?;
-        check_id(name)
-            .and(check_id(&format!("{name}:{}", inputs.len())))
-            .map_err(&invalid)?;
+        let some_id = format!("{name}:{}", "00".repeat(ID_HASH_BYTES));
+        check_id(name).and(check_id(&some_id)).map_err(&invalid)?;
         if tasks.owner.is_some() || tasks.terms.limits.keep_ms == Some(0) {
             return Err(invalid("its tasks and their results must stay".into()));
         }
-        let all = (inputs, tasks.terms.is_line, tasks.queue.files.patterns());
-        let hash = Sha256::digest(codec::encode(&all));
-        tasks.terms.job_inputs = Some(BASE64.encode(&hash));
         tasks.terms.group = Some(Group::Job(name.into()));
         tasks.terms.limits.keep_ms.get_or_insert(millis(KEEP));
-        let name = name.into();
+        let run = Run {
+            // The owners of a checked task run commands of their own.
+            command: tasks.command.filter(|_| tasks.check.is_none()),
+            is_own: submitter == tasks.queue.me(),
+        };
         Ok(Self {
             tasks,
-            name,
+            name: name.into(),
             submitter,
-            warned: Once::new(),
+            run,
         })
     }
 
-    fn is_own(&self) -> bool {
-        self.submitter == self.tasks.queue.me()
+    /// Returns [`Recipe::input`] for each input. Equal inputs may be wanted twice, as in random trials, so they are numbered.
+    fn keys_of(&self, inputs: &[Fingerprint]) -> Vec<String> {
+        let check = self.tasks.check.as_ref().map(|check| check.quorum());
+        let mut occurrences = BTreeMap::<_, u64>::new();
+        let key_of = |input| {
+            let occurrence = occurrences.entry(input).or_default();
+            *occurrence += 1;
+            let all = (input, *occurrence, self.tasks.terms.is_line, &check);
+            BASE64_NOPAD.encode(&Sha256::digest(codec::encode(&all))[..INPUT_HASH_BYTES])
+        };
+        inputs.iter().map(key_of).collect()
     }
 
-    /// Pushes the inputs that are missing. Only the first steps have a timeout.
-    async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Option<Target>>, Error> {
-        self.tasks.queue.check_destinations(&inputs).await?;
-        if self.is_new().await? {
-            self.tasks.queue.check_files(&inputs).await?;
+    /// Compares the tasks that the job has with today's inputs. Only the listing has a timeout.
+    async fn plan(&self, keys: &[String], values: &[Field]) -> Result<Planned, Error> {
+        let invalid = Error::invalid("job");
+        let name = &self.name;
+        self.tasks.queue.check_destinations(values).await?;
+        let listed = self.list().await?;
+        if self.tasks.check.is_none() && listed.iter().any(|task| task.older.is_checked) {
+            let reason = format!("{name:?} is a checked job: name its owners");
+            return Err(invalid(reason));
         }
-        let mut inputs = inputs.into_iter().enumerate();
-        let mut handles = Vec::new();
-        // Of two submitters with different inputs, only one gets further.
-        if let Some(first) = inputs.next() {
-            handles.push(self.push(first).await?);
+        if listed.is_empty() && self.run.is_own {
+            self.tasks.queue.check_files(values).await?;
+            self.warn_of_namesake().await?;
         }
-        self.tasks.queue = self.tasks.queue.without_timeout();
-        let pushes = stream::iter(inputs).map(|it| self.push(it));
-        handles.extend(pushes.buffered(CONCURRENT).try_collect::<Vec<_>>().await?);
-        let missing = handles.iter().flatten().filter(|it| it.is_new()).count();
-        if 0 < missing && missing < handles.len() {
-            tracing::warn!(
-                job = self.name,
-                missing,
-                "these inputs run now: they had not been submitted, have failed with older files, or their results have expired or were removed"
-            );
+        let queue = &self.tasks.queue.without_timeout();
+        let values = BTreeMap::from_iter(keys.iter().zip(values));
+        let compared = stream::iter(listed).map(|task| {
+            let value = values.get(&task.older.input).copied();
+            self.compare(queue, task, value)
+        });
+        let older = compared.buffered(COMPARED_AT_ONCE).try_collect().await?;
+        let planned = plan::plan(self.run, keys, older);
+        let is_missing = |course: &Course| *course == Course::Missing;
+        if !self.run.is_own && planned.courses.iter().all(is_missing) {
+            let submitter = queue.name_of(self.submitter);
+            return Err(invalid(format!(
+                "{submitter} has no job {name:?} with these inputs, files and command that another client can collect"
+            )));
         }
-        let target = |handle: Option<Handle<Field>>| Some(handle?.target);
-        Ok(handles.into_iter().map(target).collect())
+        Ok(planned)
     }
 
-    /// Returns whether the queue has no task of this job. Fails if the job has other inputs, or if the named client has none.
-    async fn is_new(&self) -> Result<bool, Error> {
+    /// Returns each task of the job once.
+    async fn list(&self) -> Result<Vec<Listed>, Error> {
         let queue = &self.tasks.queue;
         let group = Group::Job(self.name.clone());
-        let sample = self.tasks.new_task(false.into());
-        let ordinary = queue.tasks([(Position::Group, group_field(Some(&group)))]);
-        let stranger = OnceLock::new();
-        let belongs = |older: &Stored| {
-            let belongs = older.submitter() == self.submitter;
-            if !belongs {
-                stranger.get_or_init(|| older.submitter());
-            }
-            belongs
-        };
-        let (ordinary, checked) = tokio::try_join!(
-            queue.find_among(ordinary, belongs),
-            entry::find(queue, entry::own_in_group(queue, &group)),
-        )?;
-        let name = &self.name;
-        if !self.is_own() && (ordinary.is_none() || self.tasks.check.is_some()) {
-            let submitter = queue.name_of(self.submitter);
-            let reason = format!("{submitter} has no job {name:?} that another client can collect");
-            return Err(Error::invalid("job")(reason));
+        let template = queue.tasks([(Position::Group, group_field(Some(&group)))]);
+        let ordinary = queue.list(template.with_origin(Origin::Creator(self.submitter)));
+        let mut listed = ordinary.map_ok(Listed::ordinary).boxed();
+        if self.run.is_own {
+            let checked = entry::list(queue, entry::own_in_group(queue, &group));
+            listed = listed.chain(checked.map_ok(Listed::checked)).boxed();
         }
-        let is_new = ordinary.is_none() && checked.is_none();
-        if let Some(stranger) = stranger.get().filter(|_| is_new) {
-            let stranger = queue.name_of(*stranger);
+        let mut by_entry = BTreeMap::new();
+        while let Some(task) = listed.try_next().await? {
+            by_entry.extend(task.map(|task| (task.entry.at(0), task)));
+        }
+        Ok(by_entry.into_values().collect())
+    }
+
+    async fn warn_of_namesake(&self) -> Result<(), Error> {
+        let Self { tasks, name, .. } = self;
+        let group = group_field(Some(&Group::Job(name.clone())));
+        let template = tasks.queue.tasks([(Position::Group, group)]);
+        let is_foreign = |task: &Stored| task.submitter() != self.submitter;
+        if let Some(task) = tasks.queue.find_among(template, is_foreign).await? {
+            let stranger = tasks.queue.name_of(task.submitter());
             tracing::warn!(
                 "beginning a job of this client: to collect that of {stranger} instead, name it as {stranger}/{name}"
             );
         }
-        if !self.is_own() {
-            return Ok(false);
-        }
-        if let Some(older) = &checked {
-            check_job(&older.task.terms, &sample)?;
-        }
-        if let Some(older) = ordinary.filter(|_| self.tasks.check.is_none()) {
-            check_job(&older.task.terms, &sample)?;
-        }
-        if checked.is_some() && self.tasks.check.is_none() {
-            let reason = format!("{:?} is a checked job: name the same owners", self.name);
-            return Err(Error::invalid("job")(reason));
-        }
-        Ok(is_new)
+        Ok(())
     }
 
-    /// Passes on the results of these tasks, which have these inputs.
-    async fn run(
+    /// Compares the files of a task with those that its input has on this host, if the input is still wanted.
+    async fn compare(
         &self,
-        targets: Vec<(Option<Target>, Field)>,
-        scope: &Scope,
-        outputs: mpsc::Sender<Ended<Field>>,
-        news: &News,
-    ) -> Result<(), Error> {
-        let reading = async {
-            let reads = stream::iter(targets).map(|it| self.read(it, news));
-            let mut results = reads.buffered(READS_AT_ONCE);
-            let mut done = 0;
-            let mut failed = 0;
-            while let Some(ended) = results.try_next().await? {
-                done += u64::from(ended.result.is_ok());
-                failed += u64::from(ended.result.is_err());
-                news.raise_progress(done, failed);
-                let _ = outputs.send(ended).await;
-            }
-            Ok(())
+        queue: &Queue,
+        task: Listed,
+        value: Option<&Field>,
+    ) -> Result<Older, Error> {
+        let mut older = task.older;
+        let Some(value) = value else {
+            return Ok(older);
         };
-        tokio::select! {
-            biased;
-            ended = reading => ended,
-            Err(error) = self.keep_counting(scope, news) => Err(error),
+        let (sent, returns) = match queue.local_files(value, older.is_checked).await {
+            // The push will say what is wrong with a name.
+            Err(Error::Invalid { .. }) => return Ok(older),
+            files => files?,
+        };
+        let local = LocalFiles { sent, returns };
+        let Some((input, output)) = task.parcels else {
+            older.files = local.compare(self.run, None, None);
+            return Ok(older);
+        };
+        let brought = queue.input_of(&task.entry, (Form::Files, &input)).await?;
+        let Some(brought) = manifest_of(brought) else {
+            return Ok(older);
+        };
+        let mut returned = None;
+        if local.sent.keys().any(|name| local.returns.contains(name)) {
+            let output = queue.download(&output).await?;
+            returned = manifest_of(output.and_then(|output| Parcel::open(Form::Files, output)));
         }
+        older.files = local.compare(self.run, Some(&brought), returned.as_ref());
+        Ok(older)
     }
 
-    /// Pushes an input, unless the job has it. Returns `None` if the job of another client lacks it.
-    async fn push(
+    fn feed(
         &self,
-        (position, input): (usize, Field),
-    ) -> Result<Option<Handle<Field>>, Error> {
-        let task = Task {
-            id: format!("{}:{position}", self.name),
-            ..self.tasks.new_task(input)
+        driver: &mut Driver,
+        planned: &mut Planned,
+        keys: Vec<String>,
+        values: Vec<Field>,
+    ) {
+        for (task, removal) in planned.obsolete.drain(..) {
+            driver.handle(Event::Obsolete(task, removal));
+        }
+        for (course, (key, value)) in planned.courses.drain(..).zip(keys.into_iter().zip(values)) {
+            let Course::Run(task, replaces) = course else {
+                let error = "the job lacks this input, and only its submitter can push it".into();
+                driver.handle(Event::Input(Err(Failed::new(
+                    FailureReason::Removed,
+                    error,
+                ))));
+                continue;
+            };
+            let recipe = Some(Recipe {
+                input: key,
+                command: self.run.command,
+            });
+            let input = Input {
+                value,
+                recipe,
+                task,
+                replaces,
+            };
+            driver.handle(Event::Input(Ok(input)));
+        }
+        driver.handle(Event::InputsEnded);
+    }
+}
+
+impl Listed {
+    fn ordinary(stored: Stored) -> Option<Self> {
+        let task = stored.task;
+        let state = task.state();
+        let recipe = task.terms.recipe?;
+        let ran_with = task.history.command.filter(|_| state == TaskState::Done);
+        let older = Older {
+            queued: Queued {
+                id: task.id,
+                target: Target::Ordinary(stored.version.at(0)),
+            },
+            input: recipe.input,
+            command: recipe.command.or(ran_with),
+            files: Likeness::Changed,
+            state,
+            is_checked: false,
+            place: task.history.place,
         };
-        let rivals = Rivals::Only(self.submitter);
-        // A read is far cheaper than a push that finds its id in use.
-        if self.tasks.check.is_none()
-            && let Some(older) = rivals.holder(&self.tasks.queue, &task.id).await?
-            && Box::pin(self.keeps(&older, &task)).await?
-        {
-            return self.tasks.older(older, &task).await.map(Some);
-        }
-        if !self.is_own() {
-            return Ok(None);
-        }
-        loop {
-            match Box::pin(self.tasks.push_unique(&task, rivals)).await {
-                Err(error) if is_interrupted(&error) => {}
-                pushed => return pushed.map(Some),
-            }
-        }
+        Some(Self {
+            older,
+            entry: stored.version,
+            parcels: (task.terms.form == Form::Files).then_some((task.input, task.output)),
+        })
     }
 
-    /// Returns whether the older task for an input stays. One that has failed is removed if its files have changed since.
-    async fn keeps(&self, older: &Stored, new: &Task) -> Result<bool, Error> {
-        let queue = &self.tasks.queue;
-        check_job(&older.task.terms, new)?;
-        let Some(Changed { name, is_shared }) = queue.changed_file(older, &new.input).await? else {
-            return Ok(true);
+    fn checked(entry: Entry) -> Option<Self> {
+        let task = entry.task;
+        let state = task.state();
+        let older = Older {
+            queued: Queued {
+                id: task.id,
+                target: Target::Checked(entry.version.at(0)),
+            },
+            input: task.terms.recipe?.input,
+            command: None,
+            files: Likeness::Changed,
+            state,
+            is_checked: true,
+            place: task.roster.round.place,
         };
-        let has_failed = |state| state == TaskState::Failed && self.is_own();
-        let removed = Found::from(older.clone()).change(queue, has_failed, Change::Remove);
-        if removed.await? != Some(false) {
-            return Ok(false);
-        }
-        if !is_shared {
-            return Err(Error::invalid("job")(format!(
-                "the file {name} has changed since its push: remove the task {} to run it again, or choose another name",
-                new.id
-            )));
-        }
-        self.warned.call_once(|| {
-            tracing::warn!("the file {name} has changed: only the failed and the missing inputs of the job run with the new one");
-        });
-        Ok(true)
+        Some(Self {
+            older,
+            entry: entry.version,
+            parcels: (task.terms.form == Form::Files).then_some((task.input, false.into())),
+        })
     }
+}
 
-    async fn read(
-        &self,
-        (target, input): (Option<Target>, Field),
-        news: &News,
-    ) -> Result<Ended<Field>, Error> {
-        let queue = &self.tasks.queue.for_input(&input)?;
-        if let Some(target) = target
-            && let Some(found) = target.find(queue, "").await?
-            && let Some(finished) = found.until_ended(queue).await?
-            && let Some(ended) = news.read(queue, self.tasks.command, &finished).await?
-        {
-            return Ok(ended);
-        }
-        Ok(failure(removed()))
-    }
+fn manifest_of(parcel: Result<Parcel, String>) -> Option<Manifest> {
+    parcel.ok()?.manifest
+}
 
-    /// Counts the slots, and the tasks that have finished out of turn.
-    async fn keep_counting(&self, scope: &Scope, news: &News) -> Result<Infallible, Error> {
-        let queue = &self.tasks.queue;
-        let mut same_since = Instant::now();
-        loop {
-            let pause = news.count_slots(queue, scope, &mut same_since).await?;
-            let began = Instant::now();
-            // The results arrive without these numbers too.
-            let census = Census::take(&queue.space, OnOverflow::Fail).await;
-            let census = census.unwrap_or_default();
-            if let Some(job) = census
-                .queues
-                .get(&queue.name)
-                .and_then(|it| it.jobs.get(&self.name))
-            {
-                let failed = job.count(TaskState::Failed) + job.count(TaskState::Cancelled);
-                news.raise_progress(job.count(TaskState::Done), failed);
-            }
-            sleep(pause.max(COUNTING_DIVISOR * began.elapsed())).await;
+/// Counts the tasks that have finished out of turn. The job also has up to this many successes that are no results of this run.
+async fn keep_counting(
+    queue: Queue,
+    name: String,
+    other_successes: u64,
+    news: Arc<News>,
+) -> std::convert::Infallible {
+    let started = Instant::now();
+    loop {
+        let began = Instant::now();
+        // The results arrive without these numbers too.
+        let census = Census::take(&queue.space, OnOverflow::Fail).await;
+        let census = census.unwrap_or_default();
+        let info = census.queues.get(&queue.name);
+        if let Some(job) = info.and_then(|info| info.jobs.get(&name)) {
+            let done = job.count(TaskState::Done).saturating_sub(other_successes);
+            let failed = job.count(TaskState::Failed) + job.count(TaskState::Cancelled);
+            news.raise_progress(done, failed);
         }
+        let pause = COUNT_EVERY.max(recheck_after(started.elapsed()) / 4);
+        sleep(pause.max(COUNTING_DIVISOR * began.elapsed())).await;
     }
 }

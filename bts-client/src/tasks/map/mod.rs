@@ -1,14 +1,23 @@
-//! `map`: runs a task for each input, and returns the results in order.
+//! `map` and jobs: they run a task for each input, and return the results in order.
+//!
+//! Both are settings of one *submitter*, which makes all decisions without I/O. Each module imports only those in the rows above it.
 //!
 //! | module | contents |
 //! |---|---|
+//! | `submitter` | which inputs share a task, and when to push, collect and remove it |
+//! | `plan` | which tasks of an earlier run a job can use |
 //! | `results` | what the program sees |
-//! | `owned`, `batches` | a map whose tasks end with its process, and its bookkeeping without I/O |
-//! | `job` | a map whose tasks stay |
+//! | `requests` | the I/O for one task |
+//! | `driver` | passes events to the submitter, and executes its effects |
+//! | `owned`, `job` | the start of a map whose tasks end with its process, and of one whose tasks stay |
 
-mod batches;
+mod driver;
 mod job;
 mod owned;
+mod plan;
+mod requests;
 mod results;
+mod submitter;
 
+pub use plan::JobPlan;
 pub use results::{Map, MapProgress};

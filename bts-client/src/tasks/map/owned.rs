@@ -4,31 +4,22 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
-use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use super::batches::{Batches, CHUNK, Maker, Report};
-use super::results::{Driver, Map, News, removed};
-use crate::access::now_ms;
+use super::driver::{Driver, Inputs, Observations};
+use super::results::{Map, Port};
+use super::submitter::{CHUNK, Event, Input, Lifetime};
 use crate::error::Error;
 use crate::failed::Failed;
-use crate::mutex::lock;
 use crate::tasks::Tasks;
-use crate::tasks::checked::{self, Checked, Tally};
-use crate::tasks::found::{Change, Ended, Found, failure};
+use crate::tasks::checked::{self, Checked};
 use crate::tasks::manage::remove_group;
-use crate::tasks::record::tuple::{Phase, Position, Stage, group_field};
-use crate::tasks::record::{FailureReason, Form, Group, InputId, Task};
-use crate::tasks::store::files::Scanned;
-use crate::tasks::store::{Queue, is_temporary, presence};
-use crate::tasks::submit::unique::Pushed;
-use crate::tasks::submit::{self, Owner};
+use crate::tasks::record::tuple::{Position, Stage, group_field};
+use crate::tasks::record::{FailureReason, Group, InputId, Task};
+use crate::tasks::store::{Queue, presence};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 use crate::value::to_task_field;
@@ -36,9 +27,6 @@ use crate::watch::{Observed, Watch, WatchOptions};
 use crate::{calls, host};
 
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
-
-type Owned = Tasks<Field, Field>;
-type Inputs = BoxStream<'static, Vec<Result<Field, String>>>;
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
@@ -74,196 +62,46 @@ impl<T: Serialize, R> Tasks<T, R> {
     ) -> Result<Map<R>, Error> {
         self.queue.check_name()?;
         let token = self.local_token.unwrap_or_else(host::random);
-        let mapper =
-            calls::run(Mapper::start(self.cast().with_local_workers(token), token)).await?;
+        let driver = calls::run(start(self.cast().with_local_workers(token))).await?;
         let is_checked = self.check.is_some();
+        let invalid = |why| Failed::new(FailureReason::Invalid, format!("invalid task: {why}"));
         let fields = inputs.map(move |input| to_task_field::<T>(input.borrow(), is_checked));
-        let inputs = fields.ready_chunks(CHUNK).boxed();
-        Ok(Map::start(&self.queue, Scope::Owner(token), |driver| {
-            mapper.drive(inputs, driver)
-        }))
+        let inputs = fields.map_ok(Input::from).map_err(invalid);
+        let inputs = StreamExt::ready_chunks(inputs, CHUNK).boxed();
+        let news = Arc::clone(&driver.news);
+        let drive = |port| drive(driver, token, inputs, port);
+        Ok(Map::start(&self.queue, Scope::Owner(token), news, drive))
     }
 }
 
-struct Mapper {
-    /// Has no timeout.
-    tasks: Owned,
+async fn start(tasks: Tasks<Field, Field>) -> Result<Driver, Error> {
+    tasks.queue.check_files(&[]).await?;
+    let workers = presence::template(Some(tasks.name()));
+    let counted = tasks.queue.entries().count(workers, Vec::new()).await?;
+    let lifetime = Lifetime::Owned {
+        first_input: InputId(host::random(), 0),
+        quota_bytes: counted.quota_bytes,
+        runs: tasks.check.as_ref().map_or(0, checked::Check::owner_count),
+    };
+    Ok(Driver::new(tasks.owned().await?, lifetime))
+}
+
+async fn drive(
+    mut driver: Driver,
     token: u64,
-    batches: Batches,
-    /// One future for each task in the queue.
-    running: FuturesUnordered<BoxFuture<'static, Result<(String, Report), Error>>>,
-}
-
-impl Maker for Owned {
-    fn new_task(&self, input: Field) -> Task {
-        Self::new_task(self, input)
-    }
-
-    fn now_and_random(&self) -> (u64, u64) {
-        (now_ms(), host::random())
-    }
-}
-
-impl Mapper {
-    async fn start(tasks: Owned, token: u64) -> Result<Self, Error> {
-        tasks.queue.check_files(&[]).await?;
-        let workers = presence::template(Some(tasks.name()));
-        let quota_bytes = tasks
-            .queue
-            .entries()
-            .count(workers, Vec::new())
-            .await?
-            .quota_bytes;
-        let mut tasks = tasks.owned().await?;
-        tasks.queue = tasks.queue.without_timeout();
-        let runs = tasks.check.as_ref().map_or(0, checked::Check::owner_count);
-        Ok(Self {
-            tasks,
-            token,
-            batches: Batches::new(InputId(host::random(), 0), runs, quota_bytes),
-            running: FuturesUnordered::new(),
-        })
-    }
-
-    async fn drive(mut self, inputs: Inputs, mut driver: Driver) -> Result<(), Error> {
-        let ended = driver
-            .stop
-            .or(self.run(inputs, driver.outputs, &driver.news))
-            .await;
-        let _ = timeout(CLEAN_UP_TIMEOUT, self.clean_up()).await;
-        ended
-    }
-
-    async fn run(
-        &mut self,
-        inputs: Inputs,
-        outputs: mpsc::Sender<Ended<Field>>,
-        news: &Arc<News>,
-    ) -> Result<(), Error> {
-        let mut inputs = with_distinct_returns(&self.tasks.queue, inputs)
-            .await?
-            .fuse();
-        let mut slots = self.slot_counts(news);
-        let mut cuts = self.cuts();
-        while !inputs.is_done() || !self.batches.has_passed_all() {
-            self.send(news);
-            let owner = Arc::clone(self.owner());
-            tokio::select! {
-                biased;
-                () = owner.lost() => self.begin_again().await?,
-                Ok(permit) = outputs.reserve(), if self.batches.has_next_output() => {
-                    permit.send(self.batches.next_output().expect("the branch has checked it"));
-                }
-                chunk = inputs.next(), if self.batches.wants_inputs() && !inputs.is_done() => {
-                    chunk.into_iter().flatten().for_each(|it| self.batches.on_input(it));
-                }
-                Some(ended) = self.running.next() => {
-                    let (id, report) = ended?;
-                    // A task that has ended with its owner is pushed again.
-                    if !owner.is_lost() {
-                        self.batches.on_ended(&self.tasks, &id, report);
-                    }
-                }
-                Some(cut) = cuts.next() => self.batches.on_cut(&cut?),
-                Some(counted) = slots.next() => counted?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Publishes the progress, and pushes tasks until the windows are full.
-    fn send(&mut self, news: &Arc<News>) {
-        news.raise_progress(self.batches.done, self.batches.failed);
-        let slots = lock(&news.progress).slots.unwrap_or(0);
-        while let Some(task) = self.batches.next_task(&self.tasks, slots) {
-            let inputs = task.inputs();
-            tracing::debug!(
-                queue = task.queue,
-                task = task.id,
-                inputs,
-                slots,
-                "the map pushes a task, because its window has room"
-            );
-            let running = run_once(self.tasks.clone(), task, Arc::clone(news));
-            self.running.push(running.boxed());
-        }
-    }
-
-    /// Yields whenever it has counted the slots of the workers.
-    fn slot_counts(&self, news: &Arc<News>) -> BoxStream<'static, Result<(), Error>> {
-        let shared = Arc::new((self.tasks.queue.clone(), Arc::clone(news)));
-        let scope = Scope::Owner(self.token);
-        let count = move |(pause, mut same_since)| {
-            let shared = Arc::clone(&shared);
-            let scope = scope.clone();
-            async move {
-                let (queue, news) = &*shared;
-                sleep(pause).await;
-                let pause = news.count_slots(queue, &scope, &mut same_since).await?;
-                Ok(Some(((), (pause, same_since))))
-            }
-        };
-        stream::try_unfold((Duration::ZERO, Instant::now()), count).boxed()
-    }
-
-    /// Yields the batches that their workers have cut. Each renewal of such a batch is an event, so a missed one does no harm.
-    fn cuts(&self) -> BoxStream<'static, Result<Task, Error>> {
-        let queue = self.tasks.queue.clone();
-        let group = (
-            Position::Group,
-            group_field(Some(&Group::Owner(self.token))),
-        );
-        let template = queue.work([(Position::Stage, Stage::Overrun.into()), group]);
-        let start = async move {
-            let watch = Watch::start(queue.entries(), template, WatchOptions::default());
-            Ok::<_, Error>((watch.await?, queue))
-        };
-        let next = |(mut watch, queue): (Watch, Queue)| async move {
-            loop {
-                if let Observed::Event(event) = watch.next().await?
-                    && event.id.creator() == Some(&queue.me())
-                    && let Ok(task) = queue.verify_tuple(&event.id, &event.tuple)
-                {
-                    return Ok(Some((task, (watch, queue))));
-                }
-            }
-        };
-        let watch = stream::once(start).map(move |it| it.map(|it| stream::try_unfold(it, next)));
-        watch.try_flatten().boxed()
-    }
-
-    fn owner(&self) -> &Arc<Owner> {
-        self.tasks.owner.as_ref().expect("the tasks are owned")
-    }
-
-    /// Pushes all unfinished inputs again for a new owner, because the tasks have ended with the old one.
-    async fn begin_again(&mut self) -> Result<(), Error> {
-        tracing::debug!(
-            queue = self.tasks.name(),
-            "the map pushes its inputs again, because they have ended with their owner"
-        );
-        self.running.clear();
-        self.batches.on_owner_lost();
-        self.tasks = self.tasks.owned().await?;
-        Ok(())
-    }
-
-    /// Removes the tasks. The replicas would do so too once the owner is gone, but only after the timers of the tasks.
-    async fn clean_up(self) {
-        drop(self.running);
-        let parent = &self.tasks.terms.parent;
-        let is_own = |found: &FoundVersion| {
-            let ordinary = Task::parse(&found.tuple).map(|it| it.terms);
-            let terms = ordinary.or_else(|_| Checked::parse(&found.tuple).map(|it| it.terms));
-            terms.is_ok_and(|it| it.parent == *parent)
-        };
-        if self.batches.has_tasks() {
-            let _ = remove_group(&self.tasks.queue, &Group::Owner(self.token), is_own).await;
-        }
-        if let Some(owner) = self.tasks.owner.and_then(Arc::into_inner) {
-            owner.release().await;
-        }
-    }
+    inputs: Inputs,
+    mut port: Port,
+) -> Result<(), Error> {
+    let running = async {
+        let queue = driver.tasks.queue.clone();
+        let inputs = with_distinct_returns(&queue, inputs).await?;
+        let slots = driver.slot_counts(Scope::Owner(token));
+        let observations = stream::select(cuts(queue, token), slots).boxed();
+        driver.run(inputs, observations, port.outputs).await
+    };
+    let ended = port.stop.or(running).await;
+    let _ = timeout(CLEAN_UP_TIMEOUT, clean_up(driver, token)).await;
+    ended
 }
 
 /// Fails if two tasks would return the same file. To know that, it must read all inputs, unless the tasks return no files.
@@ -272,111 +110,48 @@ async fn with_distinct_returns(queue: &Queue, inputs: Inputs) -> Result<Inputs, 
         return Ok(inputs);
     }
     let chunks: Vec<_> = inputs.collect().await;
-    let all = Vec::from_iter(chunks.iter().flatten().flatten().cloned());
-    queue.check_destinations(&all).await?;
+    let valid = chunks.iter().flatten().flatten();
+    let values = Vec::from_iter(valid.map(|input| input.value.clone()));
+    queue.check_destinations(&values).await?;
     Ok(stream::iter(chunks).boxed())
 }
 
-/// Pushes a task, waits for it, and removes it. Returns its id with its end.
-async fn run_once(tasks: Owned, task: Task, news: Arc<News>) -> Result<(String, Report), Error> {
-    let id = task.id.clone();
-    match run_to_end(tasks, task, &news).await {
-        Err(Unfinished::Unsendable(why)) => {
-            let failed = Failed::new(FailureReason::Invalid, why);
-            Ok((id, Report::Whole(failure(failed))))
-        }
-        Err(Unfinished::Failed(error)) => Err(error),
-        Ok(report) => Ok((id, report)),
-    }
-}
-
-/// Why a task has no report.
-enum Unfinished {
-    /// Its files cannot be sent, for this reason.
-    Unsendable(String),
-    Failed(Error),
-}
-
-impl Unfinished {
-    fn of_push(error: Error) -> Self {
-        match error.reason() {
-            reason @ (Error::File { .. } | Error::Invalid { .. }) => {
-                Self::Unsendable(reason.to_string())
+/// Yields the batches that their workers have cut. Each renewal of such a batch is an event, so a missed one does no harm.
+fn cuts(queue: Queue, token: u64) -> Observations {
+    let group = (Position::Group, group_field(Some(&Group::Owner(token))));
+    let template = queue.work([(Position::Stage, Stage::Overrun.into()), group]);
+    let start = async move {
+        let watch = Watch::start(queue.entries(), template, WatchOptions::default());
+        Ok::<_, Error>((watch.await?, queue))
+    };
+    let next = |(mut watch, queue): (Watch, Queue)| async move {
+        loop {
+            if let Observed::Event(event) = watch.next().await?
+                && event.id.creator() == Some(&queue.me())
+                && let Ok(task) = queue.verify_tuple(&event.id, &event.tuple)
+            {
+                let kept = task.inputs() as usize;
+                return Ok(Some((Event::Cut(task.id, kept), (watch, queue))));
             }
-            _ => Self::Failed(error),
         }
-    }
+    };
+    let watch = stream::once(start).map_ok(move |started| stream::try_unfold(started, next));
+    watch.try_flatten().boxed()
 }
 
-impl From<Error> for Unfinished {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
+/// Removes the tasks. The replicas would do so too once the owner is gone, but only after the timers of the tasks.
+async fn clean_up(driver: Driver, token: u64) {
+    let has_tasks = driver.submitter.has_tasks();
+    let tasks = driver.into_tasks();
+    let is_own = |found: &FoundVersion| {
+        let ordinary = Task::parse(&found.tuple).map(|task| task.terms);
+        let terms = ordinary.or_else(|_| Checked::parse(&found.tuple).map(|task| task.terms));
+        terms.is_ok_and(|terms| terms.parent == tasks.terms.parent)
+    };
+    if has_tasks {
+        let _ = remove_group(&tasks.queue, &Group::Owner(token), is_own).await;
     }
-}
-
-async fn run_to_end(tasks: Owned, mut task: Task, news: &News) -> Result<Report, Unfinished> {
-    let queue = &tasks
-        .queue
-        .for_input(&task.input)
-        .map_err(Unfinished::of_push)?;
-    let owner = tasks.owner.as_ref().expect("the tasks are owned");
-    let files = queue.pack(&mut task, tasks.check.is_some()).await;
-    let files = files.map_err(Unfinished::of_push)?;
-    let own = files.iter().filter(|it| !it.packed.is_shared);
-    let bytes = own.map(|it| it.packed.root.charged_bytes()).sum();
-    let _room = owner.parts.room_for(queue, bytes).await?;
-    let finished = match &tasks.check {
-        Some(check) => {
-            let entry = Box::pin(push_checked(&tasks, check, &task, &files)).await;
-            let entry = entry.map_err(Unfinished::of_push)?;
-            Box::pin(Tally::until_decided(queue, &entry))
-                .await?
-                .map(Found::from)
-        }
-        None => {
-            let entry = submit::write_owned(queue, &task, &files).await;
-            let entry = entry.map_err(Unfinished::of_push)?;
-            let ended = submit::until_ended(queue, &entry, Phase::Owned).await?;
-            ended.map(Found::from)
-        }
-    };
-    let ended = match &finished {
-        Some(finished) => news.read(queue, tasks.command, finished).await?,
-        None => None,
-    };
-    let (Some(finished), Some(ended)) = (finished, ended) else {
-        owner.check(queue).await?;
-        return Ok(Report::Whole(failure(removed())));
-    };
-    let report = match (&finished, ended.result) {
-        // The map learns nothing about the time of a task with files, and so makes no batches of them.
-        (Found::Ordinary(stored), Ok(output)) if task.terms.form != Form::Files => {
-            Report::Done(Box::new(Task {
-                output,
-                ..stored.task.clone()
-            }))
-        }
-        (_, result) => Report::Whole(Ended { result, ..ended }),
-    };
-    match finished.change(queue, |_| true, Change::Remove).await {
-        // A task that is not removed here ends with its owner. Another client may have protected it.
-        Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(report),
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn push_checked(
-    tasks: &Owned,
-    check: &checked::Check,
-    task: &Task,
-    files: &[Scanned],
-) -> Result<VersionId, Error> {
-    loop {
-        match checked::push(&tasks.queue, check, task, files).await {
-            Ok(Pushed::New(entry)) => return Ok(entry),
-            Ok(Pushed::Existing(older)) => return Ok(older.version),
-            Err(error) if is_temporary(&error) => {}
-            Err(error) => return Err(error),
-        }
+    if let Some(owner) = tasks.owner.and_then(Arc::into_inner) {
+        owner.release().await;
     }
 }

@@ -13,6 +13,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::plan::JobPlan;
+use super::submitter::Output;
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::mutex::lock;
@@ -31,7 +33,7 @@ const RESULTS_MAX: usize = 1024;
 /// A worker counts with at most this many slots.
 const SLOTS_MAX: usize = 4096;
 /// The slots are counted at most this often.
-const COUNT_EVERY: Duration = Duration::from_secs(2);
+pub(super) const COUNT_EVERY: Duration = Duration::from_secs(2);
 
 /// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the order of the inputs. Dropping it removes
 /// the tasks in the background, unless they belong to a job.
@@ -41,10 +43,12 @@ const COUNT_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 #[must_use = "dropping a map ends it"]
 pub struct Map<R> {
-    outputs: mpsc::Receiver<Ended<Field>>,
+    outputs: mpsc::Receiver<Output>,
     /// Number of inputs whose outcomes the program has got.
     returned: u64,
     verdict: Option<Verdict>,
+    task_id: Option<String>,
+    pub(super) plan: Option<JobPlan>,
     news: Arc<News>,
     queue: Queue,
     /// The tasks of this map.
@@ -70,15 +74,14 @@ pub struct MapProgress {
 /// What a map has found out besides its results.
 #[derive(Debug, Default)]
 pub(super) struct News {
-    pub(super) progress: Mutex<MapProgress>,
+    progress: Mutex<MapProgress>,
     unexpected_worker: OnceLock<String>,
 }
 
 /// The other end of a [`Map`].
 #[derive(Debug)]
-pub(super) struct Driver {
-    pub(super) outputs: mpsc::Sender<Ended<Field>>,
-    pub(super) news: Arc<News>,
+pub(super) struct Port {
+    pub(super) outputs: mpsc::Sender<Output>,
     pub(super) stop: Stop,
 }
 
@@ -91,17 +94,20 @@ pub(super) struct Stop {
 
 impl<R> Map<R> {
     /// Spawns the future that drives a map.
-    pub(super) fn start<F>(queue: &Queue, scope: Scope, drive: impl FnOnce(Driver) -> F) -> Self
+    pub(super) fn start<F>(
+        queue: &Queue,
+        scope: Scope,
+        news: Arc<News>,
+        drive: impl FnOnce(Port) -> F,
+    ) -> Self
     where
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let (sender, outputs) = mpsc::channel(RESULTS_MAX);
         let (stop, stopped) = oneshot::channel();
         let closing = queue.entries().shared.closing.subscribe();
-        let news = Arc::<News>::default();
-        let driving = drive(Driver {
+        let driving = drive(Port {
             outputs: sender,
-            news: Arc::clone(&news),
             stop: Stop { stopped, closing },
         });
         let driving = async { driving.await.map_err(Error::after_write) };
@@ -109,6 +115,8 @@ impl<R> Map<R> {
             outputs,
             returned: 0,
             verdict: None,
+            task_id: None,
+            plan: None,
             news,
             queue: queue.clone(),
             scope,
@@ -125,14 +133,12 @@ impl<R: DeserializeOwned> Map<R> {
         StreamExt::next(self).await
     }
 
-    /// Works like [`next`](Self::next), but tells a failed input from the end of the map.
-    #[doc(hidden)]
+    /// Works like [`next`](Self::next), but tells a failed input from a failure of the whole map, which is the outer error.
     pub async fn next_outcome(&mut self) -> Result<Option<Result<R, Failed>>, Error> {
         poll_fn(|context| self.poll_outcome(context)).await
     }
 
     /// Returns the outcome of the next input, if it has arrived.
-    #[doc(hidden)]
     pub fn arrived_outcome(&mut self) -> Option<Result<R, Failed>> {
         let output = self.outputs.try_recv().ok()?;
         Some(self.convert(output))
@@ -141,6 +147,16 @@ impl<R: DeserializeOwned> Map<R> {
     /// Returns who agrees on the result that was returned last, if the tasks are [checked](crate::tasks::Tasks::checked).
     pub fn verdict(&self) -> Option<&Verdict> {
         self.verdict.as_ref()
+    }
+
+    /// Returns the id of the task whose outcome was returned last, if it belongs to a job. Its [handle](crate::tasks::Tasks::task) has its log.
+    pub fn task_id(&self) -> Option<&str> {
+        self.task_id.as_deref()
+    }
+
+    /// Returns how many inputs a job reuses, how many it runs, and why. Other maps have no plan.
+    pub fn plan(&self) -> Option<JobPlan> {
+        self.plan
     }
 
     /// Returns how many inputs have finished.
@@ -157,7 +173,6 @@ impl<R: DeserializeOwned> Map<R> {
     }
 
     /// Returns the name of the first worker that has finished an input with another [command](crate::tasks::Tasks::command).
-    #[doc(hidden)]
     pub fn unexpected_worker(&self) -> Option<&str> {
         self.news.unexpected_worker.get().map(String::as_str)
     }
@@ -185,8 +200,9 @@ impl<R: DeserializeOwned> Map<R> {
         Poll::Ready(Ok(None))
     }
 
-    fn convert(&mut self, ended: Ended<Field>) -> Result<R, Failed> {
+    fn convert(&mut self, Output { ended, task }: Output) -> Result<R, Failed> {
         self.returned += 1;
+        self.task_id = task;
         self.verdict = ended.verdict;
         from_task_field(&ended.result?).map_err(Failed::unreadable)
     }
@@ -240,14 +256,14 @@ impl News {
         or_failed(finished.ended(queue).await)
     }
 
-    /// Counts the slots of the workers that serve this scope. Returns when to count again, which is later the longer the number has
+    /// Counts the slots of the workers that serve this scope. Also returns when to count again, which is later the longer the number has
     /// been the same.
     pub(super) async fn count_slots(
         &self,
         queue: &Queue,
         scope: &Scope,
         same_since: &mut Instant,
-    ) -> Result<Duration, Error> {
+    ) -> Result<(usize, Duration), Error> {
         let workers = presence::list(&queue.space, Some(&queue.name)).await?;
         let serving = workers
             .iter()
@@ -256,7 +272,10 @@ impl News {
         if lock(&self.progress).slots.replace(slots) != Some(slots) {
             *same_since = Instant::now();
         }
-        Ok(COUNT_EVERY.max(recheck_after(same_since.elapsed()) / 4))
+        Ok((
+            slots,
+            COUNT_EVERY.max(recheck_after(same_since.elapsed()) / 4),
+        ))
     }
 }
 

@@ -28,6 +28,6 @@ pub(crate) use step::{
     Claimant, DECLINED, Event, Holder, LOST_BEFORE_ALONE, Renewal, Step, Success, doubled, step,
 };
 pub(crate) use task::{
-    CANCELLED, Failure, FailureKind, Form, Group, InputId, Limits, PLACES_PER_MS, Parent, Status,
-    Task, Terms, check_id, check_queue, hash_of,
+    CANCELLED, Failure, FailureKind, Form, Group, InputId, Limits, PLACES_PER_MS, Parent, Recipe,
+    Status, Task, Terms, check_id, check_queue, hash_of,
 };

@@ -127,6 +127,13 @@ impl Parcel {
     }
 }
 
+impl Packed {
+    /// Returns all that a program can see of the file.
+    pub(crate) fn version(&self) -> ([u8; 32], bool) {
+        (self.sha256, self.is_executable)
+    }
+}
+
 impl Manifest {
     /// Returns the field that stores a parcel.
     pub(crate) fn with_value(&self, value: Field) -> Field {

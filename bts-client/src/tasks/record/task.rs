@@ -53,9 +53,9 @@ pub(crate) struct Terms {
     pub(crate) parent: Option<Parent>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) group: Option<Group>,
-    /// The hash of all inputs of its job.
+    /// Only the tasks of a job have one.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) job_inputs: Option<String>,
+    pub(crate) recipe: Option<Recipe>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) form: Form,
     /// The id of the first input, if the task belongs to a `map`. The inputs of a batch have consecutive positions.
@@ -67,6 +67,16 @@ pub(crate) struct Terms {
     /// Whether the submitter accepts only the results of some clients.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_trusting: bool,
+}
+
+/// What decides, together with its files, whether a later run of its job can use a task.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Recipe {
+    /// The hash of the input, of its number among equal inputs, and of the owners that check it.
+    pub(crate) input: String,
+    /// The hash of the command that its worker must have.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) command: Option<u32>,
 }
 
 /// The random number of a `map`, and the position of one of its inputs.

@@ -146,12 +146,6 @@ impl Files {
         }
     }
 
-    /// Returns the names with their placeholders: those that are sent, and those that are returned.
-    pub(crate) fn patterns(&self) -> [Vec<String>; 2] {
-        let show = |it: &Pattern| it.0.join(PLACEHOLDER);
-        [&self.sent, &self.returned].map(|all| all.iter().map(show).collect())
-    }
-
     /// Returns the hashes of the files of a task: those that are sent, and those that are returned. Blocks.
     pub(crate) fn hashes(&self, input: &Field) -> Result<[BTreeMap<FileName, [u8; 32]>; 2], Error> {
         let hashes = |patterns: &[Pattern]| {

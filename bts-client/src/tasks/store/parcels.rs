@@ -1,6 +1,6 @@
 //! Packs the files of a new task, and saves those of its result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,13 +25,6 @@ use crate::tuple::Field;
 
 /// Number of files of one task that the client transfers at the same time.
 pub(crate) const FILES_AT_ONCE: usize = 8;
-
-/// A file that has other bytes on this machine than in an older task.
-#[derive(Debug)]
-pub(crate) struct Changed {
-    pub(crate) name: FileName,
-    pub(crate) is_shared: bool,
-}
 
 /// The files to save, each with the hash of the file that this client key has sent under its name with the same task.
 pub(crate) type Wanted = Vec<(FileName, Option<[u8; 32]>)>;
@@ -154,40 +147,50 @@ impl Queue {
         self.entries().shared.blocking(check).await?
     }
 
-    /// Compares the files of an older task with those that this input would bring now. They need not be on this machine. A file of
-    /// its own counts before a shared one.
+    /// Returns the files that a task for this input would bring, with `None` for those that this host lacks, and the names that it
+    /// would return.
+    pub(crate) async fn local_files(
+        &self,
+        input: &Field,
+        is_checked: bool,
+    ) -> Result<(BTreeMap<FileName, Option<Packed>>, BTreeSet<FileName>), Error> {
+        let mut sent = BTreeMap::new();
+        for pattern in &self.files.sent {
+            let name = pattern.filled(input)?;
+            let mut packed = match Box::pin(self.scan(&name, pattern.is_fixed())).await {
+                Err(Error::File { .. }) => None,
+                scanned => Some(scanned?.packed),
+            };
+            if let Some(packed) = &mut packed {
+                packed.is_executable &= !is_checked;
+            }
+            sent.insert(name, packed);
+        }
+        let returns = names_of(&self.files.returned, input)?;
+        Ok((sent, returns.into_iter().collect()))
+    }
+
+    /// Returns a file that has other bytes on this host than in an older task with this input. The files need not be on this host.
     pub(crate) async fn changed_file(
         &self,
         older: &Stored,
         input: &Field,
-    ) -> Result<Option<Changed>, Error> {
+    ) -> Result<Option<FileName>, Error> {
         if self.files.sent.is_empty() {
             return Ok(None);
         }
         let task = &older.task;
-        let stored = self
-            .input_of(&older.version, (task.terms.form, &task.input))
-            .await?;
-        let Some(manifest) = stored.ok().and_then(|it| it.manifest) else {
+        let stored = self.input_of(&older.version, (task.terms.form, &task.input));
+        let Some(manifest) = stored.await?.ok().and_then(|parcel| parcel.manifest) else {
             return Ok(None);
         };
-        let mut changed = Vec::new();
-        for pattern in &self.files.sent {
-            let name = pattern.filled(input)?;
+        let (sent, _) = self.local_files(input, false).await?;
+        let has_changed = |(name, local): &(FileName, Option<Packed>)| {
+            let hash = manifest.files.get(name).map(|file| file.sha256);
             // The result may have replaced the file.
-            if manifest.returns.contains(&name) {
-                continue;
-            }
-            let is_shared = pattern.is_fixed();
-            let now = match Box::pin(self.scan(&name, is_shared)).await {
-                Err(Error::File { .. }) => continue,
-                scanned => scanned?.packed.sha256,
-            };
-            if manifest.files.get(&name).is_none_or(|it| it.sha256 != now) {
-                changed.push(Changed { name, is_shared });
-            }
-        }
-        Ok(changed.into_iter().min_by_key(|it| it.is_shared))
+            !manifest.returns.contains(name) && local.is_some_and(|file| Some(file.sha256) != hash)
+        };
+        Ok(sent.into_iter().find(has_changed).map(|(name, _)| name))
     }
 
     /// Returns a queue that saves the files of the task with this input, whatever the stored task says.

@@ -33,7 +33,7 @@ impl Rivals {
     }
 
     /// Returns the task that has this id.
-    pub(crate) async fn holder(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
+    async fn holder(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
         let is_rival = |task: &Stored| self.include(task);
         queue.find_among(queue.with_id(id), is_rival).await
     }
@@ -106,13 +106,9 @@ pub(crate) async fn check_same(
         Ok(_) => return Ok(Err("the task has another input".into())),
         Err(why) => return Ok(Err(format!("the task cannot be read ({why})"))),
     }
-    // A job has its own rule for changed files.
-    if new.terms.job_inputs.is_none()
-        && let Some(changed) = queue.changed_file(stored, &new.input).await?
-    {
+    if let Some(changed) = queue.changed_file(stored, &new.input).await? {
         return Ok(Err(format!(
-            "the file {} has changed since its push",
-            changed.name
+            "the file {changed} has changed since its push"
         )));
     }
     Ok(Ok(()))

@@ -1,12 +1,48 @@
 //! Jobs, which stay without their submitter.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bts_client::Error;
-use bts_client::tasks::Outcome;
+use bts_client::tasks::{Cause, Outcome, Tasks};
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::*;
+
+/// Removes the waiting task that has this input.
+async fn remove_input(tasks: &Tasks<u32, u32>, input: u32) -> Tested {
+    let waiting: Vec<_> = tasks.list(TaskState::Waiting).try_collect().await?;
+    let task = waiting.iter().find(|task| task.input == Some(input.into()));
+    let task = tasks.task(&task.ok_or("a task")?.id);
+    assert!(task.remove_if(|_| true).await?);
+    Ok(())
+}
+
+/// Runs a job with a local worker, which multiplies by its version, and fails for 13. Returns the results and the inputs that have run.
+async fn run_job(
+    tasks: &Tasks<u32, u32>,
+    version: u32,
+    inputs: &[u32],
+) -> Result<(Vec<Option<u32>>, Vec<u32>), Error> {
+    let tasks = tasks.clone().attempts(1).command(version.to_string());
+    let job = tasks.map_job("night", inputs).await?;
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&runs);
+    let multiply = move |input: u32, _| {
+        noted.lock().expect("no panic").push(input);
+        let product = input * version;
+        std::future::ready(
+            Some(product)
+                .filter(|product| *product != 13)
+                .ok_or("unlucky"),
+        )
+    };
+    tasks.worker_for(&job).until_empty().run(multiply).await?;
+    let results = job.map(Result::ok).collect().await;
+    let mut runs = runs.lock().expect("no panic").clone();
+    runs.sort_unstable();
+    Ok((results, runs))
+}
 
 #[tokio::test]
 async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested {
@@ -17,7 +53,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
 
     let tasks = queue::<u32, u32>("job").await;
     // The submitter has crashed before it had pushed this input.
-    assert!(tasks.task("night:7").remove_if(|_| true).await?);
+    remove_input(&tasks, 7).await?;
     tasks
         .worker()
         .claim()
@@ -56,7 +92,7 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
         .tasks::<u32, u32>("q");
     drop(tasks.map_job("night", [1, 2]).await?);
     drop(of_bob.map_job("night", [7, 8]).await?);
-    assert!(tasks.task("night:1").remove_if(|_| true).await?);
+    remove_input(&tasks, 2).await?;
     let other_inputs = of_bob.map_job("alice/night", [7, 8]).await;
     assert!(matches!(other_inputs, Err(Error::Invalid { .. })));
 
@@ -69,21 +105,44 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
         Some(Err(Error::InputFailed { .. }))
     ));
     assert_eq!(of_bob.remove_job("alice/night").await?, 1);
-    assert_eq!(of_bob.task("night:0").info().await?.worker, None);
+    assert_eq!(tasks.info().await?.count(TaskState::Waiting), 2);
     assert_eq!(total(&tasks).await, 2);
     Ok(())
 }
 
 #[tokio::test]
-async fn job_refuses_other_inputs_under_its_name() -> Tested {
+async fn job_runs_only_what_is_out_of_date() -> Tested {
     let tasks = queue::<u32, u32>("job-inputs").await;
-    drop(tasks.map_job("night", [1, 2, 3]).await?);
-    assert!(tasks.task("night:0").remove_if(|_| true).await?);
-    for other in [vec![1, 2], vec![1, 2, 3, 4], vec![1, 3, 2], vec![]] {
-        let refused = tasks.map_job("night", other).await;
-        assert!(matches!(refused, Err(Error::Invalid { what: "job", .. })));
+    // The version of the worker, the inputs, those that must run, and the number of tasks afterwards.
+    let runs: [(u32, &[u32], &[u32], u64); 6] = [
+        (2, &[1, 2], &[1, 2], 2),
+        (2, &[13, 2, 1, 2], &[2, 13], 4),
+        (2, &[13], &[], 4),
+        // The success of 13 stays beside its failure.
+        (1, &[1, 13], &[1, 13], 5),
+        (1, &[1, 13], &[13], 5),
+        (2, &[1, 2, 2, 13], &[1], 4),
+    ];
+    for (version, inputs, out_of_date, count) in runs {
+        let fresh = |input: &u32| Some(input * version).filter(|product| *product != 13);
+        let expected = (inputs.iter().map(fresh).collect(), out_of_date.to_vec());
+        assert_eq!(run_job(&tasks, version, inputs).await?, expected);
+        assert_eq!(total(&tasks).await, count, "{version} {inputs:?}");
     }
-    assert_eq!(total(&tasks).await, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn worker_with_another_command_declines_the_tasks_of_a_job() -> Tested {
+    let tasks = queue::<u32, u32>("job-command").await;
+    let job = tasks.clone().command("new").map_job("night", [1]).await?;
+    tokio::spawn(tasks.command("old").worker().run(async |input, _| input));
+    until(async || {
+        let holdups = job.holdups().await.expect("an answer");
+        let names_command = |cause: &Cause| matches!(cause, Cause::Declined { reason, .. } if reason.contains("another command"));
+        holdups.iter().any(|holdup| names_command(&holdup.cause))
+    })
+    .await;
     Ok(())
 }
 

@@ -94,7 +94,9 @@ async fn job_leaves_that_of_another_client_with_its_name_alone() -> Tested {
     let of_bob: Texts = bob.tasks("q");
     let inputs = ["a", "b"].map(String::from);
     drop(of_bob.map_job("night", &inputs).await?);
-    let junk = bob.rd(having(ID, "night:0")).await?;
+    let first = of_bob.list(TaskState::Waiting).try_next().await?;
+    let id = first.ok_or("a task")?.id;
+    let junk = bob.rd(having(ID, id.as_str())).await?;
     bob.out(with(junk, vec![(VERSION, 2.into())])).await?;
     let missing = of_bob.map_job("alice/night", &inputs).await;
     assert!(matches!(missing, Err(Error::Invalid { .. })));
@@ -104,9 +106,9 @@ async fn job_leaves_that_of_another_client_with_its_name_alone() -> Tested {
     assert_eq!(local.run(async |input, _| input + "!").await?.finished, 2);
     assert_eq!(job.try_collect::<Vec<_>>().await?, ["a!", "b!"]);
     assert_eq!(echo_all(&tasks).await?, 2);
-    assert_eq!(tasks.task("night:0").wait().await?, "a!");
+    assert_eq!(tasks.task(&id).wait().await?, "a!");
     assert_eq!(tasks.remove_job("night").await?, 2);
-    assert_eq!(of_bob.task("night:0").wait().await?, "a");
+    assert_eq!(of_bob.task(&id).wait().await?, "a");
     Ok(())
 }
 

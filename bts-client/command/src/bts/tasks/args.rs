@@ -168,8 +168,8 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct MapOptions {
     pub(super) queue: String,
-    /// Keep the tasks and their results under this name, for a week after each has finished. With the same inputs, continue
-    /// the job that has this name. CLIENT/NAME collects the job of another client, and pushes nothing
+    /// Keep the tasks and their results under this name, for a week after each has finished. A later run with this name repeats
+    /// only the inputs that are new, have failed, or have other files or another program. CLIENT/NAME collects the job of another client, and pushes nothing
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
     /// How long the results of the job stay [default: 604800, a week]

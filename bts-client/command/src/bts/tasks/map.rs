@@ -41,8 +41,6 @@ struct Printer {
     bar: ProgressBar,
     output: Output,
     failed: u64,
-    /// The name of the job, and the position of the next input.
-    job: Option<(String, u64)>,
     /// For each owner, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     explainer: Explainer,
@@ -85,7 +83,6 @@ pub(super) async fn run(
         bar: bar.clone(),
         output: *output,
         failed: 0,
-        job: options.job.as_deref().map(first_id),
         silent: BTreeMap::new(),
         explainer: Explainer::new(),
         has_warned_of_command: false,
@@ -141,17 +138,13 @@ async fn start(
     let all = counted(inputs.len() as u64, "input");
     bar.set_message(format!("submitting {all}"));
     let map = queue.map_job(job, inputs).await?;
-    let message = format!(
-        "job {job} is in the queue with {all}: you may stop this command, and repeat it later for the results"
-    );
+    let plan = map.plan().unwrap_or_default();
+    let mut message = format!("job {job} has {all}: {plan}");
+    if plan.pushed() + plan.unfinished > 0 {
+        message += "; you may stop this command, and repeat it later for the results";
+    }
     above(bar, || output.message(&message));
     Ok(map)
-}
-
-/// Returns the two parts of the first id of the job `NAME` or `CLIENT/NAME`.
-fn first_id(job: &str) -> (String, u64) {
-    let name = job.split_once('/').map_or(job, |(_, name)| name);
-    (name.into(), 0)
 }
 
 fn interruption(options: &MapOptions) -> Failure {
@@ -252,10 +245,7 @@ impl Printer {
     fn format(&mut self, result: &Result<Field, Failed>) -> Vec<u8> {
         let input = self.inputs.try_recv().expect("each result has an input");
         self.warn_of_command();
-        let id = self.job.as_mut().map(|(job, position)| {
-            *position += 1;
-            format!(" (task {job}:{})", *position - 1)
-        });
+        let id = self.map.task_id().map(|id| format!(" (task {id})"));
         if let Err(failed) = result {
             self.failed += 1;
             let (input, error) = (

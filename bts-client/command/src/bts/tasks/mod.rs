@@ -16,6 +16,7 @@ pub(crate) mod terminal;
 mod work;
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use bts_client::tasks::{QueueInfo, Tasks};
 use bts_client::{Client, Field, Space};
@@ -123,12 +124,18 @@ fn print_drops(queue: &QueueInfo, output: &Output) {
     }
 }
 
-/// Returns the queue with the command line of a program, unless there is none.
+/// Returns the queue with the command line of a program, unless there is none. A program such as `./convert` also counts with its bytes.
+/// Others do not, because `gzip` differs between distributions.
 fn with_command(queue: Queue, words: &[OsString]) -> Queue {
-    match words {
-        [] => queue,
-        words => queue.command(words.join("\0".as_ref()).as_encoded_bytes()),
+    let Some(program) = words.first().map(Path::new) else {
+        return queue;
+    };
+    let mut command = words.join("\0".as_ref()).into_encoded_bytes();
+    if program.is_relative() && program.components().count() > 1 {
+        // A program that cannot be read is reported when it is to start.
+        command.extend(std::fs::read(program).unwrap_or_default());
     }
+    queue.command(command)
 }
 
 /// Converts a line or the output of a program to a field. All bytes stay.

@@ -61,6 +61,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let task = &claimed.task;
     check_origin(worker, claimed).await?;
     check_files(worker, claimed).map_err(Obstacle::Declined)?;
+    check_command(worker, task).map_err(Obstacle::Declined)?;
     if task.has_dependencies() {
         Box::pin(check_dependencies(worker, claimed)).await?;
     }
@@ -119,6 +120,15 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
         "it has files, which could run in place of the worker's own code: start the worker with `--from {}`, or with `--files-from-anybody`",
         queue.name_of(submitter)
     ))
+}
+
+/// A job stores a result as that of its own command.
+fn check_command(worker: &Context, task: &Task) -> Result<(), String> {
+    let wanted = task.terms.recipe.as_ref().and_then(|recipe| recipe.command);
+    if wanted.is_none() || wanted == worker.setup.command {
+        return Ok(());
+    }
+    Err("its job has another command or another version of the program: start the worker with the same one, or the job without any".into())
 }
 
 /// The local worker of a job runs only its inputs.

@@ -387,7 +387,8 @@ async fn checked_job_is_continued_with_its_receipts() -> Outcome {
     let mut job = queue.map_job("night", [text("a"), text("b")]).await?;
     assert_eq!(job.next_outcome().await?, Some(Ok(text("good"))));
     assert!(job.verdict().is_some_and(|it| it.receipt.is_some()));
-    assert!(queue.map_job("night", [text("a")]).await.is_err());
+    let fewer = queue.map_job("night", [text("a")]).await?;
+    assert_eq!(fewer.plan().map(|plan| plan.done), Some(1));
     assert_eq!(queue.remove_job("night").await?, 2);
     Ok(())
 }

@@ -1,0 +1,182 @@
+//! The I/O for one task of a map or a job. `tasks` has the terms of the map, and no timeout.
+
+use bts_core::codec;
+use data_encoding::HEXLOWER;
+use sha2::{Digest, Sha256};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::results::{News, removed};
+use super::submitter::{Queued, Removal, Report};
+use crate::error::Error;
+use crate::failed::Failed;
+use crate::tasks::Tasks;
+use crate::tasks::checked::{self, Tally};
+use crate::tasks::found::{Change, Ended, Found, Target, failure};
+use crate::tasks::record::parcel::Parcel;
+use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState};
+use crate::tasks::store::files::Scanned;
+use crate::tasks::store::{Queue, is_interrupted, is_temporary};
+use crate::tasks::submit::unique::Pushed;
+use crate::tasks::submit::{self, Rivals};
+use crate::tuple::Field;
+
+/// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
+pub(super) const ID_HASH_BYTES: usize = 8;
+
+/// Adds a task. Also returns the room for its files, if it is owned.
+pub(super) async fn push(
+    tasks: &Tasks<Field, Field>,
+    mut task: Task,
+) -> Result<(Queued, Option<OwnedSemaphorePermit>), Error> {
+    let queue = &tasks.queue;
+    let files = queue.pack(&mut task, tasks.check.is_some()).await?;
+    let mut room = None;
+    if let Some(owner) = &tasks.owner {
+        let own = files.iter().filter(|file| !file.packed.is_shared);
+        let bytes = own.map(|file| file.packed.root.charged_bytes()).sum();
+        room = owner.parts.room_for(queue, bytes).await?;
+    }
+    if let Some(Group::Job(name)) = &task.terms.group {
+        task.id = format!("{name}:{}", hash_of_recipe(&task));
+    }
+    loop {
+        match Box::pin(write(tasks, &task, &files)).await {
+            Err(error) if is_interrupted(&error) => {}
+            // Owned tasks free their room as they end. Those of a job do not.
+            Err(error) if tasks.owner.is_some() && is_temporary(&error) => {}
+            Err(error) => return Err(error),
+            Ok(target) => {
+                return Ok((
+                    Queued {
+                        id: task.id,
+                        target,
+                    },
+                    room,
+                ));
+            }
+        }
+    }
+}
+
+/// Returns the failure of the inputs, if an error of [`push`] concerns only their task.
+pub(super) fn failure_of_push(error: Error) -> Result<Failed, Error> {
+    match error.reason() {
+        reason @ (Error::File { .. } | Error::Invalid { .. }) => {
+            Ok(Failed::new(FailureReason::Invalid, reason.to_string()))
+        }
+        _ => Err(error),
+    }
+}
+
+/// Waits for the end of a task, and saves the files for this input. Also returns its last version, unless it is gone.
+pub(super) async fn collect(
+    tasks: &Tasks<Field, Field>,
+    target: &Target,
+    input: &Field,
+    news: &News,
+) -> Result<(Report, Option<Found>), Error> {
+    let queue = &tasks.queue.for_input(input)?;
+    let finished = match target {
+        Target::Ordinary(entry) => {
+            let ended = submit::until_ended(queue, entry, tasks.terms.last_phase());
+            ended.await?.map(Found::from)
+        }
+        Target::Checked(entry) => {
+            let decided = Box::pin(Tally::until_decided(queue, entry));
+            decided.await?.map(Found::from)
+        }
+        Target::Any | Target::AnyChecked => unreachable!("a submitter knows its entries"),
+    };
+    let ended = match &finished {
+        Some(finished) => news.read(queue, tasks.command, finished).await?,
+        None => None,
+    };
+    let (Some(finished), Some(ended)) = (finished, ended) else {
+        if let Some(owner) = &tasks.owner {
+            owner.check(queue).await?;
+        }
+        return Ok((Report::Whole(failure(removed())), None));
+    };
+    // The submitter learns nothing about the time of other tasks, and so makes no batches of them.
+    let may_share = tasks.owner.is_some() && queue.files.form() != Form::Files;
+    let report = match (&finished, ended.result) {
+        (Found::Ordinary(stored), Ok(output)) if may_share => Report::Done(Box::new(Task {
+            output,
+            ..stored.task.clone()
+        })),
+        (_, result) => Report::Whole(Ended { result, ..ended }),
+    };
+    Ok((report, Some(finished)))
+}
+
+/// Removes a task. Knowing its last version saves a read.
+pub(super) async fn remove(
+    queue: &Queue,
+    task: &Queued,
+    known: Option<Found>,
+    removal: Removal,
+) -> Result<(), Error> {
+    let found = match known {
+        Some(found) => Some(found),
+        None => task.target.find(queue, &task.id).await?,
+    };
+    let Some(found) = found else {
+        return Ok(());
+    };
+    let qualifies = |state| match removal {
+        Removal::Always => true,
+        Removal::UnlessDone => state != TaskState::Done,
+        Removal::IfFailed => state == TaskState::Failed,
+    };
+    match found.change(queue, qualifies, Change::Remove).await {
+        // A task that is not removed here ends with its owner, or in the next run. Another client may have protected it.
+        Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// A task that has the id already is an earlier push of the same one.
+async fn write(
+    tasks: &Tasks<Field, Field>,
+    task: &Task,
+    files: &[Scanned],
+) -> Result<Target, Error> {
+    let queue = &tasks.queue;
+    if let Some(check) = &tasks.check {
+        return Ok(match checked::push(queue, check, task, files).await? {
+            Pushed::New(entry) => Target::Checked(entry),
+            Pushed::Existing(older) => Target::Checked(older.version),
+        });
+    }
+    if tasks.owner.is_some() {
+        return Ok(Target::Ordinary(
+            submit::write_owned(queue, task, files).await?,
+        ));
+    }
+    match submit::push_unique(queue, task, files, Rivals::Only(queue.me())).await? {
+        Pushed::New(entry) => Ok(Target::Ordinary(entry)),
+        Pushed::Existing(older) if older.task.terms.recipe == task.terms.recipe => {
+            Ok(Target::Ordinary(older.version))
+        }
+        Pushed::Existing(_) => {
+            let reason = format!("{} is in use for another task: remove it", task.id);
+            Err(Error::invalid("id")(reason))
+        }
+    }
+}
+
+/// Covers the files as they were packed, so the id is right even if one has just changed.
+fn hash_of_recipe(packed: &Task) -> String {
+    let manifest = match packed.terms.form {
+        Form::Files => Parcel::open(Form::Files, packed.input.clone()).ok(),
+        _ => None,
+    };
+    let files = manifest.and_then(|parcel| parcel.manifest).map(|list| {
+        let sent = list.files.into_iter();
+        let sent = Vec::from_iter(sent.map(|(name, file)| (name, file.version())));
+        (sent, list.returns)
+    });
+    let recipe = packed.terms.recipe.as_ref();
+    let recipe = recipe.map(|recipe| (&recipe.input, recipe.command));
+    HEXLOWER.encode(&Sha256::digest(codec::encode(&(recipe, files)))[..ID_HASH_BYTES])
+}

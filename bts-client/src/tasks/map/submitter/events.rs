@@ -1,0 +1,133 @@
+//! What the submitter learns, and what it decides.
+
+use std::fmt;
+
+use crate::failed::Failed;
+use crate::tasks::found::{Ended, Target};
+use crate::tasks::record::{InputId, Recipe, Task};
+use crate::tuple::Field;
+
+/// How long the tasks live.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Lifetime {
+    /// They end with this process. The submitter pushes them as fast as the workers need them, puts short inputs into batches, and
+    /// removes each task once it has its result.
+    Owned {
+        first_input: InputId,
+        /// What the client key may store in tuples.
+        quota_bytes: u64,
+        /// The number of runs of each task: 0, unless tasks are checked.
+        runs: usize,
+    },
+    /// They stay. The submitter pushes a task for each input first, and then collects them as fast as the program reads.
+    Job,
+}
+
+/// The submitter numbers the tasks that it deals with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TaskNumber(pub(crate) u64);
+
+/// A task in the queue.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Queued {
+    pub(crate) id: String,
+    pub(crate) target: Target,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Input {
+    pub(crate) value: Field,
+    /// Only the inputs of a job have this and the further fields.
+    pub(crate) recipe: Option<Recipe>,
+    /// The task that an earlier run has pushed for it.
+    pub(crate) task: Option<Queued>,
+    /// Outdated successes, which go once this input has succeeded.
+    pub(crate) replaces: Vec<Queued>,
+}
+
+/// The end of one input.
+#[derive(Clone, Debug)]
+pub(crate) struct Output {
+    pub(crate) ended: Ended<Field>,
+    /// The id of its task, if that stays.
+    pub(crate) task: Option<String>,
+}
+
+/// How a task has ended.
+#[derive(Debug)]
+pub(crate) enum Report {
+    /// All its inputs have this outcome, unless it is a batch that has failed by itself.
+    Whole(Ended<Field>),
+    /// It is an ordinary task that is done, with its output downloaded.
+    Done(Box<Task>),
+}
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The next input, or why it can get no task.
+    Input(Result<Input, Failed>),
+    InputsEnded,
+    /// This task of an earlier run must go before any other is pushed.
+    Obsolete(Queued, Removal),
+    /// The workers have this many slots.
+    Slots(usize),
+    /// The error says why the task cannot be pushed, for example because a file is missing.
+    Pushed(TaskNumber, Result<Queued, Failed>),
+    /// A worker runs only this many inputs of the batch with this id.
+    Cut(String, usize),
+    Collected(TaskNumber, Report),
+    Removed(TaskNumber),
+    /// All tasks have ended with their owner, and no effect gets an answer.
+    OwnerLost,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Effect {
+    /// The driver gives the task its id, its place and its parent.
+    Push(TaskNumber, Box<Task>),
+    /// Waits for the end of a task, and reads its result. The field is its input, if it has files.
+    Collect(TaskNumber, Queued, Field),
+    Remove(TaskNumber, Queued, Removal),
+}
+
+/// The state of a task may change before its removal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Removal {
+    Always,
+    UnlessDone,
+    IfFailed,
+}
+
+/// What the driver is to do after some events.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// Each with its reason, for people.
+    pub(crate) effects: Vec<(Effect, &'static str)>,
+    /// Why the submitter pushes no further task.
+    pub(crate) waits_because: Option<&'static str>,
+}
+
+impl From<Field> for Input {
+    fn from(value: Field) -> Self {
+        Self {
+            value,
+            recipe: None,
+            task: None,
+            replaces: Vec::new(),
+        }
+    }
+}
+
+/// Continues a sentence that begins with "the submitter".
+impl fmt::Display for Effect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Push(_, task) if task.is_batch() => {
+                write!(f, "pushes a batch of {} inputs", task.inputs())
+            }
+            Self::Push(..) => f.write_str("pushes a task"),
+            Self::Collect(_, task, _) => write!(f, "waits for task {}", task.id),
+            Self::Remove(_, task, _) => write!(f, "removes task {}", task.id),
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! The submitter: the whole policy of a `map` or a job, as a state machine without I/O, clock or lock. docs/tasks.md has its table.
+//!
+//! The driver passes events to [`Submitter::handle`], executes the result of [`Submitter::plan`], and passes on the outputs.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `events` | the inputs and outputs |
+//! | `pushes`, `outcomes` | the rules: which task to push next, and what follows from the end of one |
+
+mod events;
+mod outcomes;
+mod pushes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bts_core::codec::encoded_len;
+use rand::rngs::StdRng;
+
+pub(super) use events::{
+    Effect, Event, Input, Lifetime, Output, Plan, Queued, Removal, Report, TaskNumber,
+};
+
+use crate::failed::Failed;
+use crate::tasks::found::failure;
+use crate::tasks::record::{Form, Task};
+use crate::tuple::Field;
+
+/// Number of inputs that are read at once.
+pub(super) const CHUNK: usize = 1024;
+/// A map reads no further input while it holds this many bytes of inputs and results. Each counts with [`ITEM_BYTES`] more.
+const HELD_BYTES_MAX: usize = 256 << 20;
+const ITEM_BYTES: usize = 128;
+/// A job pushes, collects and removes this many tasks at a time.
+const AT_ONCE: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Submitter {
+    lifetime: Lifetime,
+    /// New tasks are copies of this one.
+    template: Task,
+    random: StdRng,
+    plan: Plan,
+    slots: usize,
+    batch_size: usize,
+    has_all_inputs: bool,
+    /// Whether each input has had a task in the queue.
+    has_submitted: bool,
+    /// The numbers of inputs that were read, and of outputs that were passed on.
+    read: u64,
+    passed: u64,
+    pub(super) done: u64,
+    pub(super) failed: u64,
+    held_bytes: usize,
+    /// An input is in one of these four, in this order.
+    unsent: VecDeque<Placed>,
+    /// Inputs that need a task of their own, each with this task.
+    singles: VecDeque<(Placed, Task)>,
+    sent: BTreeMap<TaskNumber, Sent>,
+    outputs: BTreeMap<u64, Output>,
+    /// The tasks in `sent` that wait to be collected, by the positions of their first inputs.
+    uncollected: BTreeMap<u64, TaskNumber>,
+    /// The tasks of earlier runs whose removal has not begun.
+    outdated: VecDeque<(Queued, Removal)>,
+    load: Load,
+    next_task: u64,
+}
+
+/// An input with its position.
+type Placed = (u64, Input);
+
+/// A task, from the start of its push until the submitter is done with it.
+#[derive(Debug, Default)]
+struct Sent {
+    /// Empty once the task has ended.
+    inputs: Vec<Placed>,
+    /// `None` during the push.
+    queued: Option<Queued>,
+    /// About the bytes of a quota that it uses.
+    bytes: u64,
+    is_single: bool,
+}
+
+/// Sums over the tasks that were sent.
+#[derive(Debug, Default)]
+struct Load {
+    pushing: usize,
+    removing: usize,
+    singles: usize,
+    bytes: u64,
+}
+
+impl Submitter {
+    pub(super) fn new(lifetime: Lifetime, template: Task, random: StdRng) -> Self {
+        Self {
+            lifetime,
+            template,
+            random,
+            plan: Plan::default(),
+            slots: 0,
+            batch_size: 1,
+            has_all_inputs: false,
+            has_submitted: false,
+            read: 0,
+            passed: 0,
+            done: 0,
+            failed: 0,
+            held_bytes: 0,
+            unsent: VecDeque::new(),
+            singles: VecDeque::new(),
+            sent: BTreeMap::new(),
+            outputs: BTreeMap::new(),
+            uncollected: BTreeMap::new(),
+            outdated: VecDeque::new(),
+            load: Load::default(),
+            next_task: 0,
+        }
+    }
+
+    /// `now` is in Unix milliseconds.
+    pub(super) fn handle(&mut self, now: u64, event: Event) {
+        match event {
+            Event::Input(input) => self.on_input(input),
+            Event::InputsEnded => self.has_all_inputs = true,
+            Event::Obsolete(task, removal) => self.outdated.push_back((task, removal)),
+            Event::Slots(slots) => self.slots = slots,
+            Event::Pushed(number, pushed) => self.on_pushed(number, pushed),
+            Event::Cut(id, kept) => self.on_cut(&id, kept),
+            Event::Collected(number, report) => self.on_collected(now, number, report),
+            Event::Removed(number) => {
+                self.load.removing -= 1;
+                self.forget(number);
+            }
+            Event::OwnerLost => self.on_owner_lost(),
+        }
+    }
+
+    /// Returns the effects of the events since the last plan.
+    pub(super) fn plan(&mut self) -> Plan {
+        self.remove_outdated();
+        self.plan.waits_because = self.push().err();
+        let is_quiet = self.load.pushing == 0 && self.load.removing == 0;
+        self.has_submitted |= self.has_all_inputs && self.unsent.is_empty() && is_quiet;
+        self.collect();
+        std::mem::take(&mut self.plan)
+    }
+
+    pub(super) fn wants_inputs(&self) -> bool {
+        !self.has_all_inputs && self.unsent.len() < CHUNK && self.held_bytes < HELD_BYTES_MAX
+    }
+
+    /// Returns whether a job needs this process no longer.
+    pub(super) fn has_submitted(&self) -> bool {
+        self.has_submitted
+    }
+
+    pub(super) fn has_tasks(&self) -> bool {
+        !self.sent.is_empty()
+    }
+
+    pub(super) fn has_finished(&self) -> bool {
+        let is_tidy = !self.has_tasks() && self.outdated.is_empty();
+        self.has_all_inputs && self.passed == self.read && is_tidy
+    }
+
+    pub(super) fn has_next_output(&self) -> bool {
+        self.outputs.contains_key(&self.passed)
+    }
+
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        let output = self.outputs.remove(&self.passed)?;
+        self.held_bytes -= bytes_of(output.ended.result.as_ref().ok());
+        self.passed += 1;
+        Some(output)
+    }
+
+    fn on_input(&mut self, input: Result<Input, Failed>) {
+        let position = self.read;
+        self.read += 1;
+        let mut input = match input {
+            Ok(input) => input,
+            Err(failed) => return self.add_output(position, failure(failed), None),
+        };
+        self.held_bytes += bytes_of(Some(&input.value));
+        let Some(queued) = input.task.take() else {
+            return self.unsent.push_back((position, input));
+        };
+        let number = self.remember(Sent {
+            inputs: vec![(position, input)],
+            queued: Some(queued),
+            ..Sent::default()
+        });
+        self.uncollected.insert(position, number);
+    }
+
+    fn on_pushed(&mut self, number: TaskNumber, pushed: Result<Queued, Failed>) {
+        self.load.pushing -= 1;
+        match pushed {
+            Ok(queued) => {
+                let sent = self.sent.get_mut(&number).expect("it was being pushed");
+                sent.queued = Some(queued);
+                self.uncollected.insert(sent.inputs[0].0, number);
+            }
+            Err(failed) => {
+                let inputs = self.forget(number).inputs;
+                self.on_whole(inputs, failure(failed), None);
+            }
+        }
+    }
+
+    fn on_owner_lost(&mut self) {
+        self.load = Load::default();
+        self.uncollected.clear();
+        let sent = std::mem::take(&mut self.sent).into_values();
+        self.unsent.extend(sent.flat_map(|sent| sent.inputs));
+        let singles = self.singles.drain(..);
+        self.unsent.extend(singles.map(|(input, _)| input));
+        let unsent = self.unsent.make_contiguous();
+        unsent.sort_by_key(|(position, _)| *position);
+    }
+
+    fn collect(&mut self) {
+        let (end, reason) = match self.lifetime {
+            Lifetime::Owned { .. } => (u64::MAX, "it is in the queue"),
+            Lifetime::Job if !self.has_submitted => return,
+            Lifetime::Job => (self.passed + AT_ONCE as u64, "its turn is near"),
+        };
+        while let Some(first) = self.uncollected.first_entry()
+            && *first.key() < end
+        {
+            let number = first.remove();
+            let sent = &self.sent[&number];
+            let queued = sent.queued.clone().expect("its push has ended");
+            // Only the names of returned files need the input.
+            let input = match self.template.terms.form {
+                Form::Files => sent.inputs[0].1.value.clone(),
+                _ => false.into(),
+            };
+            self.emit(Effect::Collect(number, queued, input), reason);
+        }
+    }
+
+    fn remove_outdated(&mut self) {
+        while self.load.removing < AT_ONCE
+            && let Some((task, removal)) = self.outdated.pop_front()
+        {
+            let reason = match removal {
+                Removal::Always => "its replacement has succeeded",
+                Removal::UnlessDone => "no input has its recipe today",
+                Removal::IfFailed => "its input is to run again",
+            };
+            let number = self.remember(Sent::default());
+            self.remove(number, task, removal, reason);
+        }
+    }
+
+    fn remove(&mut self, number: TaskNumber, task: Queued, removal: Removal, reason: &'static str) {
+        self.load.removing += 1;
+        self.emit(Effect::Remove(number, task, removal), reason);
+    }
+
+    fn remember(&mut self, sent: Sent) -> TaskNumber {
+        let number = TaskNumber(self.next_task);
+        self.next_task += 1;
+        self.load.bytes += sent.bytes;
+        self.load.singles += usize::from(sent.is_single);
+        self.sent.insert(number, sent);
+        number
+    }
+
+    fn forget(&mut self, number: TaskNumber) -> Sent {
+        let sent = self.sent.remove(&number).expect("each task ends once");
+        self.load.bytes -= sent.bytes;
+        self.load.singles -= usize::from(sent.is_single);
+        sent
+    }
+
+    fn emit(&mut self, effect: Effect, reason: &'static str) {
+        self.plan.effects.push((effect, reason));
+    }
+}
+
+fn bytes_of(field: Option<&Field>) -> usize {
+    ITEM_BYTES + field.map_or(0, encoded_len)
+}

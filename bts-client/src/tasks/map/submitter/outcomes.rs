@@ -1,0 +1,133 @@
+//! What follows from the end of a task.
+//!
+//! An input that has failed in a batch gets a task of its own for its further attempts. If a batch fails as a whole, for example because
+//! it kills its workers, each of its inputs runs again as a task of its own.
+
+use rand::RngExt;
+
+use super::{Lifetime, Output, Placed, Queued, Removal, Report, Submitter, TaskNumber, bytes_of};
+use crate::failed::Failed;
+use crate::tasks::found::{Ended, failure};
+use crate::tasks::record::{
+    Claimant, Event, Failure, FailureKind, FailureReason, Step, Task, batch, step,
+};
+use crate::tuple::Field;
+
+impl Submitter {
+    pub(super) fn on_collected(&mut self, now: u64, number: TaskNumber, report: Report) {
+        let sent = self.sent.get_mut(&number).expect("each task ends once");
+        let inputs = std::mem::take(&mut sent.inputs);
+        let queued = sent.queued.take().expect("its push has ended");
+        let lasting_id = match self.lifetime {
+            Lifetime::Owned { .. } => {
+                self.remove(number, queued, Removal::Always, "it has ended");
+                None
+            }
+            Lifetime::Job => {
+                self.forget(number);
+                Some(queued.id)
+            }
+        };
+        match report {
+            Report::Done(task) => self.on_done(now, inputs, *task),
+            Report::Whole(ended) => self.on_whole(inputs, ended, lasting_id),
+        }
+    }
+
+    pub(super) fn on_whole(
+        &mut self,
+        mut inputs: Vec<Placed>,
+        ended: Ended<Field>,
+        task: Option<String>,
+    ) {
+        if inputs.len() == 1 {
+            return self.finish(inputs.swap_remove(0), ended, task);
+        }
+        let is_by_user = |failed: &Failed| {
+            matches!(
+                failed.reason,
+                FailureReason::Cancelled | FailureReason::Removed
+            )
+        };
+        for input in inputs {
+            if ended.result.as_ref().is_err_and(is_by_user) {
+                self.finish(input, ended.clone(), None);
+            } else {
+                // Any input may be to blame.
+                self.batch_size = 1;
+                let single = self.task_for(&input);
+                self.singles.push_back((input, single));
+            }
+        }
+    }
+
+    pub(super) fn add_output(&mut self, position: u64, ended: Ended<Field>, task: Option<String>) {
+        self.held_bytes += bytes_of(ended.result.as_ref().ok());
+        self.done += u64::from(ended.result.is_ok());
+        self.failed += u64::from(ended.result.is_err());
+        self.outputs.insert(position, Output { ended, task });
+    }
+
+    fn on_done(&mut self, now: u64, inputs: Vec<Placed>, mut task: Task) {
+        let output = std::mem::replace(&mut task.output, false.into());
+        let items = if task.is_batch() {
+            batch::unpack(&output).filter(|items| !items.is_empty())
+        } else {
+            Some(vec![Ok(output)])
+        };
+        let malformed = "the worker has delivered a malformed batch";
+        let items = items.unwrap_or_else(|| vec![Err(Failure::new(FailureKind::Error, malformed))]);
+        self.adapt_batch_size(&task, items.len().min(inputs.len()), inputs.len());
+        let mut inputs = inputs.into_iter();
+        for (item, input) in items.into_iter().zip(inputs.by_ref()) {
+            match item {
+                Ok(output) => {
+                    let ended = Ended {
+                        result: Ok(output),
+                        verdict: None,
+                    };
+                    self.finish(input, ended, None);
+                }
+                Err(failed) => self.on_failed_input(now, input, &task, failed),
+            }
+        }
+        self.put_back(inputs.collect());
+    }
+
+    /// Gives an input of a batch a task that has failed once, as if it had been alone.
+    fn on_failed_input(&mut self, now: u64, input: Placed, batch: &Task, failed: Failure) {
+        let claim = Event::Claim(Claimant {
+            worker: batch.history.worker.clone(),
+            command: batch.history.command,
+            token: 0,
+            ttl_ms: 0,
+            is_ahead: false,
+        });
+        let fail = Event::Fail(failed, String::new(), batch.history.limits);
+        let mut single = self.task_for(&input);
+        for event in [claim, fail] {
+            if let Step::Next(next) = step(&single, &event, now, self.random.random()) {
+                single = *next;
+            }
+        }
+        match single.failure_reason() {
+            Some(reason) => {
+                let failed = Failed::with_errors(reason, single.history.errors);
+                self.finish(input, failure(failed), None);
+            }
+            None => self.singles.push_back((input, single)),
+        }
+    }
+
+    fn finish(&mut self, (position, input): Placed, ended: Ended<Field>, task: Option<String>) {
+        self.held_bytes -= bytes_of(Some(&input.value));
+        if ended.result.is_ok() {
+            // The push may have found that one of them has today's recipe after all.
+            let is_other = |older: &Queued| Some(&older.id) != task.as_ref();
+            let replaced = input.replaces.into_iter().filter(is_other);
+            self.outdated
+                .extend(replaced.map(|older| (older, Removal::Always)));
+        }
+        self.add_output(position, ended, task);
+    }
+}

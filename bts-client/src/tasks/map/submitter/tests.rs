@@ -1,0 +1,214 @@
+//! These tests give events, and assert effects.
+
+use rand::SeedableRng;
+
+use super::*;
+use crate::tasks::found::{Ended, Target};
+use crate::tasks::record::{Failure, FailureKind, FailureReason, InputId, Status, Terms, batch};
+
+fn new(lifetime: Lifetime) -> Submitter {
+    let template = Task::new("q", String::new(), false.into(), Terms::default(), 0);
+    Submitter::new(lifetime, template, StdRng::seed_from_u64(0))
+}
+
+/// Returns a map that has this many inputs, which are their positions.
+fn owned(inputs: u64, quota_bytes: u64) -> Submitter {
+    let mut submitter = new(Lifetime::Owned {
+        first_input: InputId(7, 0),
+        quota_bytes,
+        runs: 0,
+    });
+    for number in 0..inputs {
+        submitter.handle(0, Event::Input(Ok(Field::from(number).into())));
+    }
+    submitter.handle(0, Event::InputsEnded);
+    submitter
+}
+
+fn queued(id: impl ToString) -> Queued {
+    Queued {
+        id: id.to_string(),
+        target: Target::Any,
+    }
+}
+
+fn ended(result: Result<Field, Failed>) -> Report {
+    let verdict = None;
+    Report::Whole(Ended { result, verdict })
+}
+
+fn lost() -> Report {
+    ended(Err(Failed::new(FailureReason::LostClaims, String::new())))
+}
+
+fn effects(submitter: &mut Submitter) -> Vec<Effect> {
+    let effects = submitter.plan().effects.into_iter();
+    effects.map(|(effect, _)| effect).collect()
+}
+
+fn told(submitter: &mut Submitter) -> Vec<String> {
+    effects(submitter).iter().map(Effect::to_string).collect()
+}
+
+/// Lets all pushes and removals succeed. Returns the new tasks, whose ids are their numbers.
+fn settle(submitter: &mut Submitter) -> Vec<(TaskNumber, Task)> {
+    let mut pushed = Vec::new();
+    loop {
+        let effects = effects(submitter);
+        if effects.is_empty() {
+            return pushed;
+        }
+        for effect in effects {
+            match effect {
+                Effect::Push(number, task) => {
+                    submitter.handle(0, Event::Pushed(number, Ok(queued(number.0))));
+                    pushed.push((number, *task));
+                }
+                Effect::Remove(number, ..) => submitter.handle(0, Event::Removed(number)),
+                Effect::Collect(..) => {}
+            }
+        }
+    }
+}
+
+/// Returns the first position and the number of inputs of each task.
+fn spans(tasks: &[(TaskNumber, Task)]) -> Vec<(u64, u32)> {
+    let first = |task: &Task| task.terms.first_input.expect("it is owned").1;
+    Vec::from_iter(tasks.iter().map(|(_, task)| (first(task), task.inputs())))
+}
+
+/// Returns a map with one batch of ten inputs in the queue.
+fn with_batch() -> (Submitter, TaskNumber, Task) {
+    let mut submitter = owned(10, u64::MAX);
+    submitter.batch_size = 10;
+    let (number, task) = settle(&mut submitter).remove(0);
+    assert_eq!(task.inputs(), 10);
+    (submitter, number, task)
+}
+
+#[test]
+fn submitter_pushes_as_many_tasks_as_the_slots_and_its_quota_allow() {
+    let mut submitter = owned(1000, u64::MAX);
+    assert_eq!(settle(&mut submitter).len(), 32);
+    submitter.handle(0, Event::Slots(10));
+    assert_eq!(settle(&mut submitter).len(), 8);
+    let reason = submitter.plan().waits_because;
+    assert_eq!(reason, Some("the queue has enough tasks for all slots"));
+    assert_eq!(settle(&mut owned(1000, 4 * 3 * 4096)).len(), 3);
+}
+
+#[test]
+fn submitter_passes_outputs_in_order_and_ends_after_its_removals() {
+    let mut submitter = owned(2, u64::MAX);
+    let tasks = settle(&mut submitter);
+    submitter.handle(0, Event::Collected(tasks[1].0, ended(Ok("b".into()))));
+    assert!(submitter.next_output().is_none());
+    submitter.handle(0, Event::Collected(tasks[0].0, ended(Ok("a".into()))));
+    for expected in ["a", "b"] {
+        let output = submitter.next_output().expect("it is its turn");
+        assert_eq!(output.ended.result, Ok(expected.into()));
+    }
+    assert_eq!(told(&mut submitter), ["removes task 1", "removes task 0"]);
+    submitter.handle(0, Event::Removed(tasks[0].0));
+    assert!(!submitter.has_finished());
+    submitter.handle(0, Event::Removed(tasks[1].0));
+    assert!(submitter.has_finished());
+}
+
+#[test]
+fn submitter_enlarges_batches_only_while_inputs_are_short() {
+    for (took_ms, size) in [(1, 4), (100, 3), (5000, 1)] {
+        let mut submitter = owned(1000, u64::MAX);
+        let (number, mut task) = settle(&mut submitter).remove(0);
+        task.history.ended = Some(took_ms);
+        submitter.handle(0, Event::Collected(number, Report::Done(Box::new(task))));
+        assert_eq!(spans(&settle(&mut submitter)), [(32, size)]);
+    }
+}
+
+#[test]
+fn submitter_repeats_the_failed_input_of_a_batch_alone_and_pushes_the_rest_again() {
+    let (mut submitter, number, mut task) = with_batch();
+    let failure = Failure::new(FailureKind::Error, "no");
+    let fatal = Failure::new(FailureKind::Final, "never");
+    task.output = batch::pack([Ok(0.into()), Err(failure), Err(fatal)]);
+    submitter.handle(0, Event::Collected(number, Report::Done(Box::new(task))));
+    let tasks = settle(&mut submitter);
+    assert_eq!(spans(&tasks), [(1, 1), (3, 3), (6, 3), (9, 1)]);
+    let retry = &tasks[0].1;
+    assert_eq!(
+        (&retry.status, retry.history.failures),
+        (&Status::Scheduled, 1)
+    );
+    assert_eq!((submitter.done, submitter.failed), (1, 1));
+}
+
+#[test]
+fn submitter_blames_no_input_for_a_batch_that_fails_as_a_whole() {
+    let (mut submitter, number, _) = with_batch();
+    submitter.handle(0, Event::Collected(number, lost()));
+    let tasks = settle(&mut submitter);
+    assert_eq!((tasks.len(), submitter.failed), (10, 0));
+    submitter.handle(0, Event::Collected(tasks[0].0, lost()));
+    assert_eq!((settle(&mut submitter).len(), submitter.failed), (0, 1));
+}
+
+#[test]
+fn submitter_takes_back_the_inputs_behind_a_cut_once() {
+    let (mut submitter, number, _) = with_batch();
+    for expected in [vec![(8, 1), (9, 1)], Vec::new()] {
+        submitter.handle(0, Event::Cut(number.0.to_string(), 8));
+        assert_eq!(spans(&settle(&mut submitter)), expected);
+    }
+}
+
+#[test]
+fn submitter_pushes_only_unfinished_inputs_for_a_new_owner() {
+    let mut submitter = owned(3, u64::MAX);
+    let tasks = settle(&mut submitter);
+    submitter.handle(0, Event::Collected(tasks[1].0, ended(Ok(1.into()))));
+    submitter.plan();
+    submitter.handle(0, Event::OwnerLost);
+    assert_eq!(spans(&settle(&mut submitter)), [(0, 1), (2, 1)]);
+}
+
+#[test]
+fn submitter_of_a_job_removes_then_pushes_all_and_then_collects_the_first() {
+    let mut submitter = new(Lifetime::Job);
+    submitter.handle(0, Event::Obsolete(queued("old"), Removal::UnlessDone));
+    let reused = Input {
+        task: Some(queued("reused")),
+        ..Field::from(0).into()
+    };
+    submitter.handle(0, Event::Input(Ok(reused)));
+    for number in 1..100 {
+        submitter.handle(0, Event::Input(Ok(Field::from(number).into())));
+    }
+    submitter.handle(0, Event::InputsEnded);
+    let [Effect::Remove(number, _, Removal::UnlessDone)] = effects(&mut submitter)[..] else {
+        panic!("only the removal begins");
+    };
+    assert!(!submitter.has_submitted());
+    submitter.handle(0, Event::Removed(number));
+    assert_eq!(settle(&mut submitter).len(), 99);
+    assert!(submitter.has_submitted());
+    assert_eq!(submitter.uncollected.len(), 100 - AT_ONCE);
+}
+
+#[test]
+fn submitter_removes_a_success_only_after_its_replacement_has_succeeded() {
+    for (report, removals) in [(lost(), 0), (ended(Ok(0.into())), 1)] {
+        let mut submitter = new(Lifetime::Job);
+        let input = Input {
+            replaces: vec![queued("old")],
+            ..Field::from(0).into()
+        };
+        submitter.handle(0, Event::Input(Ok(input)));
+        submitter.handle(0, Event::InputsEnded);
+        let (number, _) = settle(&mut submitter).remove(0);
+        submitter.handle(0, Event::Collected(number, report));
+        assert_eq!(told(&mut submitter), vec!["removes task old"; removals]);
+        let output = submitter.next_output().expect("it has ended");
+        assert_eq!(output.task.as_deref(), Some("0"));
+    }
+}
