@@ -59,10 +59,11 @@ async fn back_up_during(
     Ok(newest.cluster().configuration().generation().number)
 }
 
+/// The scratch directory has the unfinished backup from the start. Each further file is one of a snapshot.
 fn has_fetched(directory: &Path) -> bool {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut scratch = entries.flat_map(|entry| fs::read_dir(entry.path()));
-    scratch.any(|mut files| files.next().is_some())
+    scratch.any(|files| files.count() > 1)
 }
 
 #[tokio::test]
