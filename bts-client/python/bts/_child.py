@@ -15,6 +15,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Awaitable, Callable
 from multiprocessing.connection import Connection
@@ -27,6 +28,9 @@ Function = Callable[[Any], Any]
 """Gets the input of a task. Returns the result as a field, or an awaitable of it."""
 
 _log = logging.getLogger("bts")
+_LENGTH_BYTES, _FIRST_READ_BYTES = 8, 4096
+# POSIX promises that a write of this many bytes to a pipe is atomic.
+_ATOMIC_BYTES = 512
 
 launched_at = math.inf
 """When a worker asked for this process, in seconds since 1970. That was before the process imported anything."""
@@ -124,14 +128,21 @@ class Stopped(SystemExit):
 
 
 def run_process(
-    connection: socket.socket, pipes: list[Connection], asked_at: float, function: Function, initializer: Callable[[], object] | None, worker: int, is_parent: bool
+    connection: socket.socket,
+    outcomes: Connection,
+    pipes: list[Connection],
+    asked_at: float,
+    function: Function,
+    initializer: Callable[[], object] | None,
+    worker: int,
+    is_parent: bool,
 ) -> None:
     """Serve a worker until SIGTERM. What tasks print goes to `pipes`, if any. `is_parent` is false if a fork server has started this process."""
     global launched_at
     launched_at = asked_at
     # The worker ends this process with its group. A new session also keeps the terminal's signals away.
     os.setsid()
-    child = _Child(connection, function)
+    child = _Child(connection, function, outcomes=outcomes.fileno())
     # After a fork, the worker's event loop would take this process's signals for its own.
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -139,6 +150,7 @@ def run_process(
     guard = _native.Guard(worker, is_parent)
     # The worker notices the end of this process when the last copy of the socket is closed.
     connection.set_inheritable(False)
+    os.set_inheritable(outcomes.fileno(), False)
     os.register_at_fork(after_in_child=child.on_fork)
     with open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
@@ -172,8 +184,10 @@ def run_thread(connection: socket.socket, function: Function, loop: asyncio.Abst
 
 
 class _Child:
-    def __init__(self, connection: socket.socket, function: Function, loop: asyncio.AbstractEventLoop | None = None) -> None:
+    def __init__(self, connection: socket.socket, function: Function, loop: asyncio.AbstractEventLoop | None = None, outcomes: int = -1) -> None:
         self.is_stopped = False
+        self._outcomes = outcomes
+        self._may_go_on = False
         self._connection, self._function, self._shared_loop = connection, function, loop
         self._own_loop: asyncio.AbstractEventLoop | None = None
         connection.setblocking(True)
@@ -192,18 +206,8 @@ class _Child:
         try:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
-                while True:
-                    id, number, slot, is_checked, directory, field = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
-                    attempt = Attempt(id, number, slot, is_checked, directory, self._connection)
-                    # Coroutines inherit the variables, also in the event loop of another thread.
-                    _attempt.set(attempt)
-                    _output.log.set(attempt._append)
-                    reply = self._run(field)
-                    attempt._end()
-                    _output.flush()
-                    if self.is_stopped:
-                        return
-                    self._connection.sendall(reply)
+                while not self.is_stopped:
+                    self._answer(*_native.unpack_request(self._read_request()))
         finally:
             if self._own_loop:
                 self._own_loop.close()
@@ -215,12 +219,39 @@ class _Child:
             raise Stopped(128 + number)
 
     def on_fork(self) -> None:
+        # The copy may return from the function too.
+        self._may_go_on = False
         if self._connection.fileno() >= 0:
             self._connection.close()
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
-    def _read(self, size: int) -> bytes:
-        data = b""
+    def _answer(self, number: int, slot: int, is_checked: bool, directory: Path | None, deadline: float, inputs: list[tuple[str, Any]]) -> None:
+        """Run the first input of a request, and further ones until the deadline."""
+        inputs.reverse()
+        while True:
+            id, field = inputs.pop()
+            attempt = Attempt(id, number, slot, is_checked, directory, self._connection)
+            # Coroutines inherit the variables, also in the event loop of another thread.
+            _attempt.set(attempt)
+            _output.log.set(attempt._append)
+            self._may_go_on = bool(inputs)
+            reply = self._run(field)
+            attempt._end()
+            _output.flush()
+            if self.is_stopped:
+                return
+            if not self._may_go_on or len(reply) > _ATOMIC_BYTES or time.time() > deadline:
+                return self._connection.sendall(reply)
+            os.write(self._outcomes, reply)
+
+    def _read_request(self) -> bytes:
+        # The worker sends nothing more until it has the reply, so one read may take the length with the message.
+        data = self._connection.recv(_FIRST_READ_BYTES)
+        if len(data) < _LENGTH_BYTES:
+            data = self._read_on(data, _LENGTH_BYTES)
+        return self._read_on(data[_LENGTH_BYTES:], int.from_bytes(data[:_LENGTH_BYTES], "little"))
+
+    def _read_on(self, data: bytes, size: int) -> bytes:
         while len(data) < size:
             if not (part := self._connection.recv(size - len(data), socket.MSG_WAITALL)):
                 raise EOFError
@@ -231,11 +262,13 @@ class _Child:
         """Return the reply to an input."""
         try:
             result = self._function(field)
-            if type(result) is not str and inspect.isawaitable(result):
+            if type(result) not in (str, bytes) and inspect.isawaitable(result):
                 result = self._wait(result)
         except Outdated:
+            self._may_go_on = False
             return _native.pack_outdated()
         except Declined as declined:
+            self._may_go_on = False
             return _native.pack_declined(_storable(str(declined)))
         except BaseException as error:
             if self.is_stopped:

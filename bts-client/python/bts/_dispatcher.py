@@ -1,34 +1,32 @@
-"""The thread of an executor. It keeps enough calls in the queue for all workers, and completes their futures."""
+"""The thread of an executor. It pickles calls when the submitter of the Rust library needs them, and completes their futures."""
 
-import asyncio
 import contextlib
+import itertools
 import logging
-import math
 import multiprocessing.util
-import secrets
 import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import CancelledError, Future, InvalidStateError, TimeoutError
+from concurrent.futures import TimeoutError
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import Any
 
-from . import _blocking, _native, _pickles, errors
-from ._batches import Mapped
-from ._calls import wait, wait_async
-from ._values import Config, WorkerInfo
+from . import _blocking, _native, _pickles
+from ._calls import wait
+from ._futures import Future, MappedCall
+from ._values import Config
 from ._workers import Processes, Supervisor
 
 _log = logging.getLogger("bts")
 # The seconds between two checks whether the main thread has ended. Python offers no public way to wait for that.
 _INTERVAL = 0.1
-# The seconds between two counts of the workers, and until a warning that there are none.
-_COUNT_INTERVAL, _QUIET_TIME = 1.0, 5.0
-# The seconds for which an executor that ends waits for the removal of its tasks.
-_CLEAN_UP_TIME = 5.0
+# The seconds without an outcome after which an executor asks why, and those for which it waits for the answer.
+_QUIET_TIME, _ANSWER_TIME = 5.0, 1.0
+# The most calls, and bytes of calls, that are pickled at a time.
+_CHUNK_CALLS, _CHUNK_BYTES = 1024, 16 * 1024 * 1024
 # Limits on the number of calls that callers should keep submitted for a shared queue, which workers may join at any time.
 _CAPACITY_MIN, _CAPACITY_MAX = 32, 2048
 # A call fails when it has killed its process this often.
@@ -50,50 +48,9 @@ class Place:
     def queue(self, client: _blocking.Client) -> _native.Queue:
         return client.space(self.space)._native.without_timeout().queue(self.name, _DEATHS_MAX, 0, None, None, self.trust)
 
-    def slots(self, workers: list[WorkerInfo]) -> int:
-        return min(sum(it.slots for it in workers if it.queue == self.name), _CAPACITY_MAX)
-
     def capacity(self, client: _blocking.Client) -> int:
-        return max(self.slots(client.space(self.space).workers()), _CAPACITY_MIN)
-
-
-class _Future(Future[Any]):
-    """A future that can stay pending while its call is in the queue, because only the cluster knows whether a worker has the call."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.sent: _native.Sent | None = None
-        self.is_unwanted = False
-        self.sending = threading.RLock()
-        # Otherwise `wait` and `as_completed` would not notice.
-        self.add_done_callback(lambda it: it.cancelled() and it.set_running_or_notify_cancel())
-
-    def cancel(self) -> bool:
-        withdrawal = self.withdraw()
-        return (withdrawal is None or wait(withdrawal)) and super().cancel()
-
-    def running(self) -> bool:
-        return super().running() or (not self.done() and (sent := self.sent) is not None and wait(sent.has_begun()))
-
-    def withdraw(self) -> _native.Call | None:
-        with self.sending:
-            if super().running() or self.done():
-                return None
-            self.is_unwanted = True
-            return sent.withdraw() if (sent := self.sent) else None
-
-    def cancel_with(self, member: Future[Any]) -> None:
-        """Cancel this batch if one of its calls is cancelled. A map cancels only all its remaining calls."""
-        if member.cancelled() and not self.is_unwanted:
-            self.cancel()
-
-    def complete(self, value: Any, error: BaseException | None) -> None:
-        with contextlib.suppress(InvalidStateError):
-            self.set_result(value) if error is None else self.set_exception(error)
-
-
-# The calls in a batch, each with its future.
-_Members = deque[tuple[_Future, _pickles.Copy]]
+        slots = sum(worker.slots for worker in client.space(self.space).workers() if worker.queue == self.name)
+        return min(max(slots, _CAPACITY_MIN), _CAPACITY_MAX)
 
 
 class Dispatcher:
@@ -102,59 +59,45 @@ class Dispatcher:
     def __init__(self, place: Place, calls: _pickles.Calls, children: Processes, processes: int, calls_per_child: int | None) -> None:
         self.failure: str | None = None
         self._place, self._calls, self._children = place, calls, children
-        self._processes = self._slots = processes
+        self._processes = processes
         self._calls_per_child = calls_per_child
-        self._token = secrets.randbits(64)
-        self._clients = [_blocking.connect(place.config)]
-        # This checks the names.
-        place.queue(self._clients[0])
-        self._lock = threading.RLock()
-        self._unsent: deque[tuple[_Future, _pickles.Call]] = deque()
-        self._all_sent = threading.Condition(self._lock)
-        self._sent: set[_Future] = set()
-        self._owned: _native.Queue | None = None
-        self._wake: Callable[[], object] = lambda: None
+        self._client = _blocking.connect(place.config)
+        self._queue = place.queue(self._client)
+        # This is notified when calls are sent, and when calls have ended.
+        self._lock = threading.Condition()
+        self._unsent: deque[tuple[Future | MappedCall, _pickles.Call | _pickles.MappedCopy]] = deque()
+        self._sent: dict[int, Future | MappedCall] = {}
+        self._feed: _native.Feed | None = None
         self._thread: threading.Thread | None = None
         self._is_finishing = False
-        self._is_cancelling = False
+        self._told: set[str] = set()
 
-    def submit(self, call: _pickles.Call) -> Future[Any]:
+    def submit(self, call: _pickles.Call) -> Future:
+        future = Future(self._lock)
         with self._lock:
-            if self._is_finishing or not threading.main_thread().is_alive():
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            try:
-                self._thread = self._thread or (None if self.failure else self._start())
-            except RuntimeError as error:
-                self.failure = str(error)
-            if self.failure:
-                raise BrokenProcessPool(f"the executor has stopped: {self.failure}")
-            future = _Future()
+            self._add(future, call)
             # A local process is idle, so the call has begun.
-            if len(self._unsent) + len(self._sent) < self._processes and not self._place.is_shared:
+            if len(self._unsent) + len(self._sent) <= self._processes and not self._place.is_shared:
                 future.set_running_or_notify_cancel()
-            self._unsent.append((future, call))
-            if len(self._unsent) == 1:
-                self._wake()
         return future
 
     def copier(self, function: Callable[..., Any]) -> _pickles.Copier:
         return self._calls.copier(function)
 
-    def copies(self, function: Callable[..., Any], inputs: Iterable[tuple[Any, ...]], timeout: float | None) -> Iterator[_pickles.Copy]:
-        """Copy each call of a map before the next input is read. The caller submits each copy before it asks for the next one."""
+    def map(self, function: Callable[..., Any], inputs: Iterable[tuple[Any, ...]], timeout: float | None, buffersize: int | None) -> Iterator[Any]:
+        """Submit a call for each input, or for the first `buffersize` ones, and return an iterator of the results."""
         deadline = None if timeout is None else time.monotonic() + timeout
-        copier = self.copier(function)
-        limit = copier.new_bytes + _COPIED_BYTES_MAX
-        for args in inputs:
-            if copier.new_bytes > limit:
-                limit = copier.new_bytes + _COPIED_BYTES_MAX
-                if not self._wait_until_sent(deadline):
-                    yield _pickles.Copy(function, [], TimeoutError())
-                    return
-            yield copier.copy(args, {})
+        later = self._submit_each(function, inputs, deadline)
+        return self._results(deque(itertools.islice(later, buffersize)), later, deadline)
+
+    def map_chunks(self, chunks: Iterable[_pickles.Batch], timeout: float | None, buffersize: int | None) -> Iterator[Any]:
+        """Work like `map`, but give each chunk a task of its own."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        later = (self._submit_mapped((chunk, (), {})) for chunk in chunks)
+        return self._results(deque(itertools.islice(later, buffersize)), later, deadline)
 
     def capacity(self) -> int:
-        return self._place.capacity(self._clients[-1]) if self._place.is_shared else self._processes
+        return self._place.capacity(self._client) if self._place.is_shared else self._processes
 
     def finish(self) -> None:
         """End when all calls have ended."""
@@ -168,32 +111,82 @@ class Dispatcher:
             self._wake()
 
     def cancel_all(self) -> None:
-        with self._lock:
-            self._is_cancelling = True
-            futures = [*(future for future, _ in self._unsent), *self._sent]
         # All withdrawals begin before the first one has ended.
+        with self._lock:
+            futures = self._unfinished()
+            for future in futures:
+                future.withdraw()
         for future in futures:
-            future.withdraw()
-        for future in futures:
-            future.cancel()
+            if type(future) is Future:
+                future.cancel()
 
     def join(self) -> None:
         if not self._thread:
-            self._clients[0].close()
+            self._client.close()
         elif self._thread is not threading.current_thread():
             self._thread.join()
 
-    def _wait_until_sent(self, deadline: float | None) -> bool:
-        # A callback of a future runs in the thread that sends.
-        if self._thread is threading.current_thread():
-            return True
-        with self._all_sent:
-            return self._all_sent.wait_for(lambda: not self._unsent, None if deadline is None else deadline - time.monotonic())
+    def _wake(self) -> None:
+        if self._feed:
+            self._feed.wake()
+
+    def _unfinished(self) -> list[Future | MappedCall]:
+        return [*(future for future, _ in self._unsent), *self._sent.values()]
+
+    def _add(self, future: Future | MappedCall, call: _pickles.Call | _pickles.MappedCopy) -> None:
+        """The caller holds the lock."""
+        if self._is_finishing or not threading.main_thread().is_alive():
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        try:
+            self._thread = self._thread or (None if self.failure else self._start())
+        except RuntimeError as error:
+            self.failure = str(error)
+        if self.failure:
+            raise BrokenProcessPool(f"the executor has stopped: {self.failure}")
+        self._unsent.append((future, call))
+        if len(self._unsent) == 1:
+            self._wake()
+
+    def _submit_mapped(self, call: _pickles.Call | _pickles.MappedCopy) -> MappedCall:
+        mapped = MappedCall()
+        with self._lock:
+            self._add(mapped, call)
+        return mapped
+
+    def _submit_each(self, function: Callable[..., Any], inputs: Iterable[tuple[Any, ...]], deadline: float | None) -> Iterator[MappedCall]:
+        """Copy and submit each call before the next input is read."""
+        copier, series = self.copier(function), _pickles.Series(self._calls, function)
+        limit = copier.new_bytes + _COPIED_BYTES_MAX
+        for args in inputs:
+            if copier.new_bytes > limit:
+                limit = copier.new_bytes + _COPIED_BYTES_MAX
+                # A callback of a future runs in the thread that sends.
+                if self._thread is not threading.current_thread() and not self._wait_for(lambda: not self._unsent, deadline):
+                    yield MappedCall(TimeoutError())
+                    return
+            yield self._submit_mapped((series, copier.copy(args, {})))
+
+    def _results(self, calls: deque[MappedCall], later: Iterator[MappedCall], deadline: float | None) -> Iterator[Any]:
+        try:
+            while calls:
+                calls.extend(itertools.islice(later, 1))
+                if not (calls[0].outcome or self._wait_for(lambda: calls[0].outcome, deadline)):
+                    raise TimeoutError
+                yield calls.popleft().take()
+        finally:
+            with self._lock:
+                for call in reversed(calls):
+                    call.withdraw()
+
+    def _wait_for(self, condition: Callable[[], object], deadline: float | None) -> bool:
+        with self._lock:
+            return bool(self._lock.wait_for(condition, None if deadline is None else deadline - time.monotonic()))
 
     def _start(self) -> threading.Thread:
         with contextlib.ExitStack() as stack:
+            feed = self._feed = wait(self._queue.feed())
             if self._processes:
-                worker = self._queue().work(self._processes, False, None, None, None, None, self._calls_per_child)
+                worker = self._queue.work(self._processes, False, None, None, None, None, self._calls_per_child, only_for=feed)
                 supervisor = Supervisor(worker, self._children)
                 # A fork in another thread could copy a lock that this thread holds.
                 supervisor.start_children()
@@ -205,13 +198,10 @@ class Dispatcher:
             # A process of multiprocessing runs this before it ends its main thread. Any process runs it after a second Ctrl-C.
             stack.callback(multiprocessing.util.Finalize(None, self._exit, exitpriority=1).cancel)
             ending = contextlib.ExitStack()
-            thread = threading.Thread(target=self._run, args=(ending,), name="bts-executor")
+            thread = threading.Thread(target=self._run, args=(feed, ending), name="bts-executor")
             thread.start()
             ending.push(stack.pop_all())
         return thread
-
-    def _queue(self) -> _native.Queue:
-        return self._place.queue(self._clients[-1]).with_local_workers(self._token)
 
     def _exit(self) -> None:
         self.finish() if threading.main_thread().is_alive() else self.abort("the program was interrupted")
@@ -223,186 +213,98 @@ class Dispatcher:
         except Exception as error:
             self.abort(str(error))
 
-    def _run(self, ending: contextlib.ExitStack) -> None:
+    def _run(self, feed: _native.Feed, ending: contextlib.ExitStack) -> None:
         try:
-            asyncio.run(self._serve())
+            self._serve(feed)
         except BaseException as error:
             self.abort(str(error))
         finally:
+            wait(feed.close())
             with self._lock:
-                futures = [*self._sent, *(future for future, _ in self._unsent)]
+                futures = self._unfinished()
                 self._unsent.clear()
-                self._all_sent.notify_all()
-                # This ends the owner, and with it the tasks that are left.
-                self._owned = None
+                self._sent.clear()
             for future in futures:
                 future.complete(None, BrokenProcessPool(f"the executor has stopped: {self.failure}"))
-            ending.close()
-            for client in self._clients:
-                client.close()
-
-    async def _serve(self) -> None:
-        loop, changed, self._owning = asyncio.get_running_loop(), asyncio.Event(), asyncio.Lock()
-        running: set[asyncio.Task[None]] = set()
-
-        def on_end(task: "asyncio.Task[None]") -> None:
-            running.discard(task)
-            if not task.cancelled() and (error := task.exception()):
-                self.abort(str(error))
-
-        def start(coroutine: Any) -> None:
-            running.add(task := asyncio.create_task(coroutine))
-            task.add_done_callback(on_end)
-
-        self._wake = lambda: loop.call_soon_threadsafe(changed.set)
-        counting = asyncio.create_task(self._count_slots())
-        try:
-            while self._send(start):
-                timer = loop.call_later(_INTERVAL, changed.set)
-                await changed.wait()
-                timer.cancel()
-                changed.clear()
-        finally:
             with self._lock:
-                self._wake = lambda: None
-            for task in [counting, *running] if self.failure else [counting]:
-                task.cancel()
-            await asyncio.wait([counting, *running], timeout=_CLEAN_UP_TIME)
+                self._lock.notify_all()
+            ending.close()
+            self._client.close()
 
-    def _send(self, start: Callable[[Any], None]) -> bool:
-        """Start as many calls as the workers need, with one more for each slot. Return whether the executor continues."""
+    def _serve(self, feed: _native.Feed) -> None:
+        quiet_since = time.monotonic()
+        while self._goes_on():
+            outcomes, needs_calls = wait(feed.next(bool(self._unsent), _INTERVAL))
+            if outcomes or not self._sent:
+                quiet_since = time.monotonic()
+            if needs_calls and self._unsent:
+                self._send(feed)
+            self._complete(outcomes)
+            with self._lock:
+                self._lock.notify_all()
+            if self._place.is_shared and time.monotonic() - quiet_since > _QUIET_TIME:
+                self._explain(feed)
+                quiet_since = time.monotonic()
+
+    def _goes_on(self) -> bool:
         with self._lock:
             if not threading.main_thread().is_alive():
                 self._is_finishing = True
                 if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
                     self.abort("the program was interrupted")
-            while self._unsent and len(self._sent) <= 2 * self._slots and not self.failure:
-                self._send_next(start)
-            if not self._unsent:
-                self._all_sent.notify_all()
             return not self.failure and bool(self._unsent or self._sent or not self._is_finishing)
 
-    def _send_next(self, start: Callable[[Any], None]) -> None:
-        future, call = self._unsent[0]
-        function = call[0]
-        if future.done():
-            self._unsent.popleft()
-        elif type(function) is Mapped:
-            self._send_batch(start, function)
-        else:
-            self._sent.add(future)
-            start(self._call(future, call))
-            self._unsent.popleft()
-
-    def _send_batch(self, start: Callable[[Any], None], mapped: Mapped) -> None:
-        members = self._take_members(mapped)
-        call = mapped.pack([copy for _, copy in members])
-        batch = _Future()
-        for future, _ in members:
-            future.add_done_callback(batch.cancel_with)
-        batch.add_done_callback(lambda _: self._on_batch_end(batch, mapped, members))
-        self._sent.add(batch)
-        start(self._call(batch, call))
-
-    def _take_members(self, mapped: Mapped) -> _Members:
-        # Near the end, all slots should get a part.
-        share = math.ceil(len(self._unsent) / max(self._slots, 1))
-        members = _Members()
-        for _ in range(min(mapped.batch_size, share)):
-            future, (function, args, _) = self._unsent[0]
-            if function is not mapped:
-                break
-            members.append((future, args[0]))
-            self._unsent.popleft()
-        return members
-
-    def _on_batch_end(self, batch: _Future, mapped: Mapped, members: _Members) -> None:
-        error = CancelledError() if batch.cancelled() else batch.exception()
-        if error is None:
-            outcomes, seconds = batch.result()
-            mapped.adapt_size(len(members), len(outcomes), seconds)
-            while outcomes:
-                future, _ = members.popleft()
-                future.complete(*_pickles.loads_outcome(outcomes.pop(0)))
-            self._put_back([(future, (mapped, (copy,), {})) for future, copy in members])
-        elif len(members) == 1 or batch.cancelled() or self.failure is not None:
-            for future, _ in members:
-                future.complete(None, error)
-        else:
-            # Any call may be to blame.
-            mapped.batch_size = 1
-            self._put_back([(future, mapped.alone(copy)) for future, copy in members])
-        members.clear()
-
-    def _put_back(self, calls: list[tuple[_Future, _pickles.Call]]) -> None:
+    def _send(self, feed: _native.Feed) -> None:
+        """Pickle and send the next calls. They stay in `_unsent` meanwhile, so that `cancel_all` finds them."""
         with self._lock:
-            if self._is_cancelling:
-                for future, _ in calls:
-                    future.complete(None, CancelledError())
-            else:
-                self._unsent.extendleft(reversed(calls))
+            chunk = list(itertools.islice(self._unsent, _CHUNK_CALLS))
+        pickled = []
+        count = size = 0
+        for count, (future, call) in enumerate(chunk, 1):
+            if not future.is_unwanted and (pickle := self._pickle(future, call)):
+                pickled.append((future, pickle))
+                size += pickle.new_bytes
+            if size > _CHUNK_BYTES:
+                break
+        with self._lock:
+            pickled = [(future, pickle) for future, pickle in pickled if not future.is_unwanted]
+            indexes = feed.send([(pickle.parts, pickle.series) for _, pickle in pickled])
+            for index, (future, _) in zip(indexes, pickled):
+                future.sent, self._sent[index] = (feed, index), future
+            for _ in range(count):
+                self._unsent.popleft()
 
-    async def _call(self, future: _Future, call: _pickles.Call) -> None:
+    def _pickle(self, future: Future | MappedCall, call: _pickles.Call | _pickles.MappedCopy) -> _pickles.Pickled | None:
         try:
-            await self._complete(future, call)
-            with self._lock:
-                self._sent.remove(future)
-                self._wake()
-        finally:
-            sent, future.sent = future.sent, None
-            del future, call
-            if sent:
-                await wait_async(sent.removed())
+            return call[0].dumps(call[1]) if len(call) == 2 else self._calls.dumps(call)
+        except BaseException as error:
+            # The frames of this thread would keep other calls alive.
+            future.complete(None, error.with_traceback(None))
+            return None
 
-    async def _complete(self, future: _Future, call: _pickles.Call) -> None:
-        while not future.done():
-            queue = await self._own()
-            try:
-                parts = self._calls.dumps(call)
-            except BaseException as error:
-                # The frames of this thread would keep the lease alive.
-                return future.complete(None, error.with_traceback(None))
-            with future.sending:
-                sent = future.sent = None if future.is_unwanted else queue.send(parts)
-            del parts
-            try:
-                ended = await wait_async(sent.outcome()) if sent else None
-            except (errors.TaskGoneError, errors.LeaseLostError, errors.ClosedError, errors.TimeoutError) as error:
-                if isinstance(error, errors.TaskGoneError) and queue.is_owned():
-                    return future.complete(None, BrokenProcessPool("another client has removed the call from the queue"))
-                # After a sleep of more than an hour, the tasks have ended with their owner.
-                await asyncio.sleep(_INTERVAL)
-                continue
-            except (errors.MalformedError, errors.UnreadableError) as error:
-                return future.complete(None, BrokenProcessPool(str(error)))
-            if ended is None:
-                Future.cancel(future)
-            elif type(ended[0]) is bytes:
-                future.complete(*_pickles.loads_outcome(ended[0]))
+    def _complete(self, outcomes: list[tuple[int, Any]]) -> None:
+        """Complete the futures, and empty the list. An outcome is a result, or else the reason and the errors of a failure."""
+        ended = [index for index, _ in outcomes]
+        outcomes.reverse()
+        while outcomes:
+            index, outcome = outcomes.pop()
+            future = self._sent[index]
+            if type(outcome) is bytes:
+                future.complete(*_pickles.loads_outcome(outcome))
+            elif type(outcome) is not tuple:
+                future.complete(None, BrokenProcessPool("the worker has delivered no pickle"))
+            elif outcome[0] == "cancelled" and future.is_unwanted:
+                future.complete_as_withdrawn()
             else:
-                future.complete(None, BrokenProcessPool(f"the call has failed: {' '.join(ended[1][1][-1:] if ended[1] else [])}"))
+                future.complete(None, BrokenProcessPool(f"the call has failed: {' '.join(outcome[1][-1:])}"))
+        with self._lock:
+            for index in ended:
+                self._sent.pop(index).sent = None
 
-    async def _own(self) -> _native.Queue:
-        async with self._owning:
-            is_stale = self._owned is not None
-            while not (self._owned and self._owned.is_owned()):
-                if is_stale:
-                    # The client may be closed too.
-                    self._clients.append(_blocking.Client(self._place.config, _waits=False)._start())
-                is_stale = True
-                with contextlib.suppress(errors.LeaseLostError, errors.ClosedError):
-                    self._owned = await wait_async(self._queue().owned())
-            return self._owned
-
-    async def _count_slots(self) -> None:
-        place, quiet_until = self._place, time.monotonic() + _QUIET_TIME
-        while place.is_shared:
-            if self._sent:
-                with contextlib.suppress(errors.Error):
-                    workers = await wait_async(self._clients[-1].space(place.space)._native.workers())
-                    self._slots = max(place.slots([WorkerInfo(*it) for it in workers]), self._processes)
-                    self._wake()
-                if not self._slots and time.monotonic() > quiet_until:
-                    quiet_until = float("inf")
-                    _log.warning("queue %r has no workers: start `python -m bts worker %s --trust %s`", place.name, place.name, self._clients[-1].name)
-            await asyncio.sleep(_COUNT_INTERVAL if self._sent and self._slots else _INTERVAL)
+    def _explain(self, feed: _native.Feed) -> None:
+        for sentence, lacks_workers in wait(feed.holdups(_ANSWER_TIME)):
+            if lacks_workers:
+                sentence += f": `python -m bts worker {self._place.name} --trust {self._client.name}`"
+            if sentence not in self._told:
+                self._told.add(sentence)
+                _log.warning("%s", sentence)

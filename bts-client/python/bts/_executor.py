@@ -4,6 +4,7 @@ import concurrent.futures
 import functools
 import itertools
 import multiprocessing
+import operator
 import secrets
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -11,7 +12,6 @@ from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
 from . import _native, _pickles
-from ._batches import Mapped
 from ._dispatcher import Dispatcher, Place
 from ._values import Config, items
 from ._workers import Processes
@@ -82,23 +82,25 @@ class Executor(concurrent.futures.Executor):
         """Schedule ``fn(*args, **kwargs)``, and return its future. The future can be cancelled until a worker has the call."""
         return self._dispatcher.submit((fn, args, kwargs))
 
-    def map(self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = None, **more: Any) -> Iterator[_T]:
+    def map(self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = None, buffersize: int | None = None) -> Iterator[_T]:
         """Iterate over the results like the built-in `map`.
 
         A task costs a few milliseconds, so short calls share one. Still, each call has its own copy of `fn` as it is now, and of
         its arguments as they are when the iterables yield them. With `chunksize`, each task has that many calls, which share one copy.
-        With `max_tasks_per_child`, the default is one call for each task.
+        With `max_tasks_per_child`, the default is one call for each task. With `buffersize`, it submits only that many
+        calls or chunks ahead of the results that you have read.
         """
+        if buffersize is not None and operator.index(buffersize) < 1:
+            raise ValueError("buffersize must be None or > 0")
         if chunksize is None and not self._limits_tasks:
-            copies = self._dispatcher.copies(fn, zip(*iterables), timeout)
-            return _flatten(super().map(Mapped(), copies, timeout=timeout, **more))
+            return self._dispatcher.map(fn, zip(*iterables), timeout, buffersize)
         if chunksize is None:
             chunksize = 1
         if chunksize < 1:
             raise ValueError("chunksize must be at least 1")
         calls: Iterator[_pickles.Call] = ((fn, args, {}) for args in zip(*iterables))
         batches = map(_pickles.Batch, iter(lambda: list(itertools.islice(calls, chunksize)), []))
-        return _flatten(super().map(_pickles.Batch.__call__, batches, timeout=timeout, **more))
+        return _flatten(self._dispatcher.map_chunks(batches, timeout, buffersize))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop the local workers when all calls have ended. `cancel_futures` cancels the calls that have not begun."""

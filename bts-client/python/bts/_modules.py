@@ -4,7 +4,6 @@ A call names the versions of the modules of its functions, and of all of the sub
 Installed packages are not the submitter's own. The standard library and BTS have no versions here.
 """
 
-import contextlib
 import hashlib
 import math
 import os
@@ -38,15 +37,27 @@ class _Loaded:
     """The hash of the file, with a prefix if the module is older than this file."""
 
 
+@dataclass
+class Needs:
+    """What the calls of one task need."""
+
+    versions: dict[str, str]
+    executor: str
+    called_at: float
+    checked_after: object = None
+    """The `latest_import` with which the versions were last found right."""
+
+
 _seen: set[str] = set()
+_noted: object = None
 _loaded: dict[str, _Loaded] = {}
 _own: set[str] = set()
 # Replacing this process can help only the calls that were made after this time. For others, it could repeat forever.
 _replaceable_after = math.inf
 # A file has changed while this process started, so nobody knows which version the process has imported.
 _is_in_doubt = False
-# The executor and the versions of the latest call that has run. Reading the files again for each such call would be slow.
-_accepted: tuple[str, dict[str, str]] | None = None
+# The needs of the latest call that has run. Reading the files again for each such call would be slow.
+_accepted: Needs | None = None
 
 
 def note_start() -> None:
@@ -59,9 +70,21 @@ def note_start() -> None:
 
 def note_imports() -> None:
     """Record the versions of new modules, before the user can edit their files."""
-    for name in set(sys.modules) - _seen:
-        _find(name)
-        _seen.add(name)
+    global _noted
+    if _noted != (latest := latest_import()):
+        for name in set(sys.modules) - _seen:
+            _find(name)
+            _seen.add(name)
+        _noted = latest
+
+
+def latest_import() -> object:
+    """Return a value that changes with each import of a new module."""
+    try:
+        return len(sys.modules), next(reversed(sys.modules))
+    except RuntimeError:
+        # Another thread has just imported one.
+        return object()
 
 
 def versions(functions: Iterable[object]) -> dict[str, str]:
@@ -72,30 +95,36 @@ def versions(functions: Iterable[object]) -> dict[str, str]:
     return {name: it.version for name in sorted(names) if not f"{name}.".startswith(by_value) and (it := _find(name))}
 
 
-@contextlib.contextmanager
-def required(wanted: dict[str, str], executor: str, called_at: float) -> Iterator[None]:
-    """Guard a call. Raise `Outdated` if it needs a new process, and `Declined` if a module has another version."""
+def before_call(needs: Needs) -> None:
+    """Raise `Outdated` if a call needs a new process, and `Declined` if a module has another version."""
     global _accepted, _replaceable_after
-    if _accepted != (executor, wanted) and called_at > _replaceable_after and (_is_in_doubt or _is_outdated(wanted)):
+    is_new = _accepted is not needs and not (_accepted and (_accepted.executor, _accepted.versions) == (needs.executor, needs.versions))
+    if is_new and needs.called_at > _replaceable_after and (_is_in_doubt or _is_outdated(needs.versions)):
         raise Outdated
     _replaceable_after = -math.inf
     _accepted = None
-    check(wanted)
-    yield
-    # The function may have imported further modules.
-    check(wanted)
-    _accepted = executor, wanted
+    check(needs)
 
 
-def check(wanted: dict[str, str]) -> None:
+def after_call(needs: Needs) -> None:
+    """Raise `Declined` if a call has imported another version of a module."""
+    global _accepted
+    check(needs)
+    _accepted = needs
+
+
+def check(needs: Needs) -> None:
     """Raise `Declined` if this process has loaded another version of one of these modules."""
+    if needs.checked_after == (latest := latest_import()):
+        return
     note_imports()
-    for name, version in wanted.items():
+    for name, version in needs.versions.items():
         if (loaded := _find(name)) and loaded.version != version:
             raise Declined(
                 f"the worker on {socket.gethostname()} has another version of the module {name!r} than the submitter: "
                 f"update {loaded.path} there, or restart the submitter if it has imported an older one"
             )
+    needs.checked_after = latest
 
 
 def _is_outdated(wanted: dict[str, str]) -> bool:

@@ -4,11 +4,12 @@ A call is a header and the versions of modules as two lines of JSON, the pickle 
 a memo. The last one is the call itself. The others are its arguments, so that an argument has the same bytes in each call, and the
 cluster can store it once.
 
-Calls that share a task without the caller's wish are a `Copy` each. They share bytes, but no objects.
+The calls of a map, and those that joblib puts together, are a `Copy` each. They share bytes, but no objects.
 """
 
 import functools
 import io
+import itertools
 import json
 import pickle
 import secrets
@@ -20,12 +21,12 @@ from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from dataclasses import dataclass
-from types import CodeType, FunctionType
-from typing import Any
+from types import CodeType, FunctionType, SimpleNamespace
+from typing import Any, NamedTuple
 
 import cloudpickle  # type: ignore[import-untyped, unused-ignore]
 
-from . import _modules
+from . import _modules, _native
 from ._child import Declined, Stopped, traceback_of
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
@@ -38,6 +39,9 @@ _FRAME_BYTES_MAX = 160 * 1024
 _PART_BYTES_MIN = 16 * 1024
 # A process remembers the globals of this many executors.
 _INITIALIZED_MAX = 8
+# Later protocols add a frame, which is longer than a simple value.
+_SIMPLE_PROTOCOL = 3
+_NUMBERS = {int, float, bool, type(None)}
 _VALUE, _EXCEPTION = b"V", b"E"
 
 
@@ -57,6 +61,7 @@ class _Part:
     """Bytes of a pickle that several copies may share."""
 
     data: bytes
+    native: _native.Part | None = None
 
 
 @dataclass
@@ -78,6 +83,47 @@ class Copy:
         return functools.partial, (_call_pickled, [part.data for part in self.parts])
 
 
+class Pickled(NamedTuple):
+    """A call as the feed takes it."""
+
+    parts: list[_native.Part]
+    series: int | None
+    """Calls with the same number may share a task."""
+    new_bytes: int
+    """The memory that the feed needs for it, apart from that of earlier calls."""
+
+
+class Series:
+    """The calls of one map. They may share tasks."""
+
+    _numbers = itertools.count()
+
+    def __init__(self, calls: "Calls", function: Callable[..., Any]) -> None:
+        self._calls, self._function = calls, function
+        self._number = next(self._numbers)
+        self._began = time.time()
+        self._head: list[_native.Part] = []
+        self._imports: object = None
+
+    def dumps(self, copy: Copy) -> Pickled:
+        if copy.error is not None:
+            raise copy.error
+        # The arguments may need modules that the iterables have imported.
+        if self._imports != (imports := _modules.latest_import()):
+            self._head = [_native.Part(data) for data in self._calls.head((self._function, (), {}), self._began)]
+            self._imports = imports
+        parts, new_bytes = self._head.copy(), 0
+        for part in copy.parts:
+            if part.native is None:
+                part.native = _native.Part(part.data)
+                new_bytes += len(part.data)
+            parts.append(part.native)
+        return Pickled(parts, self._number, new_bytes)
+
+
+MappedCopy = tuple[Series, Copy]
+
+
 class Copier:
     """Copies calls of one function, which it pickles only once. An object that both the function and an argument have stays one object."""
 
@@ -85,12 +131,22 @@ class Copier:
         self.new_bytes = 0
         """The memory that the copies have needed. Equal parts count once."""
         self._function, self._shared = function, shared
+        self._written: list[bytes] = []
         self._pickler = _pickler(file := _Parts(), shares_globals)
         self._start = self._dump(self._pickler, file, [*_values_of((function, (), {})), function])
+        # Simple arguments need no memo of their own, so one pickler serves for all such calls. That is several times as fast.
+        self._simple = pickle.Pickler(SimpleNamespace(write=self._written.append), _SIMPLE_PROTOCOL)
+        self._simple.memo, self._simple.fast = self._pickler.memo, True
 
     def copy(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Copy:
         if self._start.error is not None:
             return self._start
+        if not kwargs and all(map(_is_simple, args)):
+            self._simple.dump((self._function, args, kwargs))
+            data = b"".join(self._written)
+            self._written.clear()
+            self.new_bytes += len(data)
+            return Copy(self._function, [*self._start.parts, _Part(data)])
         pickler = _pickler(file := _Parts(), shares_globals=False)
         pickler.memo = self._pickler.memo
         pickler.globals_ref.update(self._pickler.globals_ref)
@@ -115,6 +171,11 @@ class Copier:
         return part
 
 
+def _is_simple(value: object) -> bool:
+    """Return whether a value is short, and refers to no other."""
+    return type(value) in _NUMBERS or (type(value) in (str, bytes) and len(value) < 1024)  # type: ignore[arg-type]
+
+
 class Calls:
     """Pickles the calls of one executor. If it `is_remote`, each call carries the initializer."""
 
@@ -137,24 +198,36 @@ class Calls:
     def copier(self, function: Callable[..., Any]) -> Copier:
         return Copier(function, self._shared, shares_globals=bool(self._id))
 
-    def dumps(self, call: Call) -> list[bytes]:
-        """Return the parts of a task."""
+    def dumps(self, call: Call) -> Pickled:
+        head = self.head(call, time.time())
+        file = _Parts()
+        file.dump(_pickler(file, shares_globals=bool(self._id)), [*_values_of(call), call])
+        parts = [*head, *_join_short(file.parts)]
+        return Pickled([_native.Part(part) for part in parts], None, sum(map(len, parts)))
+
+    def head(self, call: Call, called_at: float) -> list[bytes]:
+        """Return the parts that precede the pickles of a call."""
         functions = list({id(it): it for it in _functions_of(call)}.values())
         name = getattr(functions[0], "__qualname__", type(functions[0]).__name__) if functions else ""
-        header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote)}
-        file = _Parts()
-        file.write(json.dumps([self._token, _modules.versions(functions)]).encode() + b"\n")
-        file.end_part()
-        file.write(self._remote)
-        file.end_part()
-        file.dump(_pickler(file, shares_globals=bool(self._id)), [*_values_of(call), call])
-        return [json.dumps({**header, "time": time.time()}).encode() + b"\n", *_join_short(file.parts)]
+        header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote), "time": called_at}
+        lines = [json.dumps(line).encode() + b"\n" for line in (header, [self._token, _modules.versions(functions)])]
+        return [*lines, self._remote] if self._remote else lines
 
 
 def run(task: Any) -> bytes:
     """Run a call in a worker, and return its outcome. Only the death of the process leads to another attempt."""
     global _running
-    file = io.BytesIO(task if type(task) is bytes else b"")
+    # All calls of a map begin alike.
+    if not (_running.head and type(task) is bytes and task.startswith(_running.head)):
+        _running = _read_head(task if type(task) is bytes else b"")
+    _modules.before_call(_running.needs)
+    outcome = outcome_of(functools.partial(_call, task, len(_running.head)))
+    _modules.after_call(_running.needs)
+    return outcome
+
+
+def _read_head(task: bytes) -> "_Task":
+    file = io.BytesIO(task)
     try:
         header = json.loads(file.readline())
         python = header["python"]
@@ -163,9 +236,8 @@ def run(task: Any) -> bytes:
         raise Declined("the task is not a call of a bts.Executor") from None
     if python != _PYTHON:
         raise Declined(f"the call needs {python}, but the worker on {socket.gethostname()} runs {_PYTHON}: use the same version of Python")
-    with _modules.required(versions, executor, header["time"]):
-        _running = _Task(header["executor"], file.read(header["initializer"]), versions)
-        return outcome_of(lambda: _call(file))
+    initializer = file.read(header["initializer"])
+    return _Task(task[: file.tell()], header["executor"], initializer, _modules.Needs(versions, executor, header["time"]))
 
 
 def start_local_process(initializer: Callable[[], object] | None) -> None:
@@ -176,21 +248,20 @@ def start_local_process(initializer: Callable[[], object] | None) -> None:
 
 
 def _call_pickled(parts: list[bytes]) -> Any:
-    return _call(io.BytesIO(b"".join(parts)))
+    return _call(b"".join(parts), 0)
 
 
-def _call(file: io.BytesIO) -> Any:
-    """Unpickle a call of the running task, and make it."""
+def _call(data: bytes, start: int) -> Any:
+    """Unpickle a call of the running task, which begins at this offset, and make it."""
     try:
-        with file:
-            function, args, kwargs = _load_call(file)
+        function, args, kwargs = _load_initialized(_running.executor, data, start) if _running.executor else _load_last(data, start)
     except (Stopped, Declined):
         raise
     except ModuleNotFoundError as error:
         raise Declined(f"the worker on {socket.gethostname()} lacks the module {error.name!r}: install it there") from None
     except BaseException as error:
         raise BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}") from error
-    _modules.check(_running.versions)
+    _modules.check(_running.needs)
     return function(*args, **kwargs)
 
 
@@ -206,7 +277,10 @@ def outcome_of(function: Callable[[], Any]) -> bytes:
 
 def result_of(function: Callable[[], Any]) -> bytes:
     """Call a function, and pickle its result as an outcome."""
-    return _VALUE + bytes(cloudpickle.dumps(function(), pickle.HIGHEST_PROTOCOL))
+    result = function()
+    if _is_simple(result):
+        return _VALUE + pickle.dumps(result, _SIMPLE_PROTOCOL)
+    return _VALUE + bytes(cloudpickle.dumps(result, pickle.HIGHEST_PROTOCOL))
 
 
 def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
@@ -267,8 +341,6 @@ def _join_short(parts: list[bytes]) -> list[bytes]:
 
 def _functions_of(call: Call) -> Iterator[object]:
     function: Any = call[0]
-    if function is Batch.__call__:
-        function = call[1][0]
     if type(function) is Copy:
         function = function.function
     while type(function) is functools.partial:
@@ -292,7 +364,7 @@ def _values_in(values: Iterable[Any]) -> Iterator[Any]:
             yield from (it for inner in value.calls for it in _values_of(inner))
         elif type(value) is Copy:
             yield from (part.data for part in value.parts)
-        elif value is not Batch.__call__ and type(value) not in (int, float, bool, type(None)):
+        elif type(value) not in _NUMBERS:
             yield value
 
 
@@ -300,12 +372,13 @@ def _values_in(values: Iterable[Any]) -> Iterator[Any]:
 class _Task:
     """What all calls of a task need. `executor` is None if there is no initializer."""
 
+    head: bytes
     executor: str | None
     initializer: bytes
-    versions: dict[str, str]
+    needs: _modules.Needs
 
 
-_running = _Task(None, b"", {})
+_running = _Task(b"", None, b"", _modules.Needs({}, "", 0))
 
 # cloudpickle gives each call its own copy of the globals of `__main__`. After an initializer, all calls share its globals instead.
 # For each executor, this has these globals and the names that the initializer uses. Calls do not overwrite those.
@@ -361,22 +434,26 @@ def _initialize(executor: str, function: Any, args: tuple[Any, ...] | None) -> N
     names.extend(variables)
 
 
-def _load_call(file: io.BytesIO) -> Any:
-    variables: dict[str, Any] = {}
-    kept = {}
-    if executor := _running.executor:
-        if executor not in _initialized:
-            _initialize(executor, _running.initializer, None)
-        variables, names = _initialized[executor] = _initialized.pop(executor)
-        kept = {name: variables[name] for name in names if name in variables}
+def _load_initialized(executor: str, data: bytes, start: int) -> Any:
+    if executor not in _initialized:
+        _initialize(executor, _running.initializer, None)
+    variables, names = _initialized[executor] = _initialized.pop(executor)
+    kept = {name: variables[name] for name in names if name in variables}
     try:
-        unpickler, end = pickle.Unpickler(file), len(file.getvalue())
-        call = unpickler.load()
-        while file.tell() < end:
-            call = unpickler.load()
-        return call
+        return _load_last(data, start)
     finally:
         variables.update(kept)
+
+
+def _load_last(data: bytes, start: int) -> Any:
+    """Return the last of several pickles that share a memo."""
+    file = io.BytesIO(data)
+    file.seek(start)
+    load, end = pickle.Unpickler(file).load, len(data)
+    call = load()
+    while file.tell() < end:
+        call = load()
+    return call
 
 
 @dataclass

@@ -52,12 +52,10 @@ class Stopper:
 class Threads:
     """Children that are threads. Rust cannot end them, so a stopped function runs on unless it is a coroutine."""
 
-    captures = False
-
     def __init__(self, function: _child.Function, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._function, self._loop = function, loop
 
-    def start(self, connection: socket.socket, pipes: list[Connection]) -> int | None:
+    def start(self, connection: socket.socket, vacancy: _native.Vacancy) -> int | None:
         arguments = socket.socket(fileno=connection.detach()), self._function, self._loop
         threading.Thread(target=_child.run_thread, args=arguments, name="bts-task", daemon=True).start()
         return None
@@ -73,16 +71,20 @@ class Processes:
     """Children that are processes. With `captures`, the worker reads what they print. Otherwise they share its output."""
 
     def __init__(self, function: _child.Function, context: Any = None, initializer: Callable[[], object] | None = None, *, captures: bool = True) -> None:
-        self.captures = captures
+        self._captures = captures
         # Other start methods cannot find the functions of a notebook.
         is_interactive = not hasattr(sys.modules["__main__"], "__file__")
         self._context = context or multiprocessing.get_context("fork" if is_interactive else None)
         self._arguments = function, initializer, os.getpid(), self._context.get_start_method() != "forkserver"
         self._processes: dict[int | None, BaseProcess] = {}
 
-    def start(self, connection: socket.socket, pipes: list[Connection]) -> int | None:
-        process: BaseProcess = self._context.Process(target=_child.run_process, args=(connection, pipes, time.time(), *self._arguments), name="bts-worker")
-        process.start()
+    def start(self, connection: socket.socket, vacancy: _native.Vacancy) -> int | None:
+        with contextlib.ExitStack() as stack:
+            outcomes = stack.enter_context(Connection(vacancy.open_outcomes(), readable=False))
+            pipes = [stack.enter_context(Connection(descriptor, readable=False)) for descriptor in (vacancy.capture() if self._captures else ())]
+            arguments = connection, outcomes, pipes, time.time(), *self._arguments
+            process: BaseProcess = self._context.Process(target=_child.run_process, args=arguments, name="bts-worker")
+            process.start()
         self._processes[process.pid] = process
         return process.pid
 
@@ -158,10 +160,8 @@ class Supervisor:
             return False
         process = None
         try:
-            with _starting, socket.socket(fileno=event.open()) as connection, contextlib.ExitStack() as stack:
-                descriptors = event.capture() if self._children.captures else ()
-                pipes = [stack.enter_context(Connection(descriptor, readable=False)) for descriptor in descriptors]
-                process = self._children.start(connection, pipes)
+            with _starting, socket.socket(fileno=event.open()) as connection:
+                process = self._children.start(connection, event)
         except OSError as error:
             # The lack of memory or of processes may pass, so the worker asks again.
             _log.warning("cannot start a process: %s", error)

@@ -7,7 +7,7 @@
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use pyo3::prelude::*;
 
 use crate::errors::Failure;
 use crate::events;
+use crate::mutex::lock;
 
 /// Maximum time until a blocked thread notices Ctrl-C.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
@@ -28,7 +29,9 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const NO_CALL: u64 = u64::MAX;
 
 /// A result that is not yet converted to a Python object.
-pub(crate) struct Output(Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>);
+pub(crate) struct Output(Box<Conversion>);
+
+type Conversion = dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send;
 
 /// The thread that runs timers, workers and maps. Each process needs its own, because threads do not survive a fork.
 #[pyclass(frozen, from_py_object, module = "bts._native")]
@@ -264,8 +267,4 @@ impl<'py> IntoPyObject<'py> for Output {
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         Ok(self.0(py)?.into_bound(py))
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,11 +3,16 @@
 //! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with one input. The child
 //! sends any number of reports and parts of its log, and then its outcome. Each of these messages begins with its length, in 8 bytes in
 //! little-endian order.
+//!
+//! Waking the other side takes longer than a short call. So a request to a process may have further inputs, which it may begin until
+//! a deadline. The outcome after which it does so goes into a pipe, for which the worker does not wait: it reads the pipe when the socket
+//! has news, and from time to time. So it knows which input runs, also after a crash.
 
-use std::io::{self, ErrorKind, PipeReader};
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, PipeReader, Read};
 use std::path::PathBuf;
 use std::sync::Once;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bincode::config::standard;
 use bincode::serde::{decode_from_slice, encode_into_std_write};
@@ -35,9 +40,13 @@ const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 /// A child that dies while it reads a longer message may have run out of memory because of this message.
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
+/// How long a child may begin the further inputs of a request, and how often the worker reads their outcomes at least.
+const AHEAD_TIME: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The id of an input, the number of its attempt, its slot, whether it is checked, its directory, and the input.
-type Request<V> = (String, u32, usize, bool, Option<PathBuf>, V);
+/// The number of the attempt, the slot, whether the task is checked, its directory, the Unix time in seconds until which further
+/// inputs may begin, and the inputs with their ids.
+type Request<V> = (u32, usize, bool, Option<PathBuf>, f64, Vec<(String, V)>);
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
@@ -63,6 +72,8 @@ pub(crate) struct Birth {
     pub(crate) socket: std::os::unix::net::UnixStream,
     /// Its standard output and its standard error, unless it shares those of the worker.
     pub(crate) pipes: Option<(PipeReader, PipeReader)>,
+    /// The pipe for the outcomes after which it goes on. A thread has none.
+    pub(crate) outcomes: Option<PipeReader>,
     pub(crate) process: Option<Pid>,
 }
 
@@ -70,6 +81,13 @@ pub(crate) struct Birth {
 pub(crate) struct Child {
     socket: BufReader<UnixStream>,
     captures: Vec<Capture>,
+    outcomes: Option<PipeReader>,
+    /// Those that were read from the pipe.
+    held: VecDeque<Reply>,
+    /// Whether the latest request has further inputs.
+    may_go_on: bool,
+    /// Whether the latest outcome has come through the pipe, so that the next input has begun.
+    pub(crate) is_ahead: bool,
     /// The process, which leads a process group once it is ready. A thread has none.
     process: Option<Pid>,
 }
@@ -88,6 +106,7 @@ impl Birth {
         Self {
             socket,
             pipes: None,
+            outcomes: None,
             process: None,
         }
     }
@@ -104,6 +123,10 @@ impl Child {
         Ok(Self {
             socket: BufReader::new(UnixStream::from_std(birth.socket)?),
             captures,
+            outcomes: birth.outcomes,
+            held: VecDeque::new(),
+            may_go_on: false,
+            is_ahead: false,
             process: birth.process,
         })
     }
@@ -118,40 +141,37 @@ impl Child {
         }
     }
 
-    /// Runs an input. Fails if the child dies meanwhile.
-    pub(crate) async fn run(&mut self, input: &Field, attempt: &Attempt) -> io::Result<Answer> {
-        self.log_to(Some(attempt)).await;
-        let answer = self.exchange(input, attempt).await?;
-        self.log_to(None).await;
+    /// Runs an input, unless the child has begun it already, and lets it begin the `later` ones. Fails if the child dies meanwhile.
+    pub(crate) async fn run(
+        &mut self,
+        input: &Field,
+        attempt: &Attempt,
+        later: &[(Field, Attempt)],
+    ) -> io::Result<Answer> {
+        let mut request = Vec::new();
+        if !self.is_ahead {
+            self.may_go_on = !later.is_empty();
+            // The deadline must not count from the end of a wait, during which the worker may hand back the later inputs.
+            request = request_for(input, attempt, later)?;
+            self.log_to(Some(attempt)).await;
+        }
+        let is_unread = |kind| matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
+        let answer = match self.exchange(&request, attempt).await {
+            Err(error) if is_unread(error.kind()) && request.len() <= HARMLESS_BYTES_MAX => {
+                Answer::NeedsNewChild
+            }
+            answer => answer?,
+        };
+        if !self.is_ahead {
+            self.log_to(None).await;
+        }
         Ok(answer)
     }
 
-    async fn exchange(&mut self, input: &Field, attempt: &Attempt) -> io::Result<Answer> {
-        let request = framed(&(
-            attempt.id(),
-            attempt.number(),
-            attempt.slot(),
-            attempt.is_checked(),
-            attempt.directory(),
-            input,
-        ))?;
-        let replied = async {
-            self.socket.write_all(&request).await?;
-            self.socket.read_u64_le().await
-        };
-        let is_unread = |kind| matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
-        let mut length = match replied.await {
-            Err(error) if is_unread(error.kind()) && request.len() <= HARMLESS_BYTES_MAX => {
-                return Ok(Answer::NeedsNewChild);
-            }
-            length => length?,
-        };
+    async fn exchange(&mut self, request: &[u8], attempt: &Attempt) -> io::Result<Answer> {
+        self.socket.write_all(request).await?;
         let outcome = loop {
-            let mut reply = Vec::new();
-            let mut message = (&mut self.socket).take(length);
-            message.read_to_end(&mut reply).await?;
-            let (reply, _) = decode_from_slice(&reply, standard()).map_err(io::Error::other)?;
-            match reply {
+            match self.next_reply().await? {
                 Reply::Report(text) => attempt.report(text),
                 Reply::Log(text) => attempt.log(text),
                 Reply::Done(result) => break Outcome::Done(result),
@@ -161,9 +181,46 @@ impl Child {
                 Reply::Declined(reason) => break Outcome::Declined(reason),
                 Reply::Outdated => return Ok(Answer::NeedsNewChild),
             }
-            length = self.socket.read_u64_le().await?;
         };
         Ok(Answer::Outcome(outcome))
+    }
+
+    async fn next_reply(&mut self) -> io::Result<Reply> {
+        while self.may_go_on && self.held.is_empty() {
+            let news = timeout(POLL_INTERVAL, self.socket.fill_buf()).await;
+            let has_news = news.ok().transpose()?.is_some();
+            self.read_held()?;
+            if has_news {
+                break;
+            }
+        }
+        self.is_ahead = !self.held.is_empty();
+        if let Some(reply) = self.held.pop_front() {
+            return Ok(reply);
+        }
+        let length = self.socket.read_u64_le().await?;
+        let mut reply = Vec::new();
+        let mut message = (&mut self.socket).take(length);
+        message.read_to_end(&mut reply).await?;
+        let (reply, _) = decode_from_slice(&reply, standard()).map_err(io::Error::other)?;
+        Ok(reply)
+    }
+
+    /// Each outcome in the pipe is so short that its write was atomic.
+    fn read_held(&mut self) -> io::Result<()> {
+        let Some(pipe) = &mut self.outcomes else {
+            return Ok(());
+        };
+        let mut bytes = vec![0; rustix::io::ioctl_fionread(&*pipe)? as usize];
+        pipe.read_exact(&mut bytes)?;
+        let mut rest = bytes.as_slice();
+        while let Some(message) = rest.get(LENGTH_BYTES..) {
+            let (reply, length) =
+                decode_from_slice(message, standard()).map_err(io::Error::other)?;
+            self.held.push_back(reply);
+            rest = &message[length..];
+        }
+        Ok(())
     }
 
     async fn log_to(&self, attempt: Option<&Attempt>) {
@@ -200,10 +257,18 @@ impl Child {
 /// Reads a message of the worker, without its length.
 #[pyfunction]
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
-    let ((id, number, slot, is_checked, directory, input), _): (Request<Field>, _) =
+    let ((number, slot, is_checked, directory, deadline, inputs), _): (Request<Field>, _) =
         decode_from_slice(message, standard())
             .map_err(|error| PyValueError::new_err(error.to_string()))?;
-    Ok((id, number, slot, is_checked, directory, Value(input)))
+    let inputs = inputs.into_iter().map(|(id, input)| (id, Value(input)));
+    Ok((
+        number,
+        slot,
+        is_checked,
+        directory,
+        deadline,
+        inputs.collect(),
+    ))
 }
 
 #[pyfunction]
@@ -248,6 +313,24 @@ pub(crate) fn pack_declined(reason: String) -> PyResult<Vec<u8>> {
 #[pyfunction]
 pub(crate) fn pack_outdated() -> PyResult<Vec<u8>> {
     Ok(framed(&Reply::Outdated)?)
+}
+
+fn request_for(
+    input: &Field,
+    attempt: &Attempt,
+    later: &[(Field, Attempt)],
+) -> io::Result<Vec<u8>> {
+    let later = later.iter().map(|(input, attempt)| (attempt.id(), input));
+    let inputs = Vec::from_iter([(attempt.id(), input)].into_iter().chain(later));
+    let deadline = (SystemTime::now() + AHEAD_TIME).duration_since(UNIX_EPOCH);
+    framed(&(
+        attempt.number(),
+        attempt.slot(),
+        attempt.is_checked(),
+        attempt.directory(),
+        deadline.unwrap_or_default().as_secs_f64(),
+        inputs,
+    ))
 }
 
 fn framed(value: &impl Serialize) -> io::Result<Vec<u8>> {

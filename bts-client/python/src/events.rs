@@ -14,7 +14,7 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use crate::call::lock;
+use crate::mutex::lock;
 
 /// Further events are dropped until Python has taken these.
 const EVENTS_MAX: usize = 10_000;

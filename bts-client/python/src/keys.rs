@@ -7,9 +7,10 @@ use futures_util::TryStreamExt;
 use futures_util::future::OptionFuture;
 use pyo3::prelude::*;
 
-use crate::call::{Call, Runtime, lock};
+use crate::call::{Call, Runtime};
+use crate::client::Client;
 use crate::convert::{LeaseTtl, Value, tuple};
-use crate::space::Client;
+use crate::mutex::lock;
 
 /// The keys of one space. The first argument of most methods is the name of a key.
 #[pyclass(frozen, module = "bts._native")]

@@ -4,13 +4,16 @@
 mod call;
 mod capture;
 mod child;
+mod client;
 mod convert;
 mod errors;
 mod events;
+mod feed;
 mod keys;
 mod map;
+mod mutex;
+mod outcome;
 mod pool;
-mod sent;
 mod space;
 mod tasks;
 
@@ -28,13 +31,14 @@ mod _native {
             Guard, pack_declined, pack_failure, pack_log, pack_outdated, pack_report, pack_result,
             unpack_request,
         },
+        client::Client,
         command, default_settings,
+        feed::{Feed, Part},
         keys::{Keys, Lease, Log},
         map::Map,
         pool::{Death, Vacancy, Worker},
         processors,
-        sent::Sent,
-        space::{Client, SealingKey, Space, connect},
+        space::{SealingKey, Space, connect},
         tasks::{Handle, Queue, verify},
     };
 }

@@ -4,17 +4,19 @@ use std::sync::{Arc, Mutex};
 
 use bts_client::Error;
 use bts_client::Field;
-use bts_client::tasks::{self, Failed, Tasks};
+use bts_client::tasks::{self, Tasks};
 use futures_util::{StreamExt, stream};
 use pyo3::prelude::*;
 use tokio::sync::mpsc;
 
-use crate::call::{Call, Runtime, lock};
+use crate::call::{Call, Runtime};
 use crate::convert::Value;
-use crate::tasks::{Errors, as_json, errors_of};
+use crate::errors::Failure;
+use crate::mutex::lock;
+use crate::outcome::{as_json, item};
 
 /// Maximum number of results that one call returns.
-const CHUNK: usize = 1024;
+pub(crate) const CHUNK: usize = 1024;
 
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Map {
@@ -22,13 +24,6 @@ pub(crate) struct Map {
     map: Arc<tokio::sync::Mutex<Option<tasks::Map<Field>>>>,
     /// `None` after the last input.
     inputs: Mutex<Option<mpsc::Sender<Vec<Value>>>>,
-}
-
-/// The result of one input, or why there is none.
-#[derive(IntoPyObject)]
-enum Item {
-    Done(Value),
-    Failed(Errors),
 }
 
 impl Map {
@@ -105,16 +100,15 @@ impl Map {
     }
 
     fn close(&self) -> Call {
-        let map = self.map.clone();
-        self.runtime.call(async move {
-            if let Some(map) = map.lock().await.take() {
-                map.close().await;
-            }
-            Ok(())
-        })
+        self.runtime.call(close(Arc::clone(&self.map)))
     }
 }
 
-fn item(result: Result<Field, Failed>) -> Item {
-    result.map_or_else(|it| Item::Failed(errors_of(it)), |it| Item::Done(Value(it)))
+pub(crate) async fn close(
+    map: Arc<tokio::sync::Mutex<Option<tasks::Map<Field>>>>,
+) -> Result<(), Failure> {
+    if let Some(map) = map.lock().await.take() {
+        map.close().await;
+    }
+    Ok(())
 }

@@ -14,13 +14,16 @@ use pyo3::prelude::*;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::call::{Call, Runtime, lock};
+use crate::call::{Call, Runtime};
 use crate::child::{self, Answer, Birth, Child};
 use crate::errors::Failure;
+use crate::mutex::lock;
 
 /// The worker stops if a child fails to start this often in a row.
 const FAILED_STARTS_MAX: u32 = 3;
 const FAILED_START_PAUSE: Duration = Duration::from_millis(300);
+/// A child gets at most this many further inputs with one.
+const LATER_INPUTS_MAX: usize = 128;
 /// How long a worker waits for the cluster before it says so.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
@@ -75,6 +78,9 @@ struct Slot {
     has_process: bool,
     /// The inputs that the child may still get. It is 0 until the child is ready.
     calls_left: usize,
+    /// The inputs that go with the next request, and the number of those that the child has run of the previous one.
+    later: Vec<(Field, Attempt)>,
+    ran_ahead: usize,
     /// Ends the previous child, and returns how it has ended.
     ending: Option<JoinHandle<String>>,
 }
@@ -129,6 +135,15 @@ impl Worker {
 
 #[pymethods]
 impl Vacancy {
+    /// Creates the pipe for the outcomes of a process, after `open`. Returns the child's end, which the caller then owns.
+    fn open_outcomes(&self) -> PyResult<RawFd> {
+        let (reader, writer) = std::io::pipe()?;
+        if let Some(birth) = &mut *lock(&self.birth) {
+            birth.outcomes = Some(reader);
+        }
+        Ok(writer.into_raw_fd())
+    }
+
     /// Creates the socket, and returns the child's end, which the caller then owns. No other child must inherit this end.
     fn open(&self) -> PyResult<RawFd> {
         let (own, other) = UnixStream::pair()?;
@@ -172,6 +187,8 @@ impl Pool {
             child: None,
             has_process: false,
             calls_left: 0,
+            later: Vec::new(),
+            ran_ahead: 0,
             ending: None,
         };
         let worked = tokio::select! {
@@ -241,7 +258,8 @@ impl Runner<Field, Field> for Slot {
 
     async fn run(&mut self, input: Field, attempt: &Attempt) -> Outcome<Field> {
         loop {
-            let running = async { self.ready_child().await.run(&input, attempt).await };
+            let later = std::mem::take(&mut self.later);
+            let running = async { self.ready_child().await.run(&input, attempt, &later).await };
             let answer = tokio::select! {
                 biased;
                 () = attempt.stopped() => None,
@@ -250,6 +268,7 @@ impl Runner<Field, Field> for Slot {
             match answer {
                 Some(Answer::Outcome(outcome)) => {
                     self.calls_left -= 1;
+                    self.ran_ahead += usize::from(self.is_ahead());
                     return outcome;
                 }
                 Some(Answer::NeedsNewChild) => self.calls_left = 0,
@@ -260,6 +279,18 @@ impl Runner<Field, Field> for Slot {
                 }
             }
         }
+    }
+
+    fn look_ahead(&mut self, later: impl Iterator<Item = (Field, Attempt)>) {
+        if self.has_process {
+            let useful = 4 * (std::mem::take(&mut self.ran_ahead) + 1);
+            let allowed = LATER_INPUTS_MAX.min(self.calls_left.saturating_sub(1));
+            self.later = later.take(useful.min(allowed)).collect();
+        }
+    }
+
+    fn is_ahead(&self) -> bool {
+        self.child.as_ref().is_some_and(|child| child.is_ahead)
     }
 
     async fn close(&mut self) {

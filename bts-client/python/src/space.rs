@@ -5,9 +5,7 @@ use std::path::PathBuf;
 
 use bts_client::Streamed;
 use bts_client::seal::Protection;
-use bts_client::{
-    Access, Authored, Config, Event, PublicKey, Query, Sealed, SpaceInfo, Tuple, WatchOptions,
-};
+use bts_client::{Access, Authored, Config, Event, Query, Sealed, SpaceInfo, Tuple, WatchOptions};
 use futures_util::TryStreamExt;
 use futures_util::stream;
 use pyo3::exceptions::{PyTypeError, PyValueError};
@@ -16,19 +14,13 @@ use pyo3::pybacked::PyBackedBytes;
 use std::io;
 
 use crate::call::{Call, Runtime};
+use crate::client::Client;
 use crate::convert::{Condition, Seconds, Ttl, Value, template, tuple};
 use crate::keys::Keys;
 use crate::tasks::{self, Queue};
 
 /// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple has neither.
 type Found = (Vec<Value>, Option<String>, Option<String>);
-
-#[pyclass(frozen, module = "bts._native")]
-#[derive(Clone)]
-pub(crate) struct Client {
-    pub(crate) runtime: Runtime,
-    pub(crate) client: bts_client::Client,
-}
 
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Space {
@@ -148,36 +140,6 @@ impl Client {
 impl Client {
     fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
         self.authored(value.0.into_iter().map(Value).collect(), author)
-    }
-
-    /// Adds the name and the public key of an author.
-    pub(crate) fn authored<V>(
-        &self,
-        value: V,
-        author: Option<PublicKey>,
-    ) -> (V, Option<String>, Option<String>) {
-        (
-            value,
-            author.map(|key| self.name_of(key)),
-            author.map(|key| key.to_string()),
-        )
-    }
-
-    pub(crate) fn name_of(&self, key: PublicKey) -> String {
-        let named = self.client.name_of(key);
-        named.unwrap_or_else(|| key.to_string())
-    }
-
-    /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.
-    pub(crate) fn keys_of(&self, clients: &[String]) -> PyResult<Vec<PublicKey>> {
-        let key_of = |text: &String| {
-            self.client.public_key_of(text).ok_or_else(|| {
-                PyValueError::new_err(format!(
-                    "the cluster file has no client named {text:?}: give its public key"
-                ))
-            })
-        };
-        clients.iter().map(key_of).collect()
     }
 }
 

@@ -5,23 +5,23 @@ use std::path::PathBuf;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Failed, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, StateCounts,
-    TaskInfo, TaskState, Tasks, Verdict,
+    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, StateCounts, TaskInfo,
+    TaskState, Tasks,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
 
 use crate::call::Call;
+use crate::client::Client;
 use crate::convert::{ClaimTtl, Seconds, Value};
 use crate::errors::Failure;
 use crate::events;
+use crate::feed::Feed;
 use crate::map::Map;
+use crate::outcome::{Errors, as_json, errors_of};
 use crate::pool::Worker;
-use crate::sent::Sent;
-use crate::space::Client;
 
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
@@ -39,10 +39,8 @@ pub(crate) struct Handle {
 
 /// The files that tasks bring, those that they return, and the directory in which these names begin.
 type FileNames = (Vec<String>, Vec<String>, PathBuf);
-/// The reason and the errors of a task that has failed, and the result that it has delivered nevertheless.
-pub(crate) type Errors = (&'static str, Vec<String>, Option<Value>);
 /// The result of a task, or else why there is none.
-pub(crate) type Ended = (Option<Value>, Option<Errors>);
+type Ended = (Option<Value>, Option<Errors>);
 
 /// Returns a call that runs `$body` with a clone of the queue or the handle.
 macro_rules! call {
@@ -105,13 +103,6 @@ impl Queue {
         }
     }
 
-    fn with_local_workers(&self, token: u64) -> Self {
-        Self {
-            tasks: self.tasks.clone().with_local_workers(token),
-            ..self.clone()
-        }
-    }
-
     fn owned(&self) -> Call {
         call!(self, |queue| Self {
             tasks: queue.tasks.owned().await?,
@@ -119,17 +110,12 @@ impl Queue {
         })
     }
 
-    fn is_owned(&self) -> bool {
-        self.tasks.is_owned()
-    }
-
-    /// Begins to push the call of an executor.
-    fn send(&self, py: Python<'_>, parts: Vec<PyBackedBytes>) -> Sent {
-        let parts = parts.iter().map(|it| it.to_vec()).collect();
-        Sent::start(
-            self.client.runtime,
-            py.detach(|| self.tasks.push_parts(parts)),
-        )
+    fn feed(&self, py: Python<'_>) -> PyResult<Call> {
+        events::follow_logger(py)?;
+        Ok(call!(self, |queue| Feed::start(
+            queue.client.runtime,
+            &queue.tasks
+        )?))
     }
 
     fn map(&self) -> Call {
@@ -149,12 +135,12 @@ impl Queue {
         call!(self, |queue| queue.tasks.remove_job(&name).await?)
     }
 
-    /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced.
+    /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced. With `only_for`, it runs only those calls.
     #[expect(
         clippy::too_many_arguments,
         reason = "these are the keywords of the Python method"
     )]
-    #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false))]
+    #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false, only_for=None))]
     fn work(
         &self,
         py: Python<'_>,
@@ -166,9 +152,15 @@ impl Queue {
         results_max: Option<u64>,
         calls_max: Option<usize>,
         files_from_anybody: bool,
+        only_for: Option<&Feed>,
     ) -> PyResult<Worker> {
         events::follow_logger(py)?;
-        let mut worker = self.tasks.worker();
+        let mut worker = match only_for {
+            Some(feed) => feed.worker(&self.tasks).ok_or_else(|| {
+                PyValueError::new_err("start the worker before you read the outcomes")
+            })?,
+            None => self.tasks.worker(),
+        };
         if until_empty {
             worker = worker.until_empty();
         }
@@ -362,21 +354,12 @@ fn sentences(holdups: Vec<Holdup>) -> Vec<String> {
     holdups.iter().map(Holdup::to_string).collect()
 }
 
-pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {
-    verdict.map(|it| serde_json::json!(it).to_string())
-}
-
-pub(crate) fn ended(result: Result<Field, Error>) -> Result<Ended, Failure> {
+fn ended(result: Result<Field, Error>) -> Result<Ended, Failure> {
     match result {
         Ok(result) => Ok((Some(Value(result)), None)),
         Err(Error::TaskFailed { failed, .. }) => Ok((None, Some(errors_of(failed)))),
         Err(error) => Err(error.into()),
     }
-}
-
-pub(crate) fn errors_of(failed: Failed) -> Errors {
-    let output = failed.output.map(|field| Value(*field));
-    (failed.reason.name(), failed.errors, output)
 }
 
 /// The name of a queue, its workers, its tasks in each state, its dropped results, and the tasks of each job.

@@ -1,12 +1,16 @@
 """`Executor` and its workers. test_suites.py has the tests of other projects."""
 
 import concurrent.futures
+import contextvars
 import functools
 import gc
+import logging
+import math
 import multiprocessing
 import os
 import pickle
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -19,7 +23,7 @@ import pytest
 from conftest import eventually
 
 import bts
-from bts import _batches, _pickles
+from bts import _child, _pickles
 
 # Workers cannot import this file.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -58,10 +62,6 @@ def refuse(path):
     with open(path, "a") as file:
         file.write("x")
     raise Refusal(13, reason="late")
-
-
-def decline():
-    raise bts.Declined("not here")
 
 
 def crash_once(path):
@@ -118,77 +118,49 @@ def test_callables_values_and_exceptions_arrive_unchanged(config, tmp_path):
     assert (tmp_path / "calls").read_text() == "x"
 
 
-def test_shared_arguments_have_the_same_parts_in_all_calls():
+@pytest.fixture
+def plain_parts(monkeypatch):
+    """Makes each part a `bytearray`, which a test can read."""
+    monkeypatch.setattr(_pickles._native, "Part", bytearray)
+
+
+def large_parts(pickled):
+    return [part for part in pickled.parts if len(part) >= 16 * 1024]
+
+
+def test_shared_arguments_have_the_same_parts_in_all_calls(plain_parts):
     calls, table, data = _pickles.Calls(None, (), False), {str(n): n for n in range(20_000)}, bytes(200_000)
-    parts = [calls.dumps((print, ("x" * n, table, {"nested": [n, data]}), {})) for n in (1, 300)]
-    parts.append(calls.dumps((_pickles.Batch([(print, ("y", table), {}), (print, (data,), {})]), (), {})))
-    large = [[part for part in it if len(part) >= 16 * 1024] for it in parts]
-    assert len(large[0]) == 2 and large[0] == large[1] and data in large[2]
+    large = [large_parts(calls.dumps((print, ("x" * n, table, {"nested": [n, data]}), {}))) for n in (1, 300)]
+    assert len(large[0]) == 2 and large[0] == large[1]
+    assert data in large_parts(calls.dumps((_pickles.Batch([(print, ("y", table), {}), (print, (data,), {})]), (), {})))
 
 
-def test_copies_share_equal_bytes_in_memory_and_in_the_cluster():
+def test_copies_share_equal_bytes_in_memory_and_in_the_cluster(plain_parts):
     calls, table, data = _pickles.Calls(None, (), False), {str(n): n for n in range(5_000)}, bytearray(200_000)
-    copier = calls.copier(functools.partial(print, table))
+    function = functools.partial(print, table)
+    copier, series = calls.copier(function), _pickles.Series(calls, function)
     copies = [copier.copy(([n, data],), {}) for n in range(9)]
     assert copier.new_bytes < 300_000
-    tasks = [calls.dumps(_batches.Mapped().pack(it)) for it in (copies[:1], copies[1:])]
-    large = [[part for part in it if len(part) >= 16 * 1024] for it in tasks]
-    assert len(large[0]) == 2 and large[0] == large[1] and b'"function": "print"' in tasks[0][0]
+    first, second = (series.dumps(copy) for copy in copies[:2])
+    assert len(large_parts(first)) == 2 and list(map(id, large_parts(first))) == list(map(id, large_parts(second)))
+    assert second.new_bytes < 1000 and b'"function": "print"' in first.parts[0]
 
 
-def test_map_batches_short_calls(config, monkeypatch):
-    # On a busy machine, no call is short.
-    monkeypatch.setattr(_batches, "_TARGET_TIME", 1000)
+def test_map_batches_short_calls_and_gives_each_its_own_id(config, caplog):
+    caplog.set_level(logging.DEBUG, "bts")
     with bts.Executor(1) as executor:
-        results = executor.map(lambda n: (n, bts.current_attempt().id), range(40))
+        results = executor.map(lambda n: (n, bts.current_attempt().id), range(500))
         chunks = executor.map(lambda n: bts.current_attempt().id, range(3), chunksize=2)
-    numbers, tasks = zip(*results)
-    assert numbers == tuple(range(40)) and len(set(tasks)) < 30
+    numbers, ids = zip(*results)
+    assert numbers == tuple(range(500)) and len(set(ids)) == 500
+    assert "the submitter pushes a batch" in caplog.text
     first, second, third = chunks
     assert first == second != third
 
 
-def test_batches_grow_only_while_calls_are_short():
-    mapped = _batches.Mapped()
-    for planned, ran, seconds, size in (1, 1, 5, 1), (1, 1, 0, 4), (4, 4, 0, 16), (1, 1, 0, 16), (16, 9, 0, 9), (9, 9, 1, 2), (999, 999, 0, 1024):
-        mapped.adapt_size(planned, ran, seconds)
-        assert mapped.batch_size == size
-
-
-def test_batches_end_at_their_limits(monkeypatch):
-    def count_calls(function, values):
-        copier = _pickles.Calls(None, (), False).copier(function)
-        batch, _, _ = _batches.Mapped().pack([copier.copy((it,), {}) for it in values])
-        outcomes, _ = batch()
-        return len(outcomes)
-
-    monkeypatch.setattr(_batches, "BATCH_TIME", float("inf"))
-    assert count_calls(len, [bytes([n]) * 100_000 for n in range(9)]) == 3
-    assert count_calls(len, [bytes(1_000_000)] * 9) == 9
-    assert count_calls(bytes, [100_000] * 9) == 3
-    assert count_calls(id, [1, 2, (it for it in []), 4]) == 2
-    assert count_calls(lambda it: it and decline(), [False, False, True, False]) == 2
-    monkeypatch.setattr(_batches, "BATCH_TIME", -1)
-    assert count_calls(abs, range(9)) == 1
-
-
-@pytest.fixture
-def one_batch(monkeypatch):
-    """Lets a map with one process send its calls as one batch."""
-    original = bts.Executor.map
-
-    def map(executor, *arguments, **settings):
-        with executor._dispatcher._lock:
-            return original(executor, *arguments, **settings)
-
-    monkeypatch.setattr(bts.Executor, "map", map)
-    monkeypatch.setattr(bts._executor, "Mapped", lambda *args: _batches.Mapped(*args, batch_size=100))
-
-
-def test_calls_of_a_batch_have_their_own_copies(config, one_batch):
+def test_calls_of_a_map_have_their_own_copies(config):
     path, steps = [1, 2], range(5)
     with bts.Executor(1) as executor:
-        assert len(set(executor.map(lambda _: bts.current_attempt().id, steps))) == 1
         assert list(executor.map(extend, [path] * 5, steps)) == [3, 4, 5, 6, 7]
         for function in functools.partial(extend, path), lambda step: extend(path, step), Tally(path), Tally(path).__call__:
             assert list(executor.map(function, steps)) == [3, 4, 5, 6, 7]
@@ -196,7 +168,22 @@ def test_calls_of_a_batch_have_their_own_copies(config, one_batch):
         assert list(executor.map(extend, [path] * 4, steps, chunksize=2)) == [3, 4, 5, 8]
 
 
-def test_map_copies_each_input_when_it_reads_it(config, one_batch):
+def test_simple_arguments_and_others_mix_in_one_map(config):
+    word, seen = "word", []
+    inputs = [(word, word), (1.5, None), ([word], word), (b"", 2**70), (word, word)]
+    with bts.Executor(1) as executor:
+        assert list(executor.map(lambda *args: seen.append(args) or seen, *zip(*inputs))) == [[args] for args in inputs]
+
+
+@pytest.mark.parametrize("chunksize", [None, 1])
+def test_map_with_a_buffer_reads_only_that_many_inputs_ahead(config, chunksize):
+    inputs = iter(range(100))
+    with bts.Executor(1) as executor:
+        results = executor.map(abs, inputs, chunksize=chunksize, buffersize=2)
+        assert [next(results) for _ in range(3)] == [0, 1, 2] and next(inputs) == 5
+
+
+def test_map_copies_each_input_when_it_reads_it(config):
     def rows(row):
         for row[0] in range(5):
             yield row
@@ -206,7 +193,7 @@ def test_map_copies_each_input_when_it_reads_it(config, one_batch):
 
 
 @pytest.mark.parametrize("bad, error", [((it for it in []), TypeError), (Unloadable(), BrokenProcessPool)])
-def test_call_that_cannot_be_copied_spares_the_others_of_its_batch(config, one_batch, tmp_path, bad, error):
+def test_call_that_cannot_be_copied_spares_the_others_of_its_map(config, tmp_path, bad, error):
     with bts.Executor(1) as executor:
         results = executor.map(lambda call: call(), [set, bad, (tmp_path / "last").touch])
         functions = executor.map(functools.partial(print, bad), range(2))
@@ -217,12 +204,43 @@ def test_call_that_cannot_be_copied_spares_the_others_of_its_batch(config, one_b
 
 def test_map_reads_no_more_inputs_while_its_copies_wait(config, monkeypatch, tmp_path):
     monkeypatch.setattr(bts._dispatcher, "_COPIED_BYTES_MAX", 0)
-    inputs = iter([tmp_path / str(n) for n in range(99)])
+    inputs = iter([tmp_path / str(n) for n in range(9999)])
     with bts.Executor(1) as executor:
         assert list(executor.map(abs, range(9))) == list(range(9))
         pytest.raises(concurrent.futures.TimeoutError, list, executor.map(block, inputs, timeout=0.5))
         executor.terminate_workers()
-    assert len(list(inputs)) > 80
+    assert len(list(inputs)) > 8000
+
+
+def test_each_short_call_runs_once_although_others_crash_are_declined_or_wait(config, tmp_path):
+    def call(number):
+        with open(tmp_path / "calls", "a") as file:
+            file.write(f"{number}\n")
+        if number in (700, 900) and not (tmp_path / str(number)).exists():
+            (tmp_path / str(number)).touch()
+            if number == 900:
+                raise bts.Declined("not yet")
+            os._exit(1)
+        if number == 1100:
+            while not (tmp_path / "next").exists():
+                time.sleep(0.02)
+        if number == 1101:
+            (tmp_path / "next").touch()
+        return number, bts.current_attempt().number, bts.current_attempt().id.partition(":")[2]
+
+    with bts.Executor(2) as executor:
+        assert list(executor.map(call, range(1500))) == [(n, 2 if n == 700 else 1, str(n)) for n in range(1500)]
+    assert sorted(map(int, (tmp_path / "calls").read_text().split())) == sorted([*range(1500), 700, 900])
+
+
+def test_forked_copy_of_a_call_runs_no_further_call(monkeypatch):
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    calls = []
+    with socket.socket() as connection, open(os.devnull, "wb") as outcomes:
+        child = _child._Child(connection, lambda field: calls.append(field) or child.on_fork(), outcomes=outcomes.fileno())
+        with pytest.raises(OSError):
+            contextvars.Context().run(child._answer, 1, 0, False, None, math.inf, [("a", "first"), ("b", "second")])
+    assert calls == ["first"]
 
 
 def test_calls_of_a_joblib_batch_have_their_own_copies(script):
@@ -247,7 +265,7 @@ def test_calls_of_a_joblib_batch_have_their_own_copies(script):
     assert process.communicate()[0] == "True\nTrue\n"
 
 
-def test_failing_call_spares_the_others_of_its_batch(config, one_batch, tmp_path, monkeypatch):
+def test_failing_call_spares_the_others_of_its_map(config, tmp_path, monkeypatch):
     monkeypatch.setattr(bts._dispatcher, "_DEATHS_MAX", 1)
     with bts.Executor(1) as executor:
         raising = executor.map(lambda call: call(), [set, lambda: 1 / 0, (tmp_path / "a").touch])
@@ -261,20 +279,21 @@ def test_failing_call_spares_the_others_of_its_batch(config, one_batch, tmp_path
 
 
 @pytest.mark.parametrize("error", [concurrent.futures.TimeoutError, concurrent.futures.CancelledError, BrokenProcessPool])
-def test_ended_map_drops_the_calls_that_a_batch_hands_back(config, one_batch, tmp_path, monkeypatch, error):
-    # Each batch ends after its first call.
-    monkeypatch.setattr(_batches, "_BYTES_MAX", 0)
-    gate = tmp_path / "gate"
+def test_ended_map_drops_the_calls_that_have_not_begun(client, name, tmp_path, error):
+    queue, gate = client.space(name).queue("q"), tmp_path / "gate"
     timeout = 0 if error is concurrent.futures.TimeoutError else None
-    with bts.Executor(1) as executor:
-        results = executor.map(lambda call: call(), [lambda: block(gate), (tmp_path / "last").touch], timeout=timeout)
+    with bts.Executor(1, queue="q", space=name) as executor:
+        executor.submit(block, gate)
         eventually(gate.exists)
+        results = executor.map(Path.touch, [tmp_path / str(n) for n in range(50)], timeout=timeout)
+        eventually(lambda: queue.info().waiting == 31)
         if error is concurrent.futures.CancelledError:
             executor.shutdown(wait=False, cancel_futures=True)
         elif error is BrokenProcessPool:
             executor.terminate_workers()
         else:
             pytest.raises(error, next, results)
+        eventually(lambda: not queue.info().waiting)
         gate.unlink()
     assert not os.listdir(tmp_path)
     if timeout is None:
@@ -287,7 +306,7 @@ def test_futures_can_be_cancelled_until_they_run(client, name, tmp_path):
         running = executor.submit(block, tmp_path / "gate")
         eventually((tmp_path / "gate").exists)
         others = [executor.submit(os.mkdir, tmp_path / str(n)) for n in range(6)]
-        eventually(lambda: queue.info().waiting == 2)
+        eventually(lambda: queue.info().waiting == 6)
         assert running.running() and not running.cancel() and not others[0].running()
         assert others[0].cancel() and others[-1].cancel()
         executor.shutdown(wait=False, cancel_futures=True)
@@ -334,6 +353,14 @@ def test_workers_join_and_leave(worker, name, tmp_path):
         second.terminate()
         gate.unlink()
         assert future.result() is None and second.wait() == 0
+
+
+def test_executor_says_that_its_queue_has_no_worker(config, name, caplog, monkeypatch):
+    monkeypatch.setattr(bts._dispatcher, "_QUIET_TIME", 0)
+    with bts.Executor(queue="q", space=name) as executor:
+        future = executor.submit(abs, 1)
+        eventually(lambda: "has no worker" in caplog.text)
+        assert "python -m bts worker q --trust alice" in caplog.text and future.cancel()
 
 
 def test_wrong_worker_causes_a_clear_error(worker, bts_command, name):
@@ -455,8 +482,14 @@ def test_process_that_starts_during_an_edit_is_replaced(script, tmp_path):
     assert process.communicate()[0] == "corrected corrected\n"
 
 
+def task_of(function, *args):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_pickles._native, "Part", bytes)
+        return b"".join(_pickles.Calls(None, (), False).dumps((function, args, {})).parts)
+
+
 def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path):
-    call = b"".join(_pickles.Calls(None, (), False).dumps((print, (Evil(tmp_path / "call"),), {})))
+    call = task_of(print, Evil(tmp_path / "call"))
     with bts.connect(other) as mallory:
         queue = mallory.space(name).queue("q")
         with bts.Executor(queue="q", space=name) as executor:
@@ -471,7 +504,7 @@ def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path)
 
 
 def test_local_processes_run_only_the_calls_of_their_executor(client, other, name, tmp_path):
-    call = b"".join(_pickles.Calls(None, (), False).dumps((os.mkdir, (tmp_path / "ran",), {})))
+    call = task_of(os.mkdir, tmp_path / "ran")
     with bts.connect(other) as producer, bts.Executor(1, queue="q", space=name, trust=["producer"]) as executor:
         foreign = [it.space(name).queue("q").push(call, priority="high") for it in (client, producer)]
         assert executor.submit(abs, -1).result() == 1
@@ -483,7 +516,7 @@ def test_protected_task_does_not_break_the_executor(other, name):
     with bts.connect(other) as mallory, bts.Executor(queue="q", space=name) as executor:
         future = executor.submit(abs, 1)
         mallory.space(name, takers=["producer"]).swap(["task", *[...] * 14], list)
-        assert "removed the call" in str(future.exception()) and executor.submit(abs, 2).cancel()
+        assert "removed the task" in str(future.exception()) and executor.submit(abs, 2).cancel()
         executor.terminate_workers()
 
 
@@ -492,8 +525,7 @@ def test_calls_return_after_their_owner_is_lost(client, name, worker):
     with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
         future = executor.submit(abs, -1)
         eventually(lambda: space.queue("q").info().waiting)
-        # A closed client removes its owner.
-        executor._dispatcher._clients[0].close()
+        space.take("task owner", ...)
         worker("--trust", "alice")
         assert future.result() == 1
 

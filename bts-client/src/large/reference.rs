@@ -69,7 +69,11 @@ impl Reference {
 
 /// Returns whether a field begins like a reference.
 pub(crate) fn is_reference(field: &Field) -> bool {
-    bytes_of(field).starts_with(PREFIX.as_bytes())
+    begins_like_reference(bytes_of(field))
+}
+
+pub(crate) fn begins_like_reference(bytes: &[u8]) -> bool {
+    bytes.starts_with(PREFIX.as_bytes())
 }
 
 /// Returns whether a version refers to a value that neither its signer nor the creator of its entry has uploaded.

@@ -1,7 +1,7 @@
 //! The handle of one task.
 
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
@@ -15,7 +15,6 @@ use super::logs::{self, LogPart};
 use super::record::TaskState;
 use super::store::Queue;
 use super::submit::Owner;
-use super::submit::parts::Input;
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
@@ -38,7 +37,6 @@ pub struct Handle<R> {
     pub(super) target: Target,
     pub(super) is_new: bool,
     pub(super) owner: Weak<Owner>,
-    pub(super) parts: Option<Arc<Input>>,
     /// What the last wait has seen. It saves the read before a removal.
     finished: Mutex<Option<Removable>>,
     result: PhantomData<fn() -> R>,
@@ -60,7 +58,6 @@ impl<R> Handle<R> {
             target,
             is_new: false,
             owner: Weak::new(),
-            parts: None,
             finished: Mutex::default(),
             result: PhantomData,
         }
@@ -277,7 +274,6 @@ impl<R> Clone for Handle<R> {
             id: self.id.clone(),
             target: self.target.clone(),
             owner: self.owner.clone(),
-            parts: self.parts.clone(),
             finished: Mutex::default(),
             ..*self
         }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::checked::{DISPUTED, Tally, Verdict};
 use super::found::Found;
 use super::record::parcel::Parcel;
+use super::record::parts::Layout;
 use super::record::{
     CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
 };
@@ -215,9 +216,8 @@ fn first_input(form: Form, input: &Field) -> Option<Field> {
     match form {
         _ if is_reference(input) => None,
         Form::Value => Some(input.clone()),
-        Form::Batch(_) | Form::Parts | Form::Files => {
-            batch::unpack(input)?.into_iter().next()?.ok()
-        }
+        Form::Batch(_) | Form::Files => batch::unpack(input)?.into_iter().next()?.ok(),
+        Form::Parts(_) => Layout::unpack(input)?.parts.into_iter().next(),
     }
 }
 

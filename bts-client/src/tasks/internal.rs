@@ -16,8 +16,7 @@ use crate::tuple::Field;
 #[cfg(feature = "admin")]
 use crate::tuple::Tuple;
 
-/// Returns whether queues use the tuples that have this first field and this number of fields.
-#[doc(hidden)]
+/// Returns whether queues use the tuples that have this first field and this number of fields. A program that shows a space can hide them.
 pub fn is_internal(first: &Field, fields: usize) -> bool {
     let Field::Text(kind) = first else {
         return false;
@@ -51,7 +50,6 @@ pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
 }
 
 /// Returns whether queues wait with this template. Those of workers match tasks and runs, so they name no first field.
-#[doc(hidden)]
 pub fn is_internal_template(template: &Template) -> bool {
     let patterns = template.patterns();
     let version = Pattern::Exact(tuple::VERSION.into());
@@ -67,7 +65,6 @@ pub fn is_internal_template(template: &Template) -> bool {
 impl Space {
     /// Returns templates that together match the tuples with this number of fields, but no tasks. Also returns the number of tuples
     /// that they leave out. The time does not depend on the number of tasks. A few matches may still be [internal](is_internal).
-    #[doc(hidden)]
     pub async fn templates_without_tasks(
         &self,
         fields: usize,

@@ -8,7 +8,6 @@ use bts_core::template::Template;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
-use super::Tasks;
 use super::checked::{entry, settle_all};
 use super::counts::{self, QueueInfo};
 use super::found::{Change, Found};
@@ -16,6 +15,7 @@ use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
 use super::record::tuple::{Phase, Position, RUN, group_field};
 use super::record::{FailureReason, Group, TaskState};
+use super::settings::Tasks;
 use super::store::{CONCURRENT, Queue, Stored, drops};
 use super::work::Scope;
 use crate::calls;

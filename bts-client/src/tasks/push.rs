@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
-use super::Tasks;
 use super::checked;
 use super::counts;
 use super::found::{Found, Target};
 use super::handle::Handle;
-use super::record::{Form, Group, Parent, Priority, Task, Terms, check_id};
+use super::record::{Group, Parent, Priority, Task, Terms, check_id};
+use super::settings::Tasks;
 use super::store::files::Scanned;
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
@@ -154,54 +154,17 @@ impl<T, R> Tasks<T, R> {
     /// [`with_lease_ttl`](crate::Space::with_lease_ttl) shortens this time. Until then their results stay, so
     /// [remove](Handle::remove) those that you have used. [`results`](Self::results) omits them.
     pub async fn owned(&self) -> Result<Self, Error> {
-        let token = self.local_token.unwrap_or_else(host::random);
+        self.owned_with(host::random()).await
+    }
+
+    /// A local worker finds the tasks of all owners with this token.
+    pub(super) async fn owned_with(&self, token: u64) -> Result<Self, Error> {
         let owner = calls::run(Owner::create(&self.queue, token)).await?;
         let mut owned = self.clone();
         owned.terms.parent = Some(Parent::Owner(owner.entry.clone()));
         owned.terms.group = Some(Group::Owner(owner.token));
         owned.owner = Some(Arc::new(owner));
         Ok(owned)
-    }
-
-    /// Returns whether this handle is [owned](Self::owned), and has not found that its tasks have disappeared with their owner. It
-    /// finds that out before it reports one of them as [gone](Error::TaskGone).
-    #[doc(hidden)]
-    pub fn is_owned(&self) -> bool {
-        self.owner.as_ref().is_some_and(|it| !it.is_lost())
-    }
-
-    /// Adds a task whose input is bytes: these parts, one after the other. A part of at least 16 KiB is stored only once for all
-    /// tasks that contain it, and workers cache it. Keep the handle until the task has finished, because it holds the parts.
-    /// The push waits while the new parts of other such handles use a quarter of the quota.
-    ///
-    /// Fails with [`Error::Invalid`] unless this handle is [owned](Self::owned), and not [checked](Self::checked).
-    #[doc(hidden)]
-    pub fn push_parts(
-        &self,
-        parts: Vec<Vec<u8>>,
-    ) -> impl Future<Output = Result<Handle<R>, Error>> + Send + use<T, R> {
-        let tasks = self.cast::<(), ()>();
-        let mut task = self.new_task(false.into());
-        // This happens before the first poll, so that many pushes in progress do not hold many copies of a part.
-        let owner = self.owner.as_ref().filter(|_| self.check.is_none());
-        let shared = owner.map(|it| (it.parts.share(parts), Arc::clone(it)));
-        let pushing = async move {
-            tasks.queue.check_name()?;
-            let reason = "only an owned handle without a check can push parts";
-            let (mut input, owner) = shared.ok_or(Error::invalid("task")(reason.into()))?;
-            tasks.check_owner()?;
-            task.input = owner
-                .parts
-                .store(&mut input, &tasks.queue, &owner.entry)
-                .await?;
-            task.terms.form = Form::Parts;
-            let target = tasks.write(&task, &[]).await?;
-            let mut handle = tasks.cast::<(), R>().new_handle(task.id, target);
-            handle.parts = Some(Arc::new(input));
-            Ok(handle)
-        };
-        // The timeout begins with the first poll.
-        async { calls::run(pushing).await }
     }
 
     /// Returns a new task with the settings of this handle.
@@ -358,9 +321,9 @@ impl<T, R> Tasks<T, R> {
     }
 
     fn check_owner(&self) -> Result<(), Error> {
-        match self.owner.is_some() && !self.is_owned() {
-            true => Err(Error::LeaseLost),
-            false => Ok(()),
+        match &self.owner {
+            Some(owner) if owner.is_lost() => Err(Error::LeaseLost),
+            _ => Ok(()),
         }
     }
 }

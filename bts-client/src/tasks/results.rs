@@ -11,7 +11,6 @@ use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::Tasks;
 use super::checked::entry::Entry;
 use super::checked::{Checked, Verdict, entry, settle_all};
 use super::found::{Ended, Found, Target, ended_ordinary, or_failed};
@@ -19,6 +18,7 @@ use super::handle::{bad_value, for_waiting};
 use super::manage::list_checked;
 use super::record::Task;
 use super::record::tuple::{Phase, Position};
+use super::settings::Tasks;
 use super::store::Queue;
 use super::store::junk::Skipped;
 use super::submit::{self, Reported};

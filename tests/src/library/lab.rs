@@ -237,6 +237,11 @@ impl Program {
 
     /// Returns the queue of ordinary tasks, with the settings of this handle of the space.
     pub(super) fn queue_in(&self, space: &Space) -> Queue {
+        self.queue_of(space)
+    }
+
+    /// Works like [`queue_in`](Self::queue_in), with another type of inputs.
+    pub(super) fn queue_of<T>(&self, space: &Space) -> Tasks<T, String> {
         let queue = space.tasks(ORDINARY);
         let honest = ["alice", "bob"].into_iter().chain(WORKERS);
         match self.lab.plan.is_trusting {

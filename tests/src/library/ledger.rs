@@ -267,6 +267,16 @@ impl Ledger {
         self.inputs[number].result = Some(result.into());
     }
 
+    /// Notes that a map has taken back an input.
+    pub(super) fn on_withdrawn(&mut self, number: usize) {
+        self.trace(|| format!("input {number} is withdrawn"));
+        self.mark("input withdrawn");
+        if self.inputs[number].result.is_some() {
+            self.violate(format!("a cancelled task stays cancelled: input {number}"));
+        }
+        self.inputs[number].cancellation = Cancellation::Certain(self.now());
+    }
+
     /// Checks that an ordinary task had a reason to fail.
     pub(super) fn on_failure(&mut self, number: usize, error: &str) {
         self.trace(|| format!("input {number} has failed: {error}"));

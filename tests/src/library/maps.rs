@@ -1,14 +1,15 @@
 //! Submitters that map inputs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::Map;
+use bts_client::tasks::{Batching, Map, Part};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program, Queue};
-use super::ledger::{Behavior, Input, Submission};
+use super::ledger::{Behavior, Cancellation, Input, Submission};
 use super::plan::Length;
 use super::pushes::draw_behavior;
 
@@ -38,14 +39,13 @@ pub(super) async fn map(lab: Arc<Lab>) {
             true => program.space.with_lease_ttl(LEASE_TTL),
             false => program.space.clone(),
         };
-        let values: Vec<_> = numbers
-            .iter()
-            .map(|it| program.lab.ledger().value_of(*it))
-            .collect();
-        // A map that cannot begin has no effect.
-        if let Ok(map) = program.queue_in(&space.without_timeout()).map(values).await
-            && let Err(error) = read(&program, map, &numbers).await
-        {
+        let queue = program.queue_in(&space.without_timeout());
+        let mapped = if program.lab.rng().chance(400) {
+            feed(&program, &queue, &numbers).await
+        } else {
+            in_order(&program, &queue, &numbers).await
+        };
+        if let Err(error) = mapped {
             program
                 .lab
                 .ledger()
@@ -62,6 +62,78 @@ pub(super) async fn map(lab: Arc<Lab>) {
             }
         }
     }
+}
+
+async fn in_order(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(), Error> {
+    let value_of = |number: &usize| program.lab.ledger().value_of(*number);
+    match queue
+        .map(Vec::from_iter(numbers.iter().map(value_of)))
+        .await
+    {
+        Ok(map) => read(program, map, numbers).await,
+        // A map that cannot begin has no effect.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Works as an executor does: it sends whole inputs and parts, alone and in series, and takes some back.
+async fn feed(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(), Error> {
+    let lab = &program.lab;
+    let (feed, mut map) = queue.map_unordered()?;
+    let supplying = async move {
+        let has_parts = lab.rng().chance(600);
+        for (index, number) in numbers.iter().enumerate() {
+            let value = lab.ledger().value_of(*number);
+            let batching = if lab.rng().chance(20) {
+                Batching::Alone
+            } else {
+                Batching::Series(index as u64 / 100)
+            };
+            if has_parts {
+                let (head, tail) = value.as_bytes().split_at(1);
+                feed.send_parts(
+                    vec![Part::new(head.into()), Part::new(tail.into())],
+                    batching,
+                );
+            } else {
+                feed.send(value, batching);
+            }
+        }
+        let awaits =
+            |number: &usize| matches!(lab.ledger().inputs[*number].behavior, Behavior::Awaits(_));
+        let withdrawals = if numbers.iter().any(awaits) { 0 } else { 8 };
+        for _ in 0..withdrawals {
+            sleep(lab.up_to(2)).await;
+            let index = lab.rng().index(numbers.len());
+            let number = numbers[index];
+            if lab.ledger().inputs[number].cancellation != Cancellation::None {
+                continue;
+            }
+            lab.ledger().inputs[number].cancellation = Cancellation::Possible;
+            if feed.withdraw(index as u64).await {
+                lab.ledger().on_withdrawn(number);
+            }
+        }
+    };
+    let reading = async {
+        let mut open = BTreeSet::from_iter(0..numbers.len());
+        while let Some(outcome) = map.next_outcome().await? {
+            let index = map.index() as usize;
+            let mut ledger = lab.ledger();
+            match outcome {
+                _ if !open.remove(&index) => ledger.violate("each input has one outcome"),
+                Ok(result) => ledger.on_result(numbers[index], &result),
+                Err(failed) => ledger.on_failure(numbers[index], &failed.to_string()),
+            }
+        }
+        if !open.is_empty() {
+            lab.ledger().violate("each input has an outcome");
+        }
+        Ok::<_, Error>(())
+    };
+    let ((), read) = tokio::join!(supplying, reading);
+    lab.ledger().mark("map finished");
+    read
 }
 
 /// Begins a job with some of its inputs in another order, leaves it, repeats it until it has all results, and removes it.

@@ -89,8 +89,8 @@ async fn busy_worker(lab: Arc<Lab>) {
             ..Input::default()
         });
         let value = program.lab.ledger().value_of(number);
-        let queue = program.queue_in(&program.space.without_timeout());
-        if let Ok(task) = queue.push(value).await {
+        let queue = program.queue_of(&program.space.without_timeout());
+        if let Ok(task) = queue.push(Field::from(value)).await {
             program.lab.ledger().inputs[number].submission = Submission::Pushed(task.id().into());
             workers::work(&program, queue, 1).await;
             let _ = task.remove_if(|_| true).await;

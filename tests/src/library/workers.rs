@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_client::Error;
-use bts_client::tasks::{Attempt, Outcome, Stopper, Worked};
+use bts_client::tasks::{Attempt, Outcome, Stopper, Tasks, Worked};
+use bts_client::{Error, Field};
 use tokio::time::sleep;
 
-use super::lab::{Faults, Lab, Program, Queue};
+use super::lab::{Faults, Lab, Program};
 use super::ledger::{Behavior, End};
 use super::plan::WORKERS;
 
@@ -19,7 +19,7 @@ pub(super) async fn ordinary(lab: Arc<Lab>, index: usize) {
     let slots = lab.plan.slots[index];
     let program = move |program: Program| async move {
         while !*program.lab.is_over.borrow() {
-            work(&program, program.queue(), slots).await;
+            work(&program, program.queue_of(&program.space), slots).await;
         }
     };
     lab.run_to_end(WORKERS[index], Faults::SleepsAndCrashes, program)
@@ -27,7 +27,7 @@ pub(super) async fn ordinary(lab: Arc<Lab>, index: usize) {
 }
 
 /// Runs a worker of the queue until the collection has ended.
-pub(super) async fn work(program: &Program, queue: Queue, slots: usize) {
+pub(super) async fn work(program: &Program, queue: Tasks<Field, String>, slots: usize) {
     let lab = &program.lab;
     let worker = queue.worker().slots(slots).claim_ttl(lab.plan.claim_ttl());
     let stopper = worker.stopper();
@@ -77,7 +77,13 @@ impl Drop for Noted {
     }
 }
 
-async fn run(program: Program, value: String, attempt: Attempt) -> Outcome<String> {
+async fn run(program: Program, input: Field, attempt: Attempt) -> Outcome<String> {
+    let value = match input {
+        Field::Text(text) => text,
+        // An input that consists of parts arrives as bytes.
+        Field::Bytes(bytes) => String::from_utf8_lossy(&bytes).into(),
+        other => format!("{other:?}"),
+    };
     let lab = Arc::clone(&program.lab);
     let Some(number) = lab.ledger().number_of(&value) else {
         lab.ledger()

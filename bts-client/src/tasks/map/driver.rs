@@ -4,23 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{AbortHandle, BoxFuture, OptionFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc::{self, Permit};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::feed::{Command, Intake};
 use super::requests;
 use super::results::News;
-use super::submitter::{Effect, Event, Input, Lifetime, Output, Submitter, TaskNumber};
+use super::submitter::{
+    CHUNK, Effect, Event, Input, Lifetime, Order, Output, Submitter, TaskNumber, Whereabouts,
+};
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::host;
-use crate::tasks::Tasks;
 use crate::tasks::found::Found;
+use crate::tasks::settings::Tasks;
+use crate::tasks::submit::parts::Holdings;
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
@@ -33,33 +38,46 @@ pub(super) struct Driver {
     pub(super) tasks: Tasks<Field, Field>,
     pub(super) submitter: Submitter,
     pub(super) news: Arc<News>,
-    /// One future for each effect that has no answer yet.
-    requests: FuturesUnordered<BoxFuture<'static, Result<Answer, Error>>>,
+    /// The feed of an unordered map, until it is dropped.
+    pub(super) intake: Option<Intake>,
+    /// One future for each effect and each question that has no answer yet. It returns `None` if the submitter needs none.
+    requests: FuturesUnordered<Request>,
     /// What owned tasks need until their removal.
     held: BTreeMap<TaskNumber, Held>,
+    /// The callers that wait for the withdrawal of the input at each position.
+    withdrawing: BTreeMap<u64, Vec<oneshot::Sender<bool>>>,
     waits_because: Option<&'static str>,
 }
 
 #[derive(Default)]
 struct Held {
-    room: Option<OwnedSemaphorePermit>,
+    holdings: Holdings,
+    collecting: Option<AbortHandle>,
     finished: Option<Found>,
 }
 
+type Request = BoxFuture<'static, Result<Option<Answer>, Error>>;
 type Answer = (Event, Held);
 
 impl Driver {
-    pub(super) fn new(mut tasks: Tasks<Field, Field>, lifetime: Lifetime) -> Self {
+    pub(super) fn new(
+        mut tasks: Tasks<Field, Field>,
+        lifetime: Lifetime,
+        order: Order,
+        news: Arc<News>,
+    ) -> Self {
         tasks.queue = tasks.queue.without_timeout();
         let mut template = tasks.new_task(false.into());
         template.terms.form = tasks.queue.files.form();
         let random = StdRng::seed_from_u64(host::random());
         Self {
             tasks,
-            submitter: Submitter::new(lifetime, template, random),
-            news: Arc::default(),
+            submitter: Submitter::new(lifetime, order, template, random),
+            news,
+            intake: None,
             requests: FuturesUnordered::new(),
             held: BTreeMap::new(),
+            withdrawing: BTreeMap::new(),
             waits_because: None,
         }
     }
@@ -94,15 +112,19 @@ impl Driver {
                 return Ok(());
             }
             let owner = self.tasks.owner.clone();
+            let mut commands = Vec::new();
+            let intake = self.intake.as_mut();
+            let receiving = intake.map(|intake| intake.commands.recv_many(&mut commands, CHUNK));
             tokio::select! {
                 biased;
-                Some(()) = OptionFuture::from(owner.as_ref().map(|owner| owner.lost())) => {
-                    self.begin_again().await?;
+                Some(token) = OptionFuture::from(owner.as_ref().map(|owner| owner.lost().map(|()| owner.token))) => {
+                    self.begin_again(token).await?;
                 }
                 Ok(permit) = outputs.reserve(), if self.submitter.has_next_output() => {
-                    permit.send(self.submitter.next_output().expect("the branch has checked it"));
+                    self.pass_on(permit, &outputs);
                 }
-                chunk = inputs.next(), if self.submitter.wants_inputs() => self.on_inputs(chunk),
+                Some(_) = OptionFuture::from(receiving) => self.on_commands(commands),
+                chunk = inputs.next(), if self.submitter.wanted_input().is_some() => self.on_inputs(chunk),
                 Some(answer) = self.requests.next() => self.on_answer(answer?),
                 Some(event) = observations.next() => self.handle(event?),
             }
@@ -129,6 +151,17 @@ impl Driver {
         self.tasks
     }
 
+    /// Passes on as many outputs as the program has room for.
+    fn pass_on(&mut self, first: Permit<'_, Output>, outputs: &mpsc::Sender<Output>) {
+        let further = std::iter::from_fn(|| outputs.try_reserve().ok());
+        for permit in [first].into_iter().chain(further) {
+            let Some(output) = self.submitter.next_output() else {
+                return;
+            };
+            permit.send(output);
+        }
+    }
+
     fn on_inputs(&mut self, chunk: Option<Vec<Result<Input, Failed>>>) {
         let Some(chunk) = chunk else {
             return self.handle(Event::InputsEnded);
@@ -139,22 +172,57 @@ impl Driver {
         }
     }
 
-    fn on_answer(&mut self, (event, Held { room, finished }): Answer) {
+    /// No command at all means that the feed is dropped.
+    fn on_commands(&mut self, commands: Vec<Command>) {
+        if commands.is_empty() {
+            self.intake = None;
+            self.handle(Event::InputsEnded);
+        }
+        let now = now_ms();
+        for command in commands {
+            match command {
+                Command::Send(input) => self.submitter.handle(now, Event::Input(input)),
+                Command::Withdraw(position, caller) => {
+                    self.withdrawing.entry(position).or_default().push(caller);
+                    self.submitter.handle(now, Event::Unwanted(position));
+                }
+                Command::HasBegun(position, caller) => self.look_up(position, caller),
+            }
+        }
+    }
+
+    fn look_up(&mut self, position: u64, caller: oneshot::Sender<bool>) {
+        let whereabouts = self.submitter.whereabouts(position);
+        let queue = self.tasks.queue.clone();
+        let looking = async move {
+            let _ = caller.send(match whereabouts {
+                Whereabouts::Unsent => false,
+                Whereabouts::Queued(task) => requests::has_begun(&queue, &task).await,
+                Whereabouts::Begun | Whereabouts::Ended => true,
+            });
+            Ok(None)
+        };
+        self.requests.push(looking.boxed());
+    }
+
+    fn on_answer(&mut self, answer: Option<Answer>) {
+        let Some((event, held)) = answer else {
+            return;
+        };
         match (&self.tasks.owner, &event) {
             // A task that has ended with its owner is pushed again.
             (Some(owner), _) if owner.is_lost() => return,
-            (Some(_), Event::Pushed(number, Ok(_))) => {
-                self.held.entry(*number).or_default().room = room;
-            }
+            (Some(_), Event::Pushed(number, Ok(_))) => drop(self.held.insert(*number, held)),
             (Some(_), Event::Collected(number, _)) => {
-                self.held.entry(*number).or_default().finished = finished;
+                self.held.entry(*number).or_default().finished = held.finished;
             }
+            (_, Event::Withdrawn(number)) => drop(self.held.remove(number)),
             _ => {}
         }
         self.handle(event);
     }
 
-    async fn begin_again(&mut self) -> Result<(), Error> {
+    async fn begin_again(&mut self, token: u64) -> Result<(), Error> {
         self.log(
             "pushes its inputs again",
             "they have ended with their owner",
@@ -162,7 +230,7 @@ impl Driver {
         self.requests.clear();
         self.held.clear();
         self.handle(Event::OwnerLost);
-        self.tasks = self.tasks.owned().await?;
+        self.tasks = self.tasks.owned_with(token).await?;
         Ok(())
     }
 
@@ -178,28 +246,43 @@ impl Driver {
         {
             self.log("pushes no further task", reason);
         }
+        self.tell_callers(plan.withdrawn, true);
+        self.tell_callers(plan.not_withdrawn, false);
+        if let Some(intake) = &self.intake {
+            let wanted = self.submitter.wanted_input();
+            let replace = |demand: &mut _| std::mem::replace(demand, wanted) != wanted;
+            intake.demand.send_if_modified(replace);
+        }
         self.news
             .raise_progress(self.submitter.done, self.submitter.failed);
     }
 
-    fn request(&mut self, effect: Effect) -> BoxFuture<'static, Result<Answer, Error>> {
+    fn tell_callers(&mut self, positions: Vec<u64>, is_withdrawn: bool) {
+        for position in positions {
+            for caller in self.withdrawing.remove(&position).unwrap_or_default() {
+                let _ = caller.send(is_withdrawn);
+            }
+        }
+    }
+
+    fn request(&mut self, effect: Effect) -> Request {
         let tasks = self.tasks.clone();
         let mut held = Held::default();
         match effect {
-            Effect::Push(number, mut task) => {
+            Effect::Push(number, mut task, parts) => {
                 let fresh = tasks.new_task(false.into());
                 task.id = fresh.id;
                 task.history.place = fresh.history.place;
                 task.terms.parent = fresh.terms.parent;
                 let pushing = async move {
-                    let pushed = match requests::push(&tasks, *task).await {
-                        Ok((queued, room)) => {
-                            held.room = room;
+                    let pushed = match requests::push(&tasks, *task, parts).await {
+                        Ok((queued, holdings)) => {
+                            held.holdings = holdings;
                             Ok(queued)
                         }
                         Err(error) => Err(requests::failure_of_push(error)?),
                     };
-                    Ok((Event::Pushed(number, pushed), held))
+                    Ok(Some((Event::Pushed(number, pushed), held)))
                 };
                 pushing.boxed()
             }
@@ -209,17 +292,36 @@ impl Driver {
                     let collected = requests::collect(&tasks, &task.target, &input, &news);
                     let (report, finished) = collected.await?;
                     held.finished = finished;
-                    Ok((Event::Collected(number, report), held))
+                    Ok(Some((Event::Collected(number, report), held)))
                 };
-                collecting.boxed()
+                let (collecting, abort) = abortable(collecting);
+                if let Some(owned) = self.held.get_mut(&number) {
+                    owned.collecting = Some(abort);
+                }
+                collecting.map(|ended| ended.unwrap_or(Ok(None))).boxed()
             }
             Effect::Remove(number, task, removal) => {
                 held = self.held.remove(&number).unwrap_or_default();
                 let removing = async move {
                     requests::remove(&tasks.queue, &task, held.finished.take(), removal).await?;
-                    Ok((Event::Removed(number), held))
+                    Ok(Some((Event::Removed(number), held)))
                 };
                 removing.boxed()
+            }
+            Effect::Withdraw(number, task) => {
+                let owned = self.held.get_mut(&number);
+                if let Some(collecting) = owned.and_then(|owned| owned.collecting.take()) {
+                    collecting.abort();
+                }
+                let withdrawing = async move {
+                    let event = if requests::withdraw(&tasks.queue, &task).await? {
+                        Event::Withdrawn(number)
+                    } else {
+                        Event::Begun(number)
+                    };
+                    Ok(Some((event, held)))
+                };
+                withdrawing.boxed()
             }
         }
     }

@@ -24,18 +24,18 @@ use super::driver::Driver;
 use super::plan::{self, Course, Likeness, LocalFiles, Older, Planned, Run};
 use super::requests::ID_HASH_BYTES;
 use super::results::{COUNT_EVERY, Map, News, Port};
-use super::submitter::{Event, Input, Lifetime, Queued};
+use super::submitter::{Event, Input, Lifetime, Order, Queued};
 use crate::access::millis;
 use crate::calls;
 use crate::error::Error;
 use crate::failed::Failed;
-use crate::tasks::Tasks;
 use crate::tasks::checked::entry::{self, Entry};
 use crate::tasks::counts::{Census, OnOverflow};
 use crate::tasks::found::Target;
 use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{FailureReason, Fingerprint, Form, Group, Recipe, TaskState, check_id};
+use crate::tasks::settings::Tasks;
 use crate::tasks::store::{Queue, Stored, recheck_after};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
@@ -108,7 +108,12 @@ impl<T: Serialize, R> Tasks<T, R> {
         let fingerprints = Vec::from_iter(values.iter().map(Fingerprint::of));
         let job = Job::new(self.cast(), name)?;
         let keys = job.keys_of(&fingerprints);
-        let mut driver = Driver::new(job.tasks.clone(), Lifetime::Job);
+        let mut driver = Driver::new(
+            job.tasks.clone(),
+            Lifetime::Job,
+            Order::OfInputs,
+            Arc::default(),
+        );
         let submitting = async {
             let mut planned = job.plan(&keys, &values).await?;
             job.feed(&mut driver, &mut planned, keys, values);
@@ -131,7 +136,7 @@ impl<T: Serialize, R> Tasks<T, R> {
             let running = driver.run(stream::empty().boxed(), slots, port.outputs);
             tokio::select! {
                 biased;
-                ended = port.stop.or(running) => ended,
+                ended = port.stop.or(running) => ended.map(drop),
                 never = counting => match never {},
             }
         };
@@ -300,10 +305,10 @@ impl Job {
                 command: self.run.command,
             });
             let input = Input {
-                value,
                 recipe,
                 task,
                 replaces,
+                ..value.into()
             };
             driver.handle(Event::Input(Ok(input)));
         }

@@ -1,17 +1,18 @@
-//! `map` and jobs: they run a task for each input, and return the results in order.
+//! `map`, `map_unordered` and jobs: they run a task for each input, and return the results.
 //!
-//! Both are settings of one *submitter*, which makes all decisions without I/O. Each module imports only those in the rows above it.
+//! All are settings of one *submitter*, which makes all decisions without I/O. Each module imports only those in the rows above it.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `submitter` | which inputs share a task, and when to push, collect and remove it |
 //! | `plan` | which tasks of an earlier run a job can use |
-//! | `results` | what the program sees |
+//! | `feed`, `results` | the program's ends: where inputs go in, and where outcomes come out |
 //! | `requests` | the I/O for one task |
 //! | `driver` | passes events to the submitter, and executes its effects |
 //! | `owned`, `job` | the start of a map whose tasks end with its process, and of one whose tasks stay |
 
 mod driver;
+mod feed;
 mod job;
 mod owned;
 mod plan;
@@ -19,5 +20,7 @@ mod requests;
 mod results;
 mod submitter;
 
+pub use feed::Feed;
 pub use plan::JobPlan;
 pub use results::{Map, MapProgress};
+pub use submitter::Batching;

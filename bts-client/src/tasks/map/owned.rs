@@ -10,15 +10,15 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::driver::{Driver, Inputs, Observations};
-use super::results::{Map, Port};
-use super::submitter::{CHUNK, Event, Input, Lifetime};
+use super::feed::{Feed, invalid};
+use super::results::{Map, News, Port};
+use super::submitter::{CHUNK, Event, Input, Lifetime, Order};
 use crate::error::Error;
-use crate::failed::Failed;
-use crate::tasks::Tasks;
 use crate::tasks::checked::{self, Checked};
 use crate::tasks::manage::remove_group;
 use crate::tasks::record::tuple::{Position, Stage, group_field};
-use crate::tasks::record::{FailureReason, Group, InputId, Task};
+use crate::tasks::record::{Group, InputId, Task};
+use crate::tasks::settings::Tasks;
 use crate::tasks::store::{Queue, presence};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
@@ -61,10 +61,10 @@ impl<T: Serialize, R> Tasks<T, R> {
         inputs: impl Stream<Item: Borrow<T>> + Send + 'static,
     ) -> Result<Map<R>, Error> {
         self.queue.check_name()?;
-        let token = self.local_token.unwrap_or_else(host::random);
-        let driver = calls::run(start(self.cast().with_local_workers(token))).await?;
+        let token = host::random();
+        let starting = start(self.cast(), token, Order::OfInputs, Arc::default());
+        let driver = calls::run(starting).await?;
         let is_checked = self.check.is_some();
-        let invalid = |why| Failed::new(FailureReason::Invalid, format!("invalid task: {why}"));
         let fields = inputs.map(move |input| to_task_field::<T>(input.borrow(), is_checked));
         let inputs = fields.map_ok(Input::from).map_err(invalid);
         let inputs = StreamExt::ready_chunks(inputs, CHUNK).boxed();
@@ -72,9 +72,60 @@ impl<T: Serialize, R> Tasks<T, R> {
         let drive = |port| drive(driver, token, inputs, port);
         Ok(Map::start(&self.queue, Scope::Owner(token), news, drive))
     }
+
+    /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome as soon as it has it.
+    /// [`Map::index`] names its input. Use this to build an executor, or a server that runs a task for each request.
+    ///
+    /// The call does not wait for the cluster. It fails with [`Error::Invalid`] if the name of the queue is invalid, or if the tasks
+    /// return files, because it cannot know whether two of them return the same one.
+    ///
+    /// ```
+    /// use bts_client::tasks::Batching;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// let squares = space.tasks::<u64, u64>("squares");
+    /// let (feed, mut results) = squares.map_unordered()?;
+    /// let first = feed.send(3, Batching::Alone);
+    /// let second = feed.send(4, Batching::Alone);
+    /// assert!(feed.withdraw(first).await, "there is no worker yet");
+    /// assert!(results.next().await.is_some_and(|cancelled| cancelled.is_err()));
+    ///
+    /// tokio::spawn(squares.worker().run(|number, _| async move { number * number }));
+    /// assert_eq!(results.next().await.transpose()?, Some(16));
+    /// assert_eq!(results.index(), second);
+    /// # Ok(()) }
+    /// ```
+    pub fn map_unordered(&self) -> Result<(Feed<T>, Map<R>), Error> {
+        self.queue.check_name()?;
+        if self.queue.files.has_returns() {
+            let reason = "an unordered map cannot return files: use `map`";
+            return Err(Error::invalid("files")(reason.into()));
+        }
+        let token = host::random();
+        let news = Arc::<News>::default();
+        let mut tasks = self.cast();
+        tasks.queue = tasks.queue.without_timeout();
+        let starting = start(tasks, token, Order::OfEnding, Arc::clone(&news));
+        let (feed, intake) = Feed::new(self);
+        let drive = move |mut port: Port| async move {
+            let Some(mut driver) = port.stop.or(starting).await? else {
+                return Ok(());
+            };
+            driver.intake = Some(intake);
+            drive(driver, token, stream::pending().boxed(), port).await
+        };
+        let map = Map::start(&self.queue, Scope::Owner(token), news, drive);
+        Ok((feed, map))
+    }
 }
 
-async fn start(tasks: Tasks<Field, Field>) -> Result<Driver, Error> {
+async fn start(
+    tasks: Tasks<Field, Field>,
+    token: u64,
+    order: Order,
+    news: Arc<News>,
+) -> Result<Driver, Error> {
     tasks.queue.check_files(&[]).await?;
     let workers = presence::template(Some(tasks.name()));
     let counted = tasks.queue.entries().count(workers, Vec::new()).await?;
@@ -83,7 +134,8 @@ async fn start(tasks: Tasks<Field, Field>) -> Result<Driver, Error> {
         quota_bytes: counted.quota_bytes,
         runs: tasks.check.as_ref().map_or(0, checked::Check::owner_count),
     };
-    Ok(Driver::new(tasks.owned().await?, lifetime))
+    let owned = tasks.owned_with(token).await?;
+    Ok(Driver::new(owned, lifetime, order, news))
 }
 
 async fn drive(
@@ -101,7 +153,7 @@ async fn drive(
     };
     let ended = port.stop.or(running).await;
     let _ = timeout(CLEAN_UP_TIMEOUT, clean_up(driver, token)).await;
-    ended
+    ended.map(drop)
 }
 
 /// Fails if two tasks would return the same file. To know that, it must read all inputs, unless the tasks return no files.

@@ -3,19 +3,20 @@
 use bts_core::codec;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::results::{News, removed};
 use super::submitter::{Queued, Removal, Report};
 use crate::error::Error;
 use crate::failed::Failed;
-use crate::tasks::Tasks;
 use crate::tasks::checked::{self, Tally};
 use crate::tasks::found::{Change, Ended, Found, Target, failure};
 use crate::tasks::record::parcel::Parcel;
+use crate::tasks::record::parts::Layout;
 use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState};
+use crate::tasks::settings::Tasks;
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Queue, is_interrupted, is_temporary};
+use crate::tasks::submit::parts::{Holdings, Part};
 use crate::tasks::submit::unique::Pushed;
 use crate::tasks::submit::{self, Rivals};
 use crate::tuple::Field;
@@ -23,19 +24,28 @@ use crate::tuple::Field;
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
 pub(super) const ID_HASH_BYTES: usize = 8;
 
-/// Adds a task. Also returns the room for its files, if it is owned.
+/// Adds a task, with these parts as its input if there are any. Also returns what an owned task needs until its removal.
 pub(super) async fn push(
     tasks: &Tasks<Field, Field>,
     mut task: Task,
-) -> Result<(Queued, Option<OwnedSemaphorePermit>), Error> {
+    parts: Option<Layout<Part>>,
+) -> Result<(Queued, Holdings), Error> {
     let queue = &tasks.queue;
     let files = queue.pack(&mut task, tasks.check.is_some()).await?;
-    let mut room = None;
-    if let Some(owner) = &tasks.owner {
-        let own = files.iter().filter(|file| !file.packed.is_shared);
-        let bytes = own.map(|file| file.packed.root.charged_bytes()).sum();
-        room = owner.parts.room_for(queue, bytes).await?;
-    }
+    let holdings = match (&tasks.owner, parts) {
+        (Some(owner), Some(parts)) => {
+            let storing = owner.parts.store(parts, queue, &owner.entry);
+            let (input, holdings) = Box::pin(storing).await?;
+            task.input = input;
+            holdings
+        }
+        (Some(owner), None) => {
+            let own = files.iter().filter(|file| !file.packed.is_shared);
+            let bytes = own.map(|file| file.packed.root.charged_bytes()).sum();
+            owner.parts.room_for(queue, bytes).await?
+        }
+        (None, _) => Holdings::default(),
+    };
     if let Some(Group::Job(name)) = &task.terms.group {
         task.id = format!("{name}:{}", hash_of_recipe(&task));
     }
@@ -46,13 +56,8 @@ pub(super) async fn push(
             Err(error) if tasks.owner.is_some() && is_temporary(&error) => {}
             Err(error) => return Err(error),
             Ok(target) => {
-                return Ok((
-                    Queued {
-                        id: task.id,
-                        target,
-                    },
-                    room,
-                ));
+                let id = task.id;
+                return Ok((Queued { id, target }, holdings));
             }
         }
     }
@@ -133,6 +138,30 @@ pub(super) async fn remove(
         Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Removes a task unless a worker has it, or has had it. Returns whether it did.
+pub(super) async fn withdraw(queue: &Queue, task: &Queued) -> Result<bool, Error> {
+    let Some(found) = task.target.find(queue, &task.id).await? else {
+        return Ok(false);
+    };
+    match found.change(queue, is_waiting, Change::Remove).await {
+        Ok(is_removed) => Ok(is_removed == Some(true)),
+        // Another client may have protected it.
+        Err(Error::Refused { .. }) => Ok(false),
+        Err(Error::Forgotten) => Ok(task.target.find(queue, &task.id).await?.is_none()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns false if a task is known to wait for a worker.
+pub(super) async fn has_begun(queue: &Queue, task: &Queued) -> bool {
+    let found = task.target.find(queue, &task.id).await;
+    !matches!(found, Ok(Some(found)) if is_waiting(found.state()))
+}
+
+fn is_waiting(state: TaskState) -> bool {
+    state < TaskState::Running
 }
 
 /// A task that has the id already is an earlier push of the same one.

@@ -22,8 +22,9 @@ use crate::tasks::checked::Verdict;
 use crate::tasks::found::{Ended, Found, or_failed};
 use crate::tasks::holdup::{self, Holdup};
 use crate::tasks::record::FailureReason;
+use crate::tasks::settings::Tasks;
 use crate::tasks::store::{Queue, presence, recheck_after};
-use crate::tasks::work::Scope;
+use crate::tasks::work::{Scope, Worker};
 use crate::tuple::Field;
 use crate::value::from_task_field;
 use crate::{calls, host};
@@ -35,8 +36,8 @@ const SLOTS_MAX: usize = 4096;
 /// The slots are counted at most this often.
 pub(super) const COUNT_EVERY: Duration = Duration::from_secs(2);
 
-/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the order of the inputs. Dropping it removes
-/// the tasks in the background, unless they belong to a job.
+/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the order of the inputs, unless the map is
+/// [unordered](crate::tasks::Tasks::map_unordered). Dropping it removes the tasks in the background, unless they belong to a job.
 ///
 /// The stream continues after [`Error::InputFailed`]. An input that cannot be stored, or whose result is no `R`, counts as failed too.
 /// The stream ends after any other error.
@@ -44,15 +45,14 @@ pub(super) const COUNT_EVERY: Duration = Duration::from_secs(2);
 #[must_use = "dropping a map ends it"]
 pub struct Map<R> {
     outputs: mpsc::Receiver<Output>,
-    /// Number of inputs whose outcomes the program has got.
-    returned: u64,
+    index: u64,
     verdict: Option<Verdict>,
     task_id: Option<String>,
     pub(super) plan: Option<JobPlan>,
     news: Arc<News>,
     queue: Queue,
     /// The tasks of this map.
-    pub(crate) scope: Scope,
+    scope: Scope,
     running: Option<JoinHandle<Result<(), Error>>>,
     /// Stops the map when dropped.
     stop: oneshot::Sender<()>,
@@ -92,6 +92,14 @@ pub(super) struct Stop {
     closing: watch::Receiver<bool>,
 }
 
+impl<T, R> Tasks<T, R> {
+    /// Returns a *local* worker, which runs only the inputs of this map or job, and leaves the other tasks of the queue untouched. Other
+    /// workers still get these inputs too.
+    pub fn worker_for(&self, map: &Map<R>) -> Worker<T, R> {
+        self.worker_in(map.scope.clone())
+    }
+}
+
 impl<R> Map<R> {
     /// Spawns the future that drives a map.
     pub(super) fn start<F>(
@@ -113,7 +121,7 @@ impl<R> Map<R> {
         let driving = async { driving.await.map_err(Error::after_write) };
         Self {
             outputs,
-            returned: 0,
+            index: 0,
             verdict: None,
             task_id: None,
             plan: None,
@@ -138,10 +146,16 @@ impl<R: DeserializeOwned> Map<R> {
         poll_fn(|context| self.poll_outcome(context)).await
     }
 
-    /// Returns the outcome of the next input, if it has arrived.
+    /// Returns the outcome of the next input, if it has arrived. Use this to read ahead after [`next_outcome`](Self::next_outcome): only
+    /// that tells whether the map has ended or failed.
     pub fn arrived_outcome(&mut self) -> Option<Result<R, Failed>> {
         let output = self.outputs.try_recv().ok()?;
         Some(self.convert(output))
+    }
+
+    /// Returns the index of the input whose outcome was returned last: the number of inputs before it. It is 0 before the first outcome.
+    pub fn index(&self) -> u64 {
+        self.index
     }
 
     /// Returns who agrees on the result that was returned last, if the tasks are [checked](crate::tasks::Tasks::checked).
@@ -200,11 +214,11 @@ impl<R: DeserializeOwned> Map<R> {
         Poll::Ready(Ok(None))
     }
 
-    fn convert(&mut self, Output { ended, task }: Output) -> Result<R, Failed> {
-        self.returned += 1;
-        self.task_id = task;
-        self.verdict = ended.verdict;
-        from_task_field(&ended.result?).map_err(Failed::unreadable)
+    fn convert(&mut self, output: Output) -> Result<R, Failed> {
+        self.index = output.position;
+        self.task_id = output.task;
+        self.verdict = output.ended.verdict;
+        from_task_field(&output.ended.result?).map_err(Failed::unreadable)
     }
 }
 
@@ -212,23 +226,23 @@ impl<R: DeserializeOwned> Stream for Map<R> {
     type Item = Result<R, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let index = self.returned;
         let outcome = ready!(self.poll_outcome(context))?;
+        let index = self.index;
         Poll::Ready(outcome.map(|it| it.map_err(|failed| Error::InputFailed { index, failed })))
     }
 }
 
 impl Stop {
-    /// Runs the work of a map until the program stops it, or the client closes.
-    pub(super) async fn or(
+    /// Runs some work of a map until the client closes. Returns `None` if the program stops the map first.
+    pub(super) async fn or<T>(
         &mut self,
-        work: impl Future<Output = Result<(), Error>>,
-    ) -> Result<(), Error> {
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Option<T>, Error> {
         tokio::select! {
             biased;
-            _ = &mut self.stopped => Ok(()),
+            _ = &mut self.stopped => Ok(None),
             _ = self.closing.wait_for(|it| *it) => Err(Error::Closed),
-            ended = work => ended,
+            ended = work => ended.map(Some),
         }
     }
 }

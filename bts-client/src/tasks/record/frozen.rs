@@ -42,8 +42,40 @@ fn frozen_terms_are_kept() {
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6},
              "parent": {"owner": VERSION}, "group": {"owner": 7}, "recipe": {"input": "b", "command": 9}, "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
-            {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": "parts"},
+            {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
             {"form": "files"}]"#,
+    );
+}
+
+/// This does not compile once a term is added. The documentation of [`Terms`] says what to do then.
+#[test]
+fn frozen_terms_have_no_further_field() {
+    let recipe = Recipe {
+        input: String::new(),
+        command: None,
+    };
+    let limits = Limits {
+        attempts: None,
+        backoff_ms: None,
+        time_limit_ms: None,
+        keep_ms: None,
+    };
+    let terms = Terms {
+        priority: Priority::Normal,
+        not_before: None,
+        access: None,
+        limits,
+        parent: None,
+        group: None,
+        recipe: Some(recipe),
+        form: Form::Value,
+        first_input: Some(InputId(1, 2)),
+        is_line: false,
+        is_trusting: false,
+    };
+    assert_eq!(
+        json(&terms),
+        r#"{"recipe":{"input":""},"first_input":[1,2]}"#
     );
 }
 

@@ -5,7 +5,7 @@
 //! | `task`, `state` | the record of a task |
 //! | `step` | the only function that changes a record |
 //! | `tuple` | the tuple and the timer that store a record |
-//! | `batch`, `fingerprint` | several values in one field, and the hash of a value |
+//! | `batch`, `parts`, `fingerprint` | several values in one field, inputs that share parts, and the hash of a value |
 //! | `parcel`, `log` | the files of an input or an output, and the pages of a log |
 
 pub(crate) mod batch;
@@ -14,6 +14,7 @@ mod fingerprint;
 mod frozen;
 pub(crate) mod log;
 pub(crate) mod parcel;
+pub(crate) mod parts;
 mod state;
 mod step;
 mod task;
@@ -25,7 +26,8 @@ pub(crate) use crate::failed::FailureReason;
 pub(crate) use fingerprint::{Fingerprint, Kind};
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
-    Claimant, DECLINED, Event, Holder, LOST_BEFORE_ALONE, Renewal, Step, Success, doubled, step,
+    Claimant, DECLINED, ERROR_BYTES, Event, Holder, LOST_BEFORE_ALONE, Renewal, Step, Success,
+    doubled, step,
 };
 pub(crate) use task::{
     CANCELLED, Failure, FailureKind, Form, Group, InputId, Limits, PLACES_PER_MS, Parent, Recipe,

@@ -3,7 +3,7 @@
 use bts_core::ids::VersionId;
 
 use super::task::{
-    CANCELLED, Claim, Failure, FailureKind, History, Limits, Notice, Status, Task, hash_of,
+    CANCELLED, ClaimRecord, Failure, FailureKind, History, Limits, Notice, Status, Task, hash_of,
 };
 use crate::failed::FailureReason;
 use crate::tuple::Field;
@@ -25,7 +25,7 @@ pub(super) const LOST_MAX: u32 = 6;
 pub(super) const ERRORS_MAX: usize = 10;
 pub(super) const DECLINERS_MAX: usize = 16;
 /// Lengths as JSON: of the latest error, of each earlier one, and of the report of a running and of an ended attempt.
-pub(super) const ERROR_BYTES: usize = 8_000;
+pub(crate) const ERROR_BYTES: usize = 8_000;
 pub(super) const EARLIER_ERROR_BYTES: usize = 300;
 const RUNNING_REPORT_BYTES: usize = 100;
 pub(super) const REPORT_BYTES: usize = 2_000;
@@ -100,6 +100,8 @@ pub(crate) struct Success {
     pub(crate) output: Option<Field>,
     pub(crate) signature: String,
     pub(crate) report: String,
+    /// How long its inputs have run, if the worker knows that.
+    pub(crate) took_ms: Option<u64>,
     /// The settings of the worker.
     pub(crate) limits: Limits,
 }
@@ -199,7 +201,7 @@ impl Task {
         self.history.started = Some(now);
         self.history.ended = None;
         self.history.report.clear();
-        Status::Running(Claim {
+        Status::Running(ClaimRecord {
             token: by.token,
             ttl_ms: by.ttl_ms,
             // A task that waits for its turn or for a slot cannot be the cause of a crash.
@@ -207,7 +209,7 @@ impl Task {
         })
     }
 
-    fn renew(&mut self, claim: Claim, renewal: &Renewal) -> Status {
+    fn renew(&mut self, claim: ClaimRecord, renewal: &Renewal) -> Status {
         // A renewal must fit into the reserve, so that a full quota does not cost the claim.
         let last_line = renewal.report.trim_end().lines().next_back();
         self.history.report = shortened(last_line.unwrap_or_default(), RUNNING_REPORT_BYTES);
@@ -217,12 +219,16 @@ impl Task {
             Holder::Running => true,
             Holder::Stopping => false,
         };
-        Status::Running(Claim { counts, ..claim })
+        Status::Running(ClaimRecord { counts, ..claim })
     }
 
     fn succeed(&mut self, success: &Success, now: u64) -> Status {
         self.end_attempt(&success.report, success.limits, now);
         self.history.signature = success.signature.clone();
+        // The size of batches follows from this time. With the round trips of the claim, no input would be short on a distant cluster.
+        if let Some(took_ms) = success.took_ms {
+            self.history.started = Some(now.saturating_sub(took_ms));
+        }
         match &success.output {
             Some(output) => {
                 self.output = output.clone();

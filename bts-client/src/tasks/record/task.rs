@@ -36,6 +36,9 @@ pub(crate) struct Task {
 }
 
 /// What the submitter has decided. No step changes it.
+///
+/// A further field, also an optional one, needs a new [version](super::tuple::VERSION) of the record. An older reader would drop
+/// it, find the signature wrong, and remove the task as junk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Terms {
@@ -123,8 +126,8 @@ pub(crate) enum Form {
     Value,
     /// This many inputs of a `map`.
     Batch(u32),
-    /// The parts of one input.
-    Parts,
+    /// This many inputs of a `map`, which consist of [parts](super::parts).
+    Parts(u32),
     /// One input with its files, as a [parcel](super::parcel). The output is a parcel too.
     Files,
 }
@@ -139,9 +142,9 @@ pub(crate) enum Status {
     Waiting,
     /// Waits behind all other tasks until this time.
     Declined(u64),
-    Running(Claim),
+    Running(ClaimRecord),
     /// Waits for a worker. Until one claims it, the holder of the expired claim may go on.
-    Expired(Claim),
+    Expired(ClaimRecord),
     Done,
     /// Done, and its result is not wanted. It stays only until its dependants have been told.
     Discarded,
@@ -150,7 +153,7 @@ pub(crate) enum Status {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub(crate) struct ClaimRecord {
     /// A random number by which the worker recognizes its claim.
     pub(crate) token: u64,
     pub(crate) ttl_ms: u64,
@@ -191,6 +194,7 @@ pub(crate) struct History {
     /// The settings of the latest worker that matter after its attempt.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) limits: Limits,
+    /// The time of the latest claim. Once the task is done, the time at which it began to run.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) started: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
@@ -326,13 +330,15 @@ impl Task {
     /// Returns the number of its inputs.
     pub(crate) fn inputs(&self) -> u32 {
         match self.terms.form {
-            Form::Batch(size) => self.history.cut.map_or(size, |cut| cut.min(size)).max(1),
-            Form::Value | Form::Parts | Form::Files => 1,
+            Form::Batch(size) | Form::Parts(size) => {
+                self.history.cut.map_or(size, |cut| cut.min(size)).max(1)
+            }
+            Form::Value | Form::Files => 1,
         }
     }
 
     pub(crate) fn is_batch(&self) -> bool {
-        matches!(self.terms.form, Form::Batch(_))
+        matches!(self.terms.form, Form::Batch(_) | Form::Parts(2..))
     }
 
     /// Returns whether the result is to be stored, on a worker with these settings.

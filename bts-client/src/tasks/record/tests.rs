@@ -69,6 +69,7 @@ fn success(output: Option<String>, report: &str) -> Event {
         output: output.map(Into::into),
         signature: String::new(),
         report: report.into(),
+        took_ms: Some(7),
         limits: Limits::default(),
     })
 }
@@ -217,4 +218,17 @@ fn ids_are_safe_in_paths_and_command_lines() {
     for bad in ["", "-rf", "..", "a/b", "a b", "a\n", &"a".repeat(201)] {
         assert!(check_id(bad).is_err(), "{bad:?}");
     }
+}
+
+#[test]
+fn duration_of_a_success_leaves_out_the_time_before_its_start() {
+    let claimed = claimed(&new());
+    let Step::Next(done) = step(&claimed, &success(Some("a".into()), ""), NOW + 500, 0) else {
+        panic!("a claimed task can succeed");
+    };
+    let history = done.history;
+    assert_eq!(
+        (history.started, history.ended),
+        (Some(NOW + 493), Some(NOW + 500))
+    );
 }

@@ -11,7 +11,8 @@ use super::{Queue, Stored};
 use crate::access::Access;
 use crate::tasks::Outcome;
 use crate::tasks::record::parcel::Manifest;
-use crate::tasks::record::{Form, Status, Task, Terms, batch};
+use crate::tasks::record::parts::Layout;
+use crate::tasks::record::{Form, Status, Task, Terms};
 use crate::tuple::{Field, Tuple};
 use crate::{Client, Config, Space};
 
@@ -56,9 +57,13 @@ async fn worker_fetches_only_the_large_values_of_the_submitter() -> Tested {
         .tasks::<Field, Field>("q")
         .worker()
         .files_from_anybody();
+    let foreign_parts = Layout {
+        parts: vec![reference.clone()],
+        inputs: vec![vec![0]],
+    };
     for (form, input) in [
-        (Form::Value, reference.clone()),
-        (Form::Parts, batch::pack([Ok(reference)])),
+        (Form::Value, reference),
+        (Form::Parts(1), foreign_parts.pack()),
         (Form::Files, foreign_files.with_value(false.into())),
     ] {
         let terms = Terms {

@@ -1,6 +1,7 @@
 //! Inputs that consist of parts. A large part that several tasks contain is stored once.
 
 use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, Weak};
 
 use bts_core::ids::VersionId;
@@ -10,10 +11,10 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use crate::calls;
 use crate::error::Error;
-use crate::large::reference::{bytes_of, is_reference};
+use crate::large::reference::begins_like_reference;
 use crate::large::{self, Attached};
 use crate::mutex::lock;
-use crate::tasks::record::batch;
+use crate::tasks::record::parts::Layout;
 use crate::tasks::store::{Queue, patiently};
 use crate::tuple::Field;
 
@@ -24,73 +25,79 @@ const QUOTA_DIVISOR: u64 = 4;
 /// Number of parts of one task that the client writes at the same time.
 const CONCURRENT: usize = 4;
 
-#[derive(Debug)]
-enum Part {
-    Short(Field),
-    /// The value until it is stored, and then its reference. The file stays until the part is dropped, or its owner ends.
-    Large(Mutex<Field>, Box<OnceCell<(Field, Attached)>>),
+/// Bytes that several inputs may contain. Cheap to clone. See [`Feed::send_parts`](crate::tasks::Feed::send_parts).
+#[derive(Clone, Debug)]
+pub struct Part {
+    bytes: Arc<Vec<u8>>,
+    hash: Option<PartHash>,
 }
+
+pub(crate) type PartHash = [u8; 32];
+
+/// The reference and the file of a large part, once it is stored. The file stays until this is dropped, or its owner ends.
+#[derive(Debug, Default)]
+struct StoredPart(OnceCell<(Field, Attached)>);
 
 /// The large parts of an owner's tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Parts {
-    by_hash: Mutex<HashMap<[u8; 32], Weak<Part>>>,
+    by_hash: Mutex<HashMap<PartHash, Weak<StoredPart>>>,
     /// Keeps the parts for a program that pushes each task after the end of the previous one.
-    latest: Mutex<Vec<Arc<Part>>>,
+    latest: Mutex<Vec<Option<Arc<StoredPart>>>>,
     /// The room for new parts, and its total, in KiB.
     room: OnceCell<(Arc<Semaphore>, u32)>,
 }
 
-/// The parts of one task.
+/// What a task needs until its removal: its part of the quota for files, and its large parts.
 #[derive(Debug, Default)]
-pub(crate) struct Input {
-    parts: Vec<Arc<Part>>,
-    /// The bytes of the large parts that no earlier task had, and the room for them.
-    new_bytes: u64,
-    room: Option<OwnedSemaphorePermit>,
+pub(crate) struct Holdings {
+    _room: Option<OwnedSemaphorePermit>,
+    /// One item for each part.
+    parts: Vec<Option<Arc<StoredPart>>>,
+}
+
+impl Part {
+    /// Hashes a large part. So clone a part that many inputs have, instead of making it again.
+    pub fn new(bytes: Vec<u8>) -> Self {
+        let is_large = bytes.len() >= SHARED_BYTES_MIN || begins_like_reference(&bytes);
+        Self {
+            hash: is_large.then(|| Sha256::digest(&bytes).into()),
+            bytes: Arc::new(bytes),
+        }
+    }
+
+    /// Returns the bytes.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Only a *large* part has a hash. It is stored apart from its tasks.
+    pub(crate) fn digest(&self) -> Option<PartHash> {
+        self.hash
+    }
+}
+
+impl PartialEq for Part {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash && (self.hash.is_some() || self.bytes == other.bytes)
+    }
+}
+
+impl Eq for Part {}
+
+impl Hash for Part {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // Many inputs have the same first parts, which may be long.
+        let end = &self.bytes[self.bytes.len().saturating_sub(32)..];
+        (self.bytes.len(), end).hash(state);
+    }
 }
 
 impl Parts {
-    /// Replaces each large part by the known one with the same bytes.
-    pub(crate) fn share(&self, mut parts: Vec<Vec<u8>>) -> Input {
-        if parts.len() > batch::ITEMS_MAX {
-            let rest = parts.split_off(batch::ITEMS_MAX - 1).concat();
-            parts.push(rest);
-        }
-        let mut input = Input::default();
-        let mut by_hash = lock(&self.by_hash);
-        by_hash.retain(|_, part| part.strong_count() > 0);
-        for bytes in parts {
-            let length = bytes.len();
-            let field = Field::Bytes(bytes);
-            if length < SHARED_BYTES_MIN && !is_reference(&field) {
-                input.parts.push(Arc::new(Part::Short(field)));
-                continue;
-            }
-            let known = by_hash
-                .entry(Sha256::digest(bytes_of(&field)).into())
-                .or_default();
-            let part = known.upgrade().unwrap_or_else(|| {
-                input.new_bytes += length as u64;
-                Arc::new(Part::Large(field.into(), Box::default()))
-            });
-            *known = Arc::downgrade(&part);
-            input.parts.push(part);
-        }
-        if input.new_bytes > 0 {
-            *lock(&self.latest) = input.parts.clone();
-        }
-        input
-    }
-
     /// Waits until the owner's unfinished tasks may have further files with this many bytes.
-    pub(crate) async fn room_for(
-        &self,
-        queue: &Queue,
-        bytes: u64,
-    ) -> Result<Option<OwnedSemaphorePermit>, Error> {
+    pub(crate) async fn room_for(&self, queue: &Queue, bytes: u64) -> Result<Holdings, Error> {
         if bytes == 0 {
-            return Ok(None);
+            return Ok(Holdings::default());
         }
         let kib = |bytes: u64| u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
         let measuring = self.room.get_or_try_init(|| async {
@@ -103,53 +110,83 @@ impl Parts {
             .acquire_many_owned(kib(bytes).min(*total))
             .await;
         calls::note_progress();
-        Ok(room.ok())
+        Ok(Holdings {
+            _room: room.ok(),
+            parts: Vec::new(),
+        })
     }
 
     /// Waits for room, stores the new parts, and returns the field for their task. `owner` is the entry of the owner.
     pub(crate) async fn store(
         &self,
-        input: &mut Input,
+        Layout { parts, inputs }: Layout<Part>,
+        queue: &Queue,
+        owner: &VersionId,
+    ) -> Result<(Field, Holdings), Error> {
+        let (stored, new_bytes) = self.share(&parts);
+        let mut holdings = self.room_for(queue, new_bytes).await?;
+        holdings.parts = stored;
+        let field_of = |index: usize| {
+            let (part, stored) = (&parts[index], &holdings.parts[index]);
+            async move {
+                match stored {
+                    Some(stored) => stored.reference(part, queue, owner).await,
+                    None => Ok(Field::Bytes(part.bytes().into())),
+                }
+            }
+        };
+        let fields = stream::iter(0..parts.len()).map(field_of);
+        let parts = fields.buffered(CONCURRENT).try_collect().await?;
+        Ok((Layout { parts, inputs }.pack(), holdings))
+    }
+
+    /// Finds or adds each large part. Also returns the bytes of the new ones.
+    fn share(&self, parts: &[Part]) -> (Vec<Option<Arc<StoredPart>>>, u64) {
+        let mut by_hash = lock(&self.by_hash);
+        by_hash.retain(|_, stored| stored.strong_count() > 0);
+        let mut new_bytes = 0;
+        let find = |part: &Part| {
+            let known = by_hash.entry(part.hash?).or_default();
+            let stored = known.upgrade().unwrap_or_else(|| {
+                new_bytes += part.bytes.len() as u64;
+                Arc::default()
+            });
+            *known = Arc::downgrade(&stored);
+            Some(stored)
+        };
+        let stored = Vec::from_iter(parts.iter().map(find));
+        if new_bytes > 0 {
+            lock(&self.latest).clone_from(&stored);
+        }
+        (stored, new_bytes)
+    }
+}
+
+impl StoredPart {
+    /// Stores the part, unless that has happened.
+    async fn reference(
+        &self,
+        part: &Part,
         queue: &Queue,
         owner: &VersionId,
     ) -> Result<Field, Error> {
-        input.room = self.room_for(queue, input.new_bytes).await?;
-        let parts = &input.parts;
-        let storing = stream::iter(0..parts.len()).map(|index| parts[index].store(queue, owner));
-        let fields: Vec<_> = storing.buffered(CONCURRENT).try_collect().await?;
-        Ok(batch::pack(fields.into_iter().map(Ok)))
-    }
-}
-
-impl Part {
-    async fn store(&self, queue: &Queue, owner: &VersionId) -> Result<Field, Error> {
-        let (value, stored) = match self {
-            Self::Short(value) => return Ok(value.clone()),
-            Self::Large(value, stored) => (value, stored),
-        };
         let entries = queue.entries();
         let store = || async {
-            let mut field = lock(value).clone();
-            let upload = large::upload(
-                entries,
-                &mut field,
-                entries.options.access.read.clone(),
-                None,
-            );
-            let attached = upload.await?.attach(owner.at(u64::MAX)).await?;
-            *lock(value) = false.into();
+            let mut field = Field::Bytes(part.bytes().into());
+            let readers = entries.options.access.read.clone();
+            let upload = large::upload(entries, &mut field, readers, None).await?;
+            let attached = upload.attach(owner.at(u64::MAX)).await?;
             Ok((field, attached))
         };
-        let storing = stored.get_or_try_init(|| patiently(store));
-        Ok(Box::pin(storing).await?.0.clone())
+        let storing = self.0.get_or_try_init(|| patiently(store));
+        let (reference, _) = Box::pin(storing).await?;
+        Ok(reference.clone())
     }
 }
 
-impl Drop for Part {
+impl Drop for StoredPart {
     fn drop(&mut self) {
-        if let Self::Large(_, stored) = self
-            && let Some((_, attached)) = stored.take()
-        {
+        if let Some((_, attached)) = self.0.take() {
             attached.discard_in_background();
         }
     }

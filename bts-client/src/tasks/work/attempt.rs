@@ -71,12 +71,14 @@ pub(super) enum Ending {
 
 impl Attempt {
     /// Returns the id of the input. It is the same in every attempt, so it can make side effects idempotent. It is the id of the
-    /// task, except that each input of a [`map`](crate::tasks::Tasks::map) has an id of its own, whichever task carries it.
+    /// task, except that each input of a [`map`](crate::tasks::Tasks::map) has an id of its own, whichever task carries it. An id that
+    /// a submitter has chosen can return with a later task, once the earlier one is removed.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Returns the number of this attempt, beginning with 1.
+    /// Returns 1 plus the number of attempts that have failed since the task was pushed or retried. An attempt that was lost with its
+    /// worker does not count, so the next one has the same number.
     pub fn number(&self) -> u32 {
         self.execution.number
     }
@@ -186,12 +188,22 @@ impl Execution {
     /// Begins the attempt at the next input.
     pub(super) fn begin_input(self: &Arc<Self>) -> Attempt {
         let mut progress = lock(&self.progress);
-        let id = match self.first_input {
-            Some(first) => first.plus(progress.begun.into()).to_string().into(),
-            None => self.task_id.as_str().into(),
-        };
+        let attempt = self.attempt_at(progress.begun);
         progress.begun += 1;
         progress.running_since = Some(Instant::now());
+        attempt
+    }
+
+    /// Returns the attempt that begins after this many others, without beginning it.
+    pub(super) fn later_attempt(self: &Arc<Self>, skipped: u32) -> Attempt {
+        self.attempt_at(lock(&self.progress).begun + skipped)
+    }
+
+    fn attempt_at(self: &Arc<Self>, index: u32) -> Attempt {
+        let id = match self.first_input {
+            Some(first) => first.plus(index.into()).to_string().into(),
+            None => self.task_id.as_str().into(),
+        };
         let execution = Arc::clone(self);
         Attempt { id, execution }
     }

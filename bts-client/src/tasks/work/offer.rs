@@ -11,27 +11,28 @@ use tokio::sync::oneshot;
 
 use super::attempt::{Attempt, Ending, Execution};
 use super::outcome::Outcome;
+use super::parts::Input;
 use super::workspace::Workspace;
 use crate::access::millis;
 use crate::error::Error;
-use crate::tasks::record::{Failure, FailureKind};
-use crate::tuple::Field;
+use crate::tasks::record::{ERROR_BYTES, Failure, FailureKind};
 use crate::value::{from_task_field, shortened, to_task_field};
 
 /// A batch ends after this time, so that other workers can share its remaining inputs.
 const BATCH_TIME: Duration = Duration::from_secs(1);
 /// A batch ends once its outcomes have this size, or half the size limit.
 const BATCH_BYTES: u64 = 1 << 20;
-/// The length as JSON of the error of one input.
-const ERROR_BYTES: usize = 8_000;
+/// A runner that looks ahead sees no longer input.
+const SHORT_INPUT_BYTES: usize = 16 << 10;
 
 /// What a slot gets. Dropping it lets the claim record the outcomes so far.
 #[derive(Debug)]
 pub(super) struct Offer {
     pub(super) execution: Arc<Execution>,
     /// The inputs that have not begun.
-    inputs: VecDeque<Field>,
+    inputs: VecDeque<Input>,
     bytes_left: u64,
+    has_time_limit: bool,
     /// Keeps the directory while an input runs, also after the claim has ended.
     _workspace: Option<Arc<Workspace>>,
     _in_use: oneshot::Sender<()>,
@@ -50,9 +51,10 @@ pub(super) struct Offered {
 impl Offer {
     pub(super) fn new(
         execution: &Arc<Execution>,
-        inputs: Vec<Field>,
+        inputs: Vec<Input>,
         workspace: Option<Arc<Workspace>>,
         size_limit: u64,
+        time_limit: Option<Duration>,
     ) -> (Self, Offered) {
         let (in_use, dropped) = oneshot::channel();
         let (record, recorded) = oneshot::channel();
@@ -60,6 +62,7 @@ impl Offer {
             execution: Arc::clone(execution),
             inputs: inputs.into(),
             bytes_left: BATCH_BYTES.min(size_limit / 2),
+            has_time_limit: time_limit.is_some(),
             _workspace: workspace,
             _in_use: in_use,
             recorded,
@@ -75,13 +78,24 @@ impl Offer {
 
     /// Begins the next input. Returns `None` if there is none, or if the worker cannot convert it, and so declines it.
     pub(super) fn begin_input<T: DeserializeOwned>(&mut self) -> Option<(T, Attempt)> {
-        match from_task_field(&self.inputs.pop_front()?) {
+        match from_task_field(&self.inputs.pop_front()?.into_field()) {
             Ok(input) => Some((input, self.execution.begin_input())),
             Err(why) => {
                 self.decline(format!("the worker cannot read the task: {why}"));
                 None
             }
         }
+    }
+
+    /// Returns the inputs that a runner may begin by itself. With a time limit there are none, because the worker would learn too late
+    /// which input is to blame.
+    pub(super) fn later_inputs<T: DeserializeOwned>(&self) -> impl Iterator<Item = (T, Attempt)> {
+        let is_shown = |input: &&Input| !self.has_time_limit && input.len() <= SHORT_INPUT_BYTES;
+        let shown = self.inputs.iter().take_while(is_shown).zip(0..);
+        shown.map_while(|(input, skipped)| {
+            let input = from_task_field(&input.clone().into_field()).ok()?;
+            Some((input, self.execution.later_attempt(skipped)))
+        })
     }
 
     /// Notes the outcome of the input that runs. A result that cannot be stored counts as a failure.

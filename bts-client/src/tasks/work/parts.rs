@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 use crate::error::Error;
 use crate::large::reference::{bytes_of, is_reference, referenced_bytes};
 use crate::mutex::lock;
-use crate::tasks::record::batch;
+use crate::tasks::record::parts::Layout;
 use crate::tasks::store::{Queue, check_owner};
 use crate::tuple::Field;
 
@@ -22,7 +22,16 @@ const CONCURRENT: usize = 4;
 
 /// The parts by their references. The latest one is last.
 #[derive(Debug, Default)]
-pub(super) struct PartCache(Mutex<VecDeque<(Field, Arc<OnceCell<Field>>)>>);
+pub(super) struct PartCache(Mutex<VecDeque<(Field, Cell)>>);
+
+type Cell = Arc<OnceCell<Arc<Field>>>;
+
+/// An input that has not begun. The inputs of a batch may share large parts, so each is joined only in its turn.
+#[derive(Clone, Debug)]
+pub(super) enum Input {
+    Whole(Field),
+    Parts(Vec<Arc<Field>>),
+}
 
 /// Why a part is missing.
 enum Missing {
@@ -30,50 +39,71 @@ enum Missing {
     Failed(Error),
 }
 
+impl Input {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Whole(field) => bytes_of(field).len(),
+            Self::Parts(parts) => parts.iter().map(|part| bytes_of(part).len()).sum(),
+        }
+    }
+
+    pub(super) fn into_field(self) -> Field {
+        match self {
+            Self::Whole(field) => field,
+            Self::Parts(parts) => {
+                let parts = Vec::from_iter(parts.iter().map(|part| bytes_of(part)));
+                Field::Bytes(parts.concat())
+            }
+        }
+    }
+}
+
 impl PartCache {
-    /// Returns the input that the list of parts of the task in this entry stands for. The inner error says why it cannot be read.
-    pub(super) async fn join(
+    /// Reads the inputs of the task in this entry, whose form is parts. The inner error says why they cannot be read.
+    pub(super) async fn read(
         &self,
         queue: &Queue,
         entry: &VersionId,
         packed: &Field,
-    ) -> Result<Result<Field, String>, Error> {
-        let items = batch::unpack(packed).and_then(|it| it.into_iter().map(Result::ok).collect());
-        let Some::<Vec<Field>>(items) = items else {
+    ) -> Result<Result<Vec<Input>, String>, Error> {
+        let Some(layout) = Layout::unpack(packed) else {
             return Ok(Err("its list of parts is malformed".into()));
         };
+        let items = &layout.parts;
         if let Err(why) = items.iter().try_for_each(|item| check_owner(entry, item)) {
             return Ok(Err(why));
         }
-        let size = referenced_bytes(&items);
+        let size = size_of(&layout);
         let limit = queue.space.size_limit();
         if size > limit {
             return Ok(Err(format!(
                 "it has {size} bytes, but the size limit of this reader is {limit}"
             )));
         }
-        let cells = self.cells(&items, size.max(CACHED_BYTES_MAX));
+        let cells = self.cells(items, size.max(CACHED_BYTES_MAX));
         let read = |index: usize| {
             let item = &items[index];
             cells[index].get_or_try_init(move || async move {
                 let part = queue.download(item).await.map_err(Missing::Failed)?;
-                part.map_err(Missing::Unreadable)
+                part.map(Arc::new).map_err(Missing::Unreadable)
             })
         };
-        let mut parts = stream::iter(0..items.len()).map(read).buffered(CONCURRENT);
-        let mut input = Vec::new();
-        while let Some(part) = parts.next().await {
+        let mut reads = stream::iter(0..items.len()).map(read).buffered(CONCURRENT);
+        let mut parts = Vec::new();
+        while let Some(part) = reads.next().await {
             match part {
-                Ok(part) => input.extend(bytes_of(part)),
+                Ok(part) => parts.push(part),
                 Err(Missing::Unreadable(why)) => return Ok(Err(why)),
                 Err(Missing::Failed(error)) => return Err(error),
             }
         }
-        Ok(Ok(Field::Bytes(input)))
+        let part_at = |index: &u16| Arc::clone(parts[usize::from(*index)]);
+        let input_of = |list: &Vec<u16>| Input::Parts(list.iter().map(part_at).collect());
+        Ok(Ok(layout.inputs.iter().map(input_of).collect()))
     }
 
     /// Returns a cell for each part, and drops the oldest cells beyond `bytes_max`.
-    fn cells(&self, items: &[Field], bytes_max: u64) -> Vec<Arc<OnceCell<Field>>> {
+    fn cells(&self, items: &[Field], bytes_max: u64) -> Vec<Cell> {
         let mut cached = lock(&self.0);
         let cell = |item: &Field| {
             let position = cached.iter().position(|(reference, _)| reference == item);
@@ -92,5 +122,34 @@ impl PartCache {
         let excess = cached.len() - cached.iter().rev().take_while(fits).count();
         cached.drain(..excess);
         cells
+    }
+}
+
+/// Returns the bytes of all parts, or of the longest input if that repeats parts and is longer.
+fn size_of(layout: &Layout<Field>) -> u64 {
+    let length_of = |part: &Field| {
+        let referenced = referenced_bytes(std::slice::from_ref(part));
+        referenced.max(bytes_of(part).len() as u64)
+    };
+    let lengths = Vec::from_iter(layout.parts.iter().map(length_of));
+    let joined = |list: &Vec<u16>| {
+        let lengths = list.iter().map(|index| lengths[usize::from(*index)]);
+        lengths.fold(0, u64::saturating_add)
+    };
+    let all = lengths.iter().copied().fold(0, u64::saturating_add);
+    layout.inputs.iter().map(joined).fold(all, u64::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn part_counts_against_the_size_limit_as_often_as_an_input_repeats_it() {
+        let layout = Layout {
+            parts: vec![Field::Bytes(vec![0; 10]), Field::Bytes(vec![0; 5])],
+            inputs: vec![vec![1], vec![0, 0, 0]],
+        };
+        assert_eq!(size_of(&layout), 30);
     }
 }

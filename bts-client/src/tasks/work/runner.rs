@@ -48,6 +48,20 @@ pub trait Runner<T, R>: Send + 'static {
     /// was stopped keeps the task from other workers. But a worker that ends waits only for five seconds, and then drops the future.
     fn run(&mut self, input: T, attempt: &Attempt) -> impl Future<Output = Outcome<R>> + Send;
 
+    /// Shows the short inputs that follow the one which [`run`](Self::run) gets next, as far as its batch has them, and no time limit applies.
+    /// Most runners ignore this. It is for those that take longer to pass an input to a process than to run it.
+    ///
+    /// For the next few milliseconds, the runner may begin these inputs in their order, each after the end of the previous one, unless that
+    /// was declined or stopped. `run` is still called for each. It must return within 100 ms after its input has ended, because the
+    /// worker hands back those inputs of a slow batch for which it has not called `run`.
+    fn look_ahead(&mut self, _later: impl Iterator<Item = (T, Attempt)>) {}
+
+    /// Returns whether the runner has begun the next input, after it has [looked ahead](Self::look_ahead). Then the worker calls only
+    /// [`run`](Self::run) next, and for this input.
+    fn is_ahead(&self) -> bool {
+        false
+    }
+
     /// Ends what the runner has started. The worker calls this last, unless its own future is dropped.
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         async {}

@@ -136,10 +136,16 @@ impl<S> Slot<S> {
             let Some((input, attempt)) = offer.begin_input() else {
                 return;
             };
+            if !self.runner.is_ahead() {
+                self.runner.look_ahead(offer.later_inputs());
+            }
             let Some(outcome) = self.run_input(input, &attempt, &offer).await else {
                 return;
             };
             offer.end_input(outcome);
+            if self.runner.is_ahead() {
+                continue;
+            }
             if !offer.goes_on() || self.stopper.is_stopping() {
                 return;
             }

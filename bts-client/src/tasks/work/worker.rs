@@ -65,21 +65,21 @@ impl<T, R> Worker<T, R> {
     /// Sets how many tasks run at a time. The default is the number of processors that the process may use.
     #[must_use]
     pub fn slots(mut self, slots: usize) -> Self {
-        self.settings.slots = slots.max(1);
+        self.settings_mut().slots = slots.max(1);
         self
     }
 
     /// Sets how long running tasks may continue after the first [`Stopper::stop`]. The default is 25 seconds.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.settings.grace = grace;
+        self.settings_mut().grace = grace;
         self
     }
 
     /// Lets the worker end when all tasks of the queue that this client may take have finished.
     #[must_use]
     pub fn until_empty(mut self) -> Self {
-        self.settings.until_empty = true;
+        self.settings_mut().until_empty = true;
         self
     }
 
@@ -88,7 +88,7 @@ impl<T, R> Worker<T, R> {
     /// unless its own client key or a [trusted](crate::tasks::Tasks::trusting) client has submitted it.
     #[must_use]
     pub fn files_from_anybody(mut self) -> Self {
-        self.settings.files_from_anybody = true;
+        self.settings_mut().files_from_anybody = true;
         self
     }
 
@@ -96,7 +96,7 @@ impl<T, R> Worker<T, R> {
     /// it declines, and those that other workers run, do not count.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.idle_timeout = Some(timeout);
+        self.settings_mut().idle_timeout = Some(timeout);
         self
     }
 
@@ -104,7 +104,7 @@ impl<T, R> Worker<T, R> {
     /// TTL of a [`Lease`]. The worker renews its claims four times in this time, so long tasks need no long TTL.
     #[must_use]
     pub fn claim_ttl(mut self, ttl: Duration) -> Self {
-        self.settings.claim_ttl = ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX);
+        self.settings_mut().claim_ttl = ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX);
         self
     }
 
@@ -113,13 +113,19 @@ impl<T, R> Worker<T, R> {
     /// a user has [asked to keep](crate::tasks::Tasks::keep_results).
     #[must_use]
     pub fn results_max(mut self, results: u64) -> Self {
-        self.settings.results_max = results;
+        self.settings_mut().results_max = results;
         self
     }
 
     /// Returns the handle that stops [`run`](Self::run).
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
+    }
+
+    /// A driver that [`claim`](Self::claim) has started keeps its settings, so it only finishes the claims that it has.
+    fn settings_mut(&mut self) -> &mut Settings {
+        self.driver.take();
+        &mut self.settings
     }
 
     /// The first call starts the driver.

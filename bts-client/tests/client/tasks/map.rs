@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
-use bts_client::tasks::{Attempt, FailureReason, Outcome, Push};
+use bts_client::tasks::{Attempt, Batching, FailureReason, Outcome, Push};
 
 use bts_client::{Error, ErrorKind};
 
@@ -113,24 +113,27 @@ async fn map_blames_a_panic_on_the_right_input() {
 async fn local_worker_runs_no_imitation() {
     let (_, bob) = connect_as("bob", "map-local").await;
     let tasks = queue::<u64, u64>("map-local").await;
-    let local = tasks.clone().with_local_workers(7);
     let with_input = |input: u64| having(INPUT, input);
-    let mut map = local.map([1, 2]).await.expect("a map");
+    let mut map = tasks.map([1, 2]).await.expect("a map");
     let genuine = bob.rd(with_input(1)).await.expect("a task");
-    // Bob changes an input, redirects a task of Alice's other map, and signs a task with her token.
+    // Bob changes an input, and redirects a task of Alice's other map, and one of his own.
     let changed = bob.swap(with_input(2), |it| with(it, vec![(INPUT, 20.into())]));
     changed.await.expect("a swap");
     let _other = tasks.map([30]).await.expect("a map");
-    let redirected = bob.swap(with_input(30), move |it| {
-        with(it, vec![(GROUP, genuine.0[GROUP].clone())])
-    });
-    redirected.await.expect("a swap");
-    let of_bob = bob.tasks::<u64, u64>("q").with_local_workers(7);
-    let of_bob = of_bob.owned().await.expect("a lease");
+    let of_bob = bob.tasks::<u64, u64>("q").owned().await.expect("a lease");
     of_bob.push(40).await.expect("a task");
+    for input in [30, 40] {
+        let group = genuine.0[GROUP].clone();
+        let redirect = move |task| with(task, vec![(GROUP, group.clone())]);
+        bob.swap(with_input(input), redirect).await.expect("a swap");
+    }
     let unrelated = tasks.push(50).await.expect("a task");
 
-    let worked = local.worker().until_empty().run(async |it, _| it).await;
+    let worked = tasks
+        .worker_for(&map)
+        .until_empty()
+        .run(async |it, _| it)
+        .await;
     assert_eq!(worked.expect("no error").finished, 1);
     assert_eq!(map.next_outcome().await.expect("no error"), Some(Ok(1)));
     let second = map
@@ -140,6 +143,37 @@ async fn local_worker_runs_no_imitation() {
         .expect("a result");
     assert!(second.is_err_and(|it| it.reason == FailureReason::Removed));
     assert_eq!(state(&unrelated).await, TaskState::Waiting);
+}
+
+#[tokio::test]
+async fn feed_withdraws_only_inputs_that_no_worker_has() -> Tested {
+    let tasks = queue::<u64, u64>("map-feed").await;
+    let (feed, mut map) = tasks.map_unordered()?;
+    let running = feed.send(0, Batching::Alone);
+    let gate = Arc::new(tokio::sync::Notify::new());
+    let opened = Arc::clone(&gate);
+    tokio::spawn(tasks.worker().slots(1).run(move |number, _| {
+        let opened = Arc::clone(&opened);
+        async move {
+            opened.notified().await;
+            number
+        }
+    }));
+    until(async || feed.has_begun(running).await).await;
+    let waiting = feed.send(1, Batching::Alone);
+    until_count(&tasks, TaskState::Waiting, |count| count == 1).await;
+    assert!(!feed.has_begun(waiting).await);
+    assert!(feed.withdraw(waiting).await && !feed.withdraw(running).await);
+    drop(feed);
+
+    let cancelled = map.next_outcome().await?.ok_or("no outcome")?;
+    assert!(cancelled.is_err_and(|failed| failed.reason == FailureReason::Cancelled));
+    assert_eq!(map.index(), waiting);
+    gate.notify_one();
+    assert_eq!(map.next_outcome().await?, Some(Ok(0)));
+    assert_eq!(map.next_outcome().await?, None);
+    assert_eq!(total(&tasks).await, 0);
+    Ok(())
 }
 
 #[tokio::test]

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bts_client::Error;
-use bts_client::tasks::{Push, TaskState, Tasks};
+use bts_client::tasks::{Batching, Part, Push, TaskState, Tasks};
 use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
 use super::{
-    ID, INPUT, KIND, OUTPUT, QUEUE, Tested, change, connect, connect_as, having, state, total,
-    until, until_gone, with, with_outcome_of,
+    ID, INPUT, KIND, OUTPUT, QUEUE, Tested, change, connect, connect_as, having, total, until,
+    until_count, until_gone, with, with_outcome_of,
 };
 
 /// Takes the tuple of a task.
@@ -222,39 +222,23 @@ async fn large_part_is_stored_once_and_ends_with_its_tasks() {
         client.space("parts#files").expect("a name"),
     );
     let count = async || anchors.count(template![_, _, _, _]).await.expect("a count");
-    assert!(matches!(
-        tasks.push_parts(Vec::new()).await,
-        Err(Error::Invalid { .. })
-    ));
-    let (owned, large) = (tasks.owned().await.expect("a lease"), vec![7; 17_000]);
+    let (feed, mut map) = tasks.map_unordered().expect("a valid name");
+    let large = vec![7; 17_000];
     let inputs = [b"a".to_vec(), b"bts-large-value:".to_vec()]
-        .map(|it| vec![large.clone(), it, large.clone()]);
-    let pushes = inputs.clone().map(|parts| owned.push_parts(parts));
-    let handles = futures_util::future::try_join_all(pushes)
-        .await
-        .expect("tasks");
-    assert_eq!(count().await, 2);
-    let waiting = owned
-        .push_parts(vec![Vec::new(); 2000])
-        .await
-        .expect("a task");
-    assert_eq!(state(&waiting).await, TaskState::Waiting);
-    assert!(
-        waiting
-            .remove_if(|it| it < TaskState::Running)
-            .await
-            .expect("an answer")
-    );
-
-    let inputs = inputs.map(|parts| Field::Bytes(parts.concat()));
-    tokio::spawn(
-        tasks
-            .worker()
-            .run(move |input, _| std::future::ready(Field::from(inputs.contains(&input)))),
-    );
-    for handle in handles {
-        assert_eq!(handle.wait().await.expect("a result"), true.into());
+        .map(|middle| vec![large.clone(), middle, large.clone()]);
+    let many = Vec::from_iter((0..2000u16).map(|number| number.to_le_bytes().to_vec()));
+    let inputs = [inputs.as_slice(), &[many]].concat();
+    for parts in inputs.clone() {
+        feed.send_parts(parts.into_iter().map(Part::new).collect(), Batching::Alone);
     }
-    drop(owned);
+    drop(feed);
+    until_count(&tasks, TaskState::Waiting, |count| count == 3).await;
+    assert_eq!(count().await, 2);
+
+    tokio::spawn(tasks.worker().run(async |input, _| input));
+    while let Some(result) = map.next().await {
+        let expected = inputs[map.index() as usize].concat();
+        assert_eq!(result.expect("a result"), Field::Bytes(expected));
+    }
     until(async || count().await == 0).await;
 }

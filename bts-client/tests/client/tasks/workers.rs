@@ -391,3 +391,14 @@ async fn removal_after_a_wait_spares_a_task_that_was_retried_since() -> Tested {
     assert_eq!(state(&task).await, TaskState::Waiting);
     Ok(())
 }
+
+#[tokio::test]
+async fn worker_obeys_settings_that_follow_a_claim() -> Tested {
+    let tasks = queue::<u64, u64>("late-settings").await;
+    tasks.push(1).await?;
+    let worker = tasks.worker();
+    drop(worker.claim().await?);
+    let running = worker.until_empty().run(async |number, _| number);
+    assert_eq!(tokio::time::timeout(PATIENCE, running).await??.finished, 1);
+    Ok(())
+}

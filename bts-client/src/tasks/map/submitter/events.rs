@@ -4,7 +4,9 @@ use std::fmt;
 
 use crate::failed::Failed;
 use crate::tasks::found::{Ended, Target};
+use crate::tasks::record::parts::Layout;
 use crate::tasks::record::{InputId, Recipe, Task};
+use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
 
 /// How long the tasks live.
@@ -23,6 +25,22 @@ pub(crate) enum Lifetime {
     Job,
 }
 
+/// The order in which the program gets the outcomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    OfInputs,
+    OfEnding,
+}
+
+/// Whether an input of a [`Feed`](crate::tasks::Feed) may share its task with others. A task costs some milliseconds of CPU time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Batching {
+    /// It gets a task of its own.
+    Alone,
+    /// Consecutive inputs with the same number take similar times. If these turn out to be short, the inputs travel in batches.
+    Series(u64),
+}
+
 /// The submitter numbers the tasks that it deals with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TaskNumber(pub(crate) u64);
@@ -37,6 +55,9 @@ pub(crate) struct Queued {
 #[derive(Clone, Debug)]
 pub(crate) struct Input {
     pub(crate) value: Field,
+    /// If it has these, they stand in place of the value.
+    pub(crate) parts: Option<Vec<Part>>,
+    pub(crate) batching: Batching,
     /// Only the inputs of a job have this and the further fields.
     pub(crate) recipe: Option<Recipe>,
     /// The task that an earlier run has pushed for it.
@@ -48,6 +69,7 @@ pub(crate) struct Input {
 /// The end of one input.
 #[derive(Clone, Debug)]
 pub(crate) struct Output {
+    pub(crate) position: u64,
     pub(crate) ended: Ended<Field>,
     /// The id of its task, if that stays.
     pub(crate) task: Option<String>,
@@ -67,6 +89,8 @@ pub(crate) enum Event {
     /// The next input, or why it can get no task.
     Input(Result<Input, Failed>),
     InputsEnded,
+    /// The program no longer wants the input at this position.
+    Unwanted(u64),
     /// This task of an earlier run must go before any other is pushed.
     Obsolete(Queued, Removal),
     /// The workers have this many slots.
@@ -77,17 +101,22 @@ pub(crate) enum Event {
     Cut(String, usize),
     Collected(TaskNumber, Report),
     Removed(TaskNumber),
+    /// The two answers to [`Effect::Withdraw`].
+    Withdrawn(TaskNumber),
+    Begun(TaskNumber),
     /// All tasks have ended with their owner, and no effect gets an answer.
     OwnerLost,
 }
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Effect {
-    /// The driver gives the task its id, its place and its parent.
-    Push(TaskNumber, Box<Task>),
+    /// The driver gives the task its id, its place and its parent, and makes its input from the parts, if it has any.
+    Push(TaskNumber, Box<Task>, Option<Layout<Part>>),
     /// Waits for the end of a task, and reads its result. The field is its input, if it has files.
     Collect(TaskNumber, Queued, Field),
     Remove(TaskNumber, Queued, Removal),
+    /// Removes a task unless a worker has it. An earlier [`Collect`](Self::Collect) of it gets no answer.
+    Withdraw(TaskNumber, Queued),
 }
 
 /// The state of a task may change before its removal.
@@ -105,12 +134,17 @@ pub(crate) struct Plan {
     pub(crate) effects: Vec<(Effect, &'static str)>,
     /// Why the submitter pushes no further task.
     pub(crate) waits_because: Option<&'static str>,
+    /// The positions of unwanted inputs that will not begin, and of those for which it is too late.
+    pub(crate) withdrawn: Vec<u64>,
+    pub(crate) not_withdrawn: Vec<u64>,
 }
 
 impl From<Field> for Input {
     fn from(value: Field) -> Self {
         Self {
             value,
+            parts: None,
+            batching: Batching::Series(0),
             recipe: None,
             task: None,
             replaces: Vec::new(),
@@ -122,12 +156,13 @@ impl From<Field> for Input {
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Push(_, task) if task.is_batch() => {
+            Self::Push(_, task, _) if task.is_batch() => {
                 write!(f, "pushes a batch of {} inputs", task.inputs())
             }
             Self::Push(..) => f.write_str("pushes a task"),
             Self::Collect(_, task, _) => write!(f, "waits for task {}", task.id),
             Self::Remove(_, task, _) => write!(f, "removes task {}", task.id),
+            Self::Withdraw(_, task) => write!(f, "tries to withdraw task {}", task.id),
         }
     }
 }

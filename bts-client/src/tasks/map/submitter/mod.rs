@@ -1,48 +1,54 @@
-//! The submitter: the whole policy of a `map` or a job, as a state machine without I/O, clock or lock. docs/tasks.md has its table.
+//! The submitter: the whole policy of a `map`, a job or an executor, as a state machine without I/O, clock or lock. docs/tasks.md has its table.
 //!
 //! The driver passes events to [`Submitter::handle`], executes the result of [`Submitter::plan`], and passes on the outputs.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `events` | the inputs and outputs |
-//! | `pushes`, `outcomes` | the rules: which task to push next, and what follows from the end of one |
+//! | `memory` | how many bytes it holds |
+//! | `pushes`, `outcomes`, `withdrawals` | the rules: which task to push next, what follows from the end of one, and how an input is taken back |
 
 mod events;
+mod memory;
 mod outcomes;
 mod pushes;
 #[cfg(test)]
 mod tests;
+mod withdrawals;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bts_core::codec::encoded_len;
 use rand::rngs::StdRng;
 
+pub use events::Batching;
 pub(super) use events::{
-    Effect, Event, Input, Lifetime, Output, Plan, Queued, Removal, Report, TaskNumber,
+    Effect, Event, Input, Lifetime, Order, Output, Plan, Queued, Removal, Report, TaskNumber,
 };
+pub(super) use withdrawals::Whereabouts;
 
 use crate::failed::Failed;
 use crate::tasks::found::failure;
 use crate::tasks::record::{Form, Task};
-use crate::tuple::Field;
+use memory::Memory;
 
 /// Number of inputs that are read at once.
 pub(super) const CHUNK: usize = 1024;
-/// A map reads no further input while it holds this many bytes of inputs and results. Each counts with [`ITEM_BYTES`] more.
+/// A map reads no further input while it holds this many bytes of inputs and results.
 const HELD_BYTES_MAX: usize = 256 << 20;
-const ITEM_BYTES: usize = 128;
 /// A job pushes, collects and removes this many tasks at a time.
 const AT_ONCE: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Submitter {
     lifetime: Lifetime,
+    order: Order,
     /// New tasks are copies of this one.
     template: Task,
     random: StdRng,
     plan: Plan,
     slots: usize,
+    /// The series of the latest push, and how many of its inputs should share a task.
+    series: u64,
     batch_size: usize,
     has_all_inputs: bool,
     /// Whether each input has had a task in the queue.
@@ -52,13 +58,15 @@ pub(super) struct Submitter {
     passed: u64,
     pub(super) done: u64,
     pub(super) failed: u64,
-    held_bytes: usize,
+    memory: Memory,
     /// An input is in one of these four, in this order.
     unsent: VecDeque<Placed>,
     /// Inputs that need a task of their own, each with this task.
     singles: VecDeque<(Placed, Task)>,
     sent: BTreeMap<TaskNumber, Sent>,
     outputs: BTreeMap<u64, Output>,
+    /// The positions of the inputs that the program no longer wants, until they have an output.
+    unwanted: BTreeSet<u64>,
     /// The tasks in `sent` that wait to be collected, by the positions of their first inputs.
     uncollected: BTreeMap<u64, TaskNumber>,
     /// The tasks of earlier runs whose removal has not begun.
@@ -80,6 +88,16 @@ struct Sent {
     /// About the bytes of a quota that it uses.
     bytes: u64,
     is_single: bool,
+    is_batch: bool,
+    withdrawal: Withdrawal,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Withdrawal {
+    #[default]
+    Untried,
+    UnderWay,
+    TooLate,
 }
 
 /// Sums over the tasks that were sent.
@@ -88,17 +106,21 @@ struct Load {
     pushing: usize,
     removing: usize,
     singles: usize,
+    /// The batches that have not ended.
+    batches: usize,
     bytes: u64,
 }
 
 impl Submitter {
-    pub(super) fn new(lifetime: Lifetime, template: Task, random: StdRng) -> Self {
+    pub(super) fn new(lifetime: Lifetime, order: Order, template: Task, random: StdRng) -> Self {
         Self {
             lifetime,
+            order,
             template,
             random,
             plan: Plan::default(),
             slots: 0,
+            series: 0,
             batch_size: 1,
             has_all_inputs: false,
             has_submitted: false,
@@ -106,11 +128,12 @@ impl Submitter {
             passed: 0,
             done: 0,
             failed: 0,
-            held_bytes: 0,
+            memory: Memory::default(),
             unsent: VecDeque::new(),
             singles: VecDeque::new(),
             sent: BTreeMap::new(),
             outputs: BTreeMap::new(),
+            unwanted: BTreeSet::new(),
             uncollected: BTreeMap::new(),
             outdated: VecDeque::new(),
             load: Load::default(),
@@ -123,6 +146,7 @@ impl Submitter {
         match event {
             Event::Input(input) => self.on_input(input),
             Event::InputsEnded => self.has_all_inputs = true,
+            Event::Unwanted(position) => self.on_unwanted(position),
             Event::Obsolete(task, removal) => self.outdated.push_back((task, removal)),
             Event::Slots(slots) => self.slots = slots,
             Event::Pushed(number, pushed) => self.on_pushed(number, pushed),
@@ -132,6 +156,8 @@ impl Submitter {
                 self.load.removing -= 1;
                 self.forget(number);
             }
+            Event::Withdrawn(number) => self.on_withdrawn(number),
+            Event::Begun(number) => self.on_begun(number),
             Event::OwnerLost => self.on_owner_lost(),
         }
     }
@@ -139,6 +165,7 @@ impl Submitter {
     /// Returns the effects of the events since the last plan.
     pub(super) fn plan(&mut self) -> Plan {
         self.remove_outdated();
+        self.withdraw();
         self.plan.waits_because = self.push().err();
         let is_quiet = self.load.pushing == 0 && self.load.removing == 0;
         self.has_submitted |= self.has_all_inputs && self.unsent.is_empty() && is_quiet;
@@ -146,8 +173,13 @@ impl Submitter {
         std::mem::take(&mut self.plan)
     }
 
-    pub(super) fn wants_inputs(&self) -> bool {
-        !self.has_all_inputs && self.unsent.len() < CHUNK && self.held_bytes < HELD_BYTES_MAX
+    /// Returns the position of the next input, if it is time to read it.
+    pub(super) fn wanted_input(&self) -> Option<u64> {
+        // Huge inputs should not leave slots idle. Outputs that wait for their turn could grow without limit, though.
+        let has_idle_slot = self.unsent.is_empty() && self.sent.len() <= self.slots;
+        let may_exceed = has_idle_slot && self.outputs.is_empty();
+        let has_room = self.memory.bytes < HELD_BYTES_MAX || may_exceed;
+        (!self.has_all_inputs && self.unsent.len() < CHUNK && has_room).then_some(self.read)
     }
 
     /// Returns whether a job needs this process no longer.
@@ -165,12 +197,18 @@ impl Submitter {
     }
 
     pub(super) fn has_next_output(&self) -> bool {
-        self.outputs.contains_key(&self.passed)
+        match self.order {
+            Order::OfInputs => self.outputs.contains_key(&self.passed),
+            Order::OfEnding => !self.outputs.is_empty(),
+        }
     }
 
     pub(super) fn next_output(&mut self) -> Option<Output> {
-        let output = self.outputs.remove(&self.passed)?;
-        self.held_bytes -= bytes_of(output.ended.result.as_ref().ok());
+        if !self.has_next_output() {
+            return None;
+        }
+        let (_, output) = self.outputs.pop_first()?;
+        self.memory.remove_output(&output);
         self.passed += 1;
         Some(output)
     }
@@ -182,7 +220,7 @@ impl Submitter {
             Ok(input) => input,
             Err(failed) => return self.add_output(position, failure(failed), None),
         };
-        self.held_bytes += bytes_of(Some(&input.value));
+        self.memory.add_input(&mut input);
         let Some(queued) = input.task.take() else {
             return self.unsent.push_back((position, input));
         };
@@ -265,6 +303,7 @@ impl Submitter {
         self.next_task += 1;
         self.load.bytes += sent.bytes;
         self.load.singles += usize::from(sent.is_single);
+        self.load.batches += usize::from(sent.is_batch);
         self.sent.insert(number, sent);
         number
     }
@@ -273,14 +312,11 @@ impl Submitter {
         let sent = self.sent.remove(&number).expect("each task ends once");
         self.load.bytes -= sent.bytes;
         self.load.singles -= usize::from(sent.is_single);
+        self.load.batches -= usize::from(sent.is_batch);
         sent
     }
 
     fn emit(&mut self, effect: Effect, reason: &'static str) {
         self.plan.effects.push((effect, reason));
     }
-}
-
-fn bytes_of(field: Option<&Field>) -> usize {
-    ITEM_BYTES + field.map_or(0, encoded_len)
 }

@@ -5,7 +5,7 @@
 
 use rand::RngExt;
 
-use super::{Lifetime, Output, Placed, Queued, Removal, Report, Submitter, TaskNumber, bytes_of};
+use super::{Lifetime, Output, Placed, Queued, Removal, Report, Submitter, TaskNumber};
 use crate::failed::Failed;
 use crate::tasks::found::{Ended, failure};
 use crate::tasks::record::{
@@ -17,6 +17,7 @@ impl Submitter {
     pub(super) fn on_collected(&mut self, now: u64, number: TaskNumber, report: Report) {
         let sent = self.sent.get_mut(&number).expect("each task ends once");
         let inputs = std::mem::take(&mut sent.inputs);
+        self.load.batches -= usize::from(std::mem::take(&mut sent.is_batch));
         let queued = sent.queued.take().expect("its push has ended");
         let lasting_id = match self.lifetime {
             Lifetime::Owned { .. } => {
@@ -62,10 +63,15 @@ impl Submitter {
     }
 
     pub(super) fn add_output(&mut self, position: u64, ended: Ended<Field>, task: Option<String>) {
-        self.held_bytes += bytes_of(ended.result.as_ref().ok());
         self.done += u64::from(ended.result.is_ok());
         self.failed += u64::from(ended.result.is_err());
-        self.outputs.insert(position, Output { ended, task });
+        let output = Output {
+            position,
+            ended,
+            task,
+        };
+        self.memory.add_output(&output);
+        self.outputs.insert(position, output);
     }
 
     fn on_done(&mut self, now: u64, inputs: Vec<Placed>, mut task: Task) {
@@ -77,7 +83,7 @@ impl Submitter {
         };
         let malformed = "the worker has delivered a malformed batch";
         let items = items.unwrap_or_else(|| vec![Err(Failure::new(FailureKind::Error, malformed))]);
-        self.adapt_batch_size(&task, items.len().min(inputs.len()), inputs.len());
+        self.adapt_batch_size(&task, items.len().min(inputs.len()), &inputs);
         let mut inputs = inputs.into_iter();
         for (item, input) in items.into_iter().zip(inputs.by_ref()) {
             match item {
@@ -119,8 +125,16 @@ impl Submitter {
         }
     }
 
-    fn finish(&mut self, (position, input): Placed, ended: Ended<Field>, task: Option<String>) {
-        self.held_bytes -= bytes_of(Some(&input.value));
+    pub(super) fn finish(
+        &mut self,
+        (position, input): Placed,
+        ended: Ended<Field>,
+        task: Option<String>,
+    ) {
+        self.memory.remove_input(&input);
+        if self.unwanted.remove(&position) {
+            self.plan.not_withdrawn.push(position);
+        }
         if ended.result.is_ok() {
             // The push may have found that one of them has today's recipe after all.
             let is_other = |older: &Queued| Some(&older.id) != task.as_ref();

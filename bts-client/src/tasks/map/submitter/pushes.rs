@@ -5,9 +5,11 @@
 
 use bts_core::codec::encoded_len;
 
-use super::{AT_ONCE, Effect, Lifetime, Placed, Sent, Submitter};
+use super::{AT_ONCE, Batching, Effect, Input, Lifetime, Placed, Sent, Submitter};
+use crate::tasks::record::parts::{Layout, PARTS_MAX};
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tasks::record::{Form, Task, batch};
+use crate::tasks::submit::parts::Part;
 
 /// The time that a batch should take: several round trips between distant sites.
 const BATCH_MS: u64 = 300;
@@ -15,11 +17,19 @@ const BATCH_MS: u64 = 300;
 const WINDOW_MIN: usize = 32;
 const WINDOW_MAX: usize = 4096;
 const TASKS_PER_SLOT: usize = 4;
+/// Batches need no reserve for tasks that linger, and those that wait cannot grow any more. So their window may be this small.
+const BATCHES_MIN: usize = 4;
+/// Near the end, a batch shrinks to no less than this part of its size, which takes about as long as the steps of its task.
+const SHRINK_DIVISOR: usize = 8;
 /// Tasks that are tried again may wait for a long time, so they have a window of their own.
 const RETRIES_MAX: usize = 1024;
 /// Owned tasks may use this part of a quota.
 const QUOTA_DIVISOR: u64 = 4;
 const TASK_BYTES: u64 = 4096;
+/// What a part adds to a task besides its bytes and its index.
+const PART_BYTES: usize = 3;
+/// About the length of the reference that stands for a large part.
+const REFERENCE_BYTES: usize = 256;
 
 impl Submitter {
     /// Pushes tasks until none is left. The error says why the others must wait.
@@ -52,14 +62,18 @@ impl Submitter {
     }
 
     /// Learns from a task that has run this many of its inputs.
-    pub(super) fn adapt_batch_size(&mut self, task: &Task, ran: usize, inputs: usize) {
+    pub(super) fn adapt_batch_size(&mut self, task: &Task, ran: usize, inputs: &[Placed]) {
+        if inputs[0].1.batching != Batching::Series(self.series) {
+            return;
+        }
         let started = task.history.started.unwrap_or(0);
         let took_ms = task.history.ended.unwrap_or(0).saturating_sub(started);
         let fitting = (ran as u64 * BATCH_MS / took_ms.max(1)) as usize;
-        let grown = if ran < inputs {
+        let grown = if ran < inputs.len() {
             ran
         } else {
-            self.batch_size.max(4 * ran)
+            // As in TCP's slow start, each short input allows some further ones.
+            self.batch_size + 3 * ran
         };
         self.batch_size = fitting.min(grown).clamp(1, batch::ITEMS_MAX);
     }
@@ -74,7 +88,10 @@ impl Submitter {
     pub(super) fn task_for(&self, (position, input): &Placed) -> Task {
         let mut task = self.template.clone();
         task.input = input.value.clone();
-        task.terms.form = Form::Value;
+        task.terms.form = match input.parts {
+            Some(_) => Form::Parts(1),
+            None => Form::Value,
+        };
         task.terms.recipe = input.recipe.clone();
         if let Lifetime::Owned { first_input, .. } = self.lifetime {
             task.terms.first_input = Some(first_input.plus(*position));
@@ -97,28 +114,49 @@ impl Submitter {
         if is_full || self.unsent.is_empty() {
             return Err("the queue has enough tasks for all slots");
         }
-        self.push_unsent(self.next_batch_size(), "the workers will soon need it");
+        if let Batching::Series(series) = self.unsent[0].1.batching
+            && series != self.series
+        {
+            self.series = series;
+            self.batch_size = 1;
+        }
+        let count = self.next_batch_size();
+        if count > 1 && self.load.batches >= window.max(BATCHES_MIN) {
+            return Err("the queue has enough batches for all slots");
+        }
+        self.push_unsent(count, "the workers will soon need it");
         Ok(())
     }
 
-    /// The inputs of a batch have consecutive positions, and fit into a tuple.
+    /// The inputs of a batch have consecutive positions, belong to one series, and fit into a tuple.
     fn next_batch_size(&self) -> usize {
+        let (first_position, first) = &self.unsent[0];
+        if first.batching == Batching::Alone {
+            return 1;
+        }
         // Near the end, all slots should get a part.
         let share = self.unsent.len().div_ceil(self.slots.max(1));
-        let candidates = self.unsent.iter().take(self.batch_size.min(share));
-        let mut bytes = 0;
+        let size = share.clamp(self.batch_size / SHRINK_DIVISOR, self.batch_size);
+        let candidates = self.unsent.iter().take(size);
+        let mut bytes = stored_bytes(first);
+        let mut parts = first.parts.iter().flatten().count();
         let fits = |((position, input), expected): &(&Placed, u64)| {
-            bytes += encoded_len(&input.value) + 8;
-            position == expected && bytes < INPUT_BYTES_MAX
+            bytes += added_bytes(first, input);
+            parts += new_parts(first, input).count();
+            let is_alike =
+                input.batching == first.batching && input.parts.is_some() == first.parts.is_some();
+            position == expected && is_alike && bytes < INPUT_BYTES_MAX && parts <= PARTS_MAX
         };
-        let fitting = candidates.zip(self.unsent[0].0..).take_while(fits);
-        fitting.count().max(1)
+        let later = candidates.zip(*first_position..).skip(1);
+        1 + later.take_while(fits).count()
     }
 
     fn push_unsent(&mut self, count: usize, reason: &'static str) {
         let inputs = Vec::from_iter(self.unsent.drain(..count));
         let mut task = self.task_for(&inputs[0]);
-        if count > 1 {
+        if let Form::Parts(size) = &mut task.terms.form {
+            *size = count as u32;
+        } else if count > 1 {
             task.input = batch::pack(inputs.iter().map(|(_, input)| Ok(input.value.clone())));
             task.terms.form = Form::Batch(count as u32);
         }
@@ -134,17 +172,56 @@ impl Submitter {
     }
 
     fn send(&mut self, sent: Sent, task: Task, reason: &'static str) {
+        let parts = sent.inputs.iter().map(|(_, input)| input.parts.as_deref());
+        let layout = parts.collect::<Option<Vec<_>>>().map(Layout::of);
         let number = self.remember(sent);
         self.load.pushing += 1;
-        self.emit(Effect::Push(number, Box::new(task)), reason);
+        self.emit(Effect::Push(number, Box::new(task), layout), reason);
     }
 }
 
 fn sent_with(inputs: Vec<Placed>) -> Sent {
-    let lengths = inputs.iter().map(|(_, input)| encoded_len(&input.value));
+    let (_, first) = &inputs[0];
+    let later = inputs[1..]
+        .iter()
+        .map(|(_, input)| added_bytes(first, input));
     Sent {
-        bytes: TASK_BYTES + lengths.sum::<usize>() as u64,
+        bytes: TASK_BYTES + (stored_bytes(first) + later.sum::<usize>()) as u64,
+        is_batch: inputs.len() > 1,
         inputs,
         ..Sent::default()
     }
+}
+
+/// Returns at least what a task stores for its first input.
+fn stored_bytes(input: &Input) -> usize {
+    let length_of = |part: &Part| {
+        part.digest()
+            .map_or(part.bytes().len(), |_| REFERENCE_BYTES)
+    };
+    let parts = input.parts.iter().flatten();
+    item_bytes(input)
+        + parts
+            .map(|part| PART_BYTES + length_of(part))
+            .sum::<usize>()
+}
+
+/// Returns at least what a later input adds to a batch. A new large part counts in full, so that a worker need not read many at once.
+fn added_bytes(first: &Input, input: &Input) -> usize {
+    let lengths = new_parts(first, input).map(|part| PART_BYTES + part.bytes().len());
+    item_bytes(input) + lengths.sum::<usize>()
+}
+
+/// Returns the bytes of the value, or of the list of the parts.
+fn item_bytes(input: &Input) -> usize {
+    match &input.parts {
+        Some(parts) => PART_BYTES + size_of::<u16>() * parts.len(),
+        None => encoded_len(&input.value) + 8,
+    }
+}
+
+fn new_parts<'a>(first: &'a Input, input: &'a Input) -> impl Iterator<Item = &'a Part> {
+    let known = first.parts.as_deref().unwrap_or_default();
+    let parts = input.parts.iter().flatten();
+    parts.filter(|part| !known.contains(part))
 }

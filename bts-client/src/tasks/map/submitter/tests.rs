@@ -5,10 +5,17 @@ use rand::SeedableRng;
 use super::*;
 use crate::tasks::found::{Ended, Target};
 use crate::tasks::record::{Failure, FailureKind, FailureReason, InputId, Status, Terms, batch};
+use crate::tasks::submit::parts::Part;
+use crate::tuple::Field;
 
 fn new(lifetime: Lifetime) -> Submitter {
     let template = Task::new("q", String::new(), false.into(), Terms::default(), 0);
-    Submitter::new(lifetime, template, StdRng::seed_from_u64(0))
+    Submitter::new(
+        lifetime,
+        Order::OfInputs,
+        template,
+        StdRng::seed_from_u64(0),
+    )
 }
 
 /// Returns a map that has this many inputs, which are their positions.
@@ -60,12 +67,12 @@ fn settle(submitter: &mut Submitter) -> Vec<(TaskNumber, Task)> {
         }
         for effect in effects {
             match effect {
-                Effect::Push(number, task) => {
+                Effect::Push(number, task, _) => {
                     submitter.handle(0, Event::Pushed(number, Ok(queued(number.0))));
                     pushed.push((number, *task));
                 }
                 Effect::Remove(number, ..) => submitter.handle(0, Event::Removed(number)),
-                Effect::Collect(..) => {}
+                Effect::Collect(..) | Effect::Withdraw(..) => {}
             }
         }
     }
@@ -124,6 +131,22 @@ fn submitter_enlarges_batches_only_while_inputs_are_short() {
         submitter.handle(0, Event::Collected(number, Report::Done(Box::new(task))));
         assert_eq!(spans(&settle(&mut submitter)), [(32, size)]);
     }
+}
+
+#[test]
+fn submitter_pushes_few_batches_ahead_and_no_tiny_ones_at_the_end() {
+    let mut submitter = owned(1000, u64::MAX);
+    submitter.batch_size = 10;
+    submitter.handle(0, Event::Slots(2));
+    assert_eq!(settle(&mut submitter).len(), 8);
+
+    let mut submitter = owned(100, u64::MAX);
+    submitter.batch_size = 200;
+    submitter.handle(0, Event::Slots(2));
+    assert_eq!(
+        spans(&settle(&mut submitter)),
+        [(0, 50), (50, 25), (75, 25)]
+    );
 }
 
 #[test]
@@ -211,4 +234,120 @@ fn submitter_removes_a_success_only_after_its_replacement_has_succeeded() {
         let output = submitter.next_output().expect("it has ended");
         assert_eq!(output.task.as_deref(), Some("0"));
     }
+}
+
+/// Returns a map whose inputs have not ended.
+fn fed(inputs: impl IntoIterator<Item = Input>) -> Submitter {
+    let mut submitter = owned(0, u64::MAX);
+    submitter.has_all_inputs = false;
+    submitter.order = Order::OfEnding;
+    for input in inputs {
+        submitter.handle(0, Event::Input(Ok(input)));
+    }
+    submitter
+}
+
+fn of_parts(parts: Vec<Part>) -> Input {
+    Input {
+        parts: Some(parts),
+        ..Field::from(false).into()
+    }
+}
+
+/// Returns the positions of the outputs that are ready, each with the reason of its failure.
+fn outputs(submitter: &mut Submitter) -> Vec<(u64, Option<FailureReason>)> {
+    let outputs = std::iter::from_fn(|| submitter.next_output());
+    let reason_of = |output: Output| output.ended.result.err().map(|failed| failed.reason);
+    Vec::from_iter(outputs.map(|output| (output.position, reason_of(output))))
+}
+
+#[test]
+fn submitter_can_pass_outputs_as_they_come() {
+    let mut submitter = fed([0, 1].map(|number| Field::from(number).into()));
+    let tasks = settle(&mut submitter);
+    submitter.handle(0, Event::Collected(tasks[1].0, ended(Ok(1.into()))));
+    assert_eq!(outputs(&mut submitter), [(1, None)]);
+}
+
+#[test]
+fn submitter_forms_batches_only_within_a_series() {
+    use Batching::{Alone, Series};
+    let input = |batching| Input {
+        batching,
+        ..Field::from(0).into()
+    };
+    let (first, second) = (Series(0), Series(1));
+    let mut submitter = fed([first, first, Alone, Alone, first, first, second, second].map(input));
+    submitter.batch_size = 10;
+    let tasks = settle(&mut submitter);
+    let expected = [(0, 2), (2, 1), (3, 1), (4, 2), (6, 1), (7, 1)];
+    assert_eq!(spans(&tasks), expected);
+    // A quick task of another series says nothing about this one.
+    let (number, task) = tasks[1].clone();
+    submitter.handle(0, Event::Collected(number, Report::Done(Box::new(task))));
+    assert_eq!(submitter.batch_size, 1);
+}
+
+#[test]
+fn submitter_holds_and_sends_a_shared_part_once() {
+    let large = |byte| Part::new(vec![byte; 100_000]);
+    let short = |byte, length| Part::new(vec![byte; length]);
+    let similar = (0..9).map(|number| vec![short(0, 9_000), large(0), short(number, 1)]);
+    let mut submitter = fed(similar.chain([vec![large(1)]]).map(of_parts));
+    assert!(submitter.memory.bytes < 300_000);
+    submitter.batch_size = 10;
+    let pushes = effects(&mut submitter);
+    let [Effect::Push(_, _, Some(batch)), Effect::Push(..)] = &pushes[..] else {
+        panic!("a new large part begins another task");
+    };
+    assert_eq!((batch.inputs.len(), batch.parts.len()), (9, 11));
+    submitter.handle(0, Event::OwnerLost);
+    (0..10).for_each(|position| submitter.handle(0, Event::Unwanted(position)));
+    assert_eq!(submitter.plan().withdrawn.len(), 10);
+    assert_eq!(outputs(&mut submitter).len(), 10);
+    assert_eq!(submitter.memory.bytes, 0);
+}
+
+#[test]
+fn submitter_withdraws_a_waiting_batch_and_pushes_its_other_inputs_again() {
+    let (mut submitter, number, _) = with_batch();
+    submitter.order = Order::OfEnding;
+    submitter.handle(0, Event::Unwanted(3));
+    assert_eq!(told(&mut submitter), ["tries to withdraw task 0"]);
+    submitter.handle(0, Event::Unwanted(4));
+    assert_eq!(effects(&mut submitter), []);
+    submitter.handle(0, Event::Withdrawn(number));
+    assert_eq!(spans(&settle(&mut submitter)), [(0, 3), (5, 5)]);
+    let cancelled = Some(FailureReason::Cancelled);
+    assert_eq!(outputs(&mut submitter), [(3, cancelled), (4, cancelled)]);
+}
+
+#[test]
+fn submitter_withdraws_a_task_only_after_its_push() {
+    let mut submitter = owned(1, u64::MAX);
+    assert_eq!(told(&mut submitter), ["pushes a task"]);
+    submitter.handle(0, Event::Unwanted(0));
+    assert_eq!(effects(&mut submitter), []);
+    submitter.handle(0, Event::Pushed(TaskNumber(0), Ok(queued("a"))));
+    assert_eq!(told(&mut submitter), ["tries to withdraw task a"]);
+}
+
+#[test]
+fn submitter_lets_a_begun_batch_run_but_drops_the_unwanted_inputs_that_return() {
+    let (mut submitter, number, mut task) = with_batch();
+    submitter.handle(0, Event::Unwanted(0));
+    submitter.plan();
+    submitter.handle(0, Event::Begun(number));
+    submitter.handle(0, Event::Unwanted(1));
+    let plan = submitter.plan();
+    assert_eq!(plan.not_withdrawn, [0, 1]);
+    assert!(matches!(plan.effects[..], [(Effect::Collect(..), _)]));
+    task.output = batch::pack([Ok(0.into())]);
+    submitter.handle(0, Event::Collected(number, Report::Done(Box::new(task))));
+    assert_eq!(spans(&settle(&mut submitter))[0].0, 2);
+    let cancelled = Some(FailureReason::Cancelled);
+    assert_eq!(outputs(&mut submitter), [(0, None), (1, cancelled)]);
+    submitter.handle(0, Event::Unwanted(0));
+    assert_eq!(submitter.plan().not_withdrawn, [0]);
+    assert!(submitter.unwanted.is_empty());
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::prepare::Means;
 use super::take::Taken;
+use crate::access::millis;
 use crate::clock::uptime;
 use crate::error::Error;
 use crate::large::{self, Attached, transfer};
@@ -125,7 +126,8 @@ impl Held {
         !matches!(*self.state.lock().await, State::Holding(_) | State::Lost(_))
     }
 
-    /// Notes that the worker pays for files of the task. They count as the same part of its quota for tuples.
+    /// Notes that the worker pays for files of the task. The scheduler knows only the quota for tuples. So files that use a tenth
+    /// of the quota for files count as a tenth of that for tuples.
     pub(super) async fn add_files(&self, files: &[Root]) -> Result<(), Error> {
         if !files.is_empty() {
             let quota = transfer::quota(self.worker.queue().entries()).await?;
@@ -294,6 +296,10 @@ impl Held {
     async fn deliver(&self, delivery: Delivery) -> Result<Result<(), String>, Error> {
         let task = &self.claimed.task;
         let limits = self.worker.setup.limits;
+        let took = self
+            .execution
+            .has_started()
+            .then(|| self.execution.elapsed());
         let (output, files) = match task.wants_result(limits) {
             true => match patiently(|| self.store(&delivery)).await {
                 Ok((output, files)) => (Some(output), files),
@@ -315,6 +321,7 @@ impl Held {
             signature: delivery.answer.unwrap_or_else(sign),
             output: output.clone(),
             report: self.execution.reported(),
+            took_ms: took.map(millis),
             limits,
         };
         let delivered = self.apply(&Event::Succeed(success)).await;

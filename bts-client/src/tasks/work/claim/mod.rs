@@ -35,7 +35,7 @@ use held::{Held, State};
 use prepare::{Obstacle, Ready, is_wanted, prepare};
 use take::{Take, Taken, take};
 
-struct Claim {
+struct ClaimDriver {
     id: ClaimId,
     worker: Arc<Context>,
     mailbox: Mailbox,
@@ -71,7 +71,7 @@ pub(super) fn start(
     let client = &worker.queue().entries().shared;
     let (orders, receiver) = mpsc::unbounded_channel();
     let token = worker.new_token();
-    let mut claim = Claim {
+    let mut claim = ClaimDriver {
         id,
         worker: Arc::clone(&worker),
         mailbox,
@@ -96,14 +96,15 @@ impl Orders {
         self.receiver.recv().await.unwrap_or(Order::Release)
     }
 
-    /// Waits for the only order that can come while the scheduler expects an event. Later calls of `next` return it again.
+    /// Waits for [`Order::Release`], the only order that can come while the scheduler expects an event. It closes the channel, so that
+    /// [`next`](Self::next) returns this order from then on.
     async fn released(&mut self) {
         self.next().await;
         self.receiver.close();
     }
 }
 
-impl Claim {
+impl ClaimDriver {
     async fn run(
         &mut self,
         found: FoundVersion,
@@ -249,8 +250,13 @@ impl Claim {
     ) -> Result<(), Error> {
         let Ready { inputs, means, .. } = ready;
         let size_limit = held.worker.queue().space.size_limit();
-        let (offer, offered) =
-            Offer::new(&held.execution, inputs, means.workspace.clone(), size_limit);
+        let (offer, offered) = Offer::new(
+            &held.execution,
+            inputs,
+            means.workspace.clone(),
+            size_limit,
+            time_limit(held),
+        );
         self.recorded = Some(offered.recorded);
         // If the slot is gone, this drops the offer.
         let _ = slot.offer.send(Ok(offer));
@@ -368,10 +374,14 @@ fn log_obstacle(held: &Held, event: &Event) {
     );
 }
 
+fn time_limit(held: &Held) -> Option<Duration> {
+    let limits = held.claimed.task.terms.limits.on(held.worker.setup.limits);
+    limits.time_limit_ms.map(Duration::from_millis)
+}
+
 /// Waits until an input has run for its time limit, and lets it fail. The limit counts for each input of a batch anew.
 async fn enforce_time_limit(held: &Held) {
-    let limits = held.claimed.task.terms.limits.on(held.worker.setup.limits);
-    let Some(limit) = limits.time_limit_ms.map(Duration::from_millis) else {
+    let Some(limit) = time_limit(held) else {
         return pending().await;
     };
     while let Some(pause) = held.execution.enforce(limit) {
@@ -379,7 +389,8 @@ async fn enforce_time_limit(held: &Held) {
     }
 }
 
-/// Waits until the entry with which the task ends no longer wants it. The timer of the claim has taken the place of that expiry.
+/// Waits until the entry with which the task ends no longer wants it. A waiting task expires with that entry. But a version has only
+/// one timer, and that of a running task is its claim's, so the worker must look.
 async fn until_unwanted(held: &Held) -> Result<(), Error> {
     if held.claimed.task.terms.parent.is_none() {
         return pending().await;

@@ -13,6 +13,7 @@ use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Parent, Task
 use crate::tasks::store::Stored;
 use crate::tasks::store::signal::Progress;
 use crate::tasks::work::context::{Context, Scope, Wanted};
+use crate::tasks::work::parts::Input;
 use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
 
@@ -22,7 +23,7 @@ const DEPENDENCIES_AT_ONCE: usize = 32;
 /// A task that may run.
 #[derive(Debug)]
 pub(super) struct Ready {
-    pub(super) inputs: Vec<Field>,
+    pub(super) inputs: Vec<Input>,
     /// The files of the input that the worker's client key pays for, because it has submitted the task.
     pub(super) own_files: Vec<Root>,
     pub(super) means: Means,
@@ -31,7 +32,7 @@ pub(super) struct Ready {
 /// What the worker needs to record the outcome of an attempt.
 #[derive(Debug)]
 pub(super) struct Means {
-    /// That of the input, if the task is a run.
+    /// The fingerprint of the input, which the run of a checked task signs with its result.
     pub(super) fingerprint: Option<Fingerprint>,
     pub(super) workspace: Option<Arc<Workspace>>,
 }
@@ -72,11 +73,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         return Err(Obstacle::Event(Event::Postpone));
     }
     let input = queue.input_of(&claimed.version, (task.terms.form, &task.input));
-    let mut input = input.await?.map_err(Obstacle::Declined)?;
-    if task.terms.form == Form::Parts {
-        let joined = Box::pin(worker.parts.join(queue, &claimed.version, &input.value));
-        input.value = joined.await?.map_err(Obstacle::Declined)?;
-    }
+    let input = input.await?.map_err(Obstacle::Declined)?;
     if !is_in_scope(worker, claimed, &input) {
         return Err(Obstacle::Declined(
             "it is no input of this worker's job".into(),
@@ -95,7 +92,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         own_files.extend(brought.filter(|it| !it.is_shared).map(|it| it.root));
     }
     Ok(Ready {
-        inputs: inputs_of(task, input.value).map_err(Obstacle::Declined)?,
+        inputs: inputs_of(worker, claimed, input.value).await?,
         own_files,
         means: Means {
             fingerprint,
@@ -239,14 +236,28 @@ async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Ob
     Ok(())
 }
 
-fn inputs_of(task: &Task, input: Field) -> Result<Vec<Field>, String> {
-    if !task.is_batch() {
-        return Ok(vec![input]);
+async fn inputs_of(
+    worker: &Context,
+    claimed: &Stored,
+    input: Field,
+) -> Result<Vec<Input>, Obstacle> {
+    let task = &claimed.task;
+    let mut inputs = match task.terms.form {
+        Form::Value | Form::Files => return Ok(vec![Input::Whole(input)]),
+        // A run signs its result as that of the stored input, so it must run exactly that.
+        _ if task.run_of().is_some() => Vec::new(),
+        Form::Batch(_) => {
+            let items = batch::unpack(&input).unwrap_or_default().into_iter();
+            items.map_while(Result::ok).map(Input::Whole).collect()
+        }
+        Form::Parts(_) => {
+            let reading = worker.parts.read(worker.queue(), &claimed.version, &input);
+            Box::pin(reading).await?.map_err(Obstacle::Declined)?
+        }
+    };
+    inputs.truncate(task.inputs() as usize);
+    if inputs.is_empty() {
+        return Err(Obstacle::Declined("its inputs are malformed".into()));
     }
-    let items = batch::unpack(&input).unwrap_or_default().into_iter();
-    let inputs = Vec::from_iter(items.map_while(Result::ok).take(task.inputs() as usize));
-    match inputs.is_empty() {
-        true => Err("the batch is malformed".into()),
-        false => Ok(inputs),
-    }
+    Ok(inputs)
 }

@@ -155,7 +155,7 @@ impl Scheduler {
                 Stage::Taking { assumes_room: true } if is_limited => {
                     self.release(id, "a submitter lacks room")
                 }
-                Stage::Won { until } if self.has_come(until) => {
+                Stage::Won { until } if self.is_due_or_wake_at(until) => {
                     self.release(id, "no slot has become free in time")
                 }
                 // A suspect must not share the blame for a crash with a task whose outcome is not recorded yet.
@@ -174,7 +174,7 @@ impl Scheduler {
                         "it may have got the same signal as its worker",
                     );
                 }
-                Stage::Failed { until } if self.has_come(until) => {
+                Stage::Failed { until } if self.is_due_or_wake_at(until) => {
                     self.set_stage(id, Stage::Recording);
                     self.emit(Effect::Record(id), "it has failed, and its worker lives on");
                 }

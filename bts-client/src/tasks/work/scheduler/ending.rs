@@ -43,7 +43,7 @@ impl Scheduler {
             Mode::Working if self.has_own_slots => self.look(),
             Mode::Working | Mode::Ended => {}
             _ if self.claims.is_empty() => self.enter(Mode::Ended, "it holds no claim"),
-            Mode::Stopping if self.has_come(self.grace_ends) => {
+            Mode::Stopping if self.is_due_or_wake_at(self.grace_ends) => {
                 self.enter(Mode::Stopped, "the grace period is over")
             }
             Mode::Finishing | Mode::Stopping | Mode::Stopped => {}
@@ -71,14 +71,14 @@ impl Scheduler {
             .settings
             .idle_timeout
             .map(|timeout| idle_since.saturating_add(timeout));
-        let (look, reason) = if idle_at.is_some_and(|time| self.has_come(time)) {
+        let (look, reason) = if idle_at.is_some_and(|time| self.is_due_or_wake_at(time)) {
             (Look::Claimable, "it has run no task for a while")
         } else if self.settings.until_empty {
             (Look::Unfinished, "it is to end with its queue")
         } else {
             return;
         };
-        if self.looking.current.is_none() && self.has_come(self.looking.next_at) {
+        if self.looking.current.is_none() && self.is_due_or_wake_at(self.looking.next_at) {
             self.looking.current = Some((look, idle_since));
             self.emit(Effect::Look(look), reason);
         }

@@ -48,7 +48,7 @@ pub(crate) struct Scheduler {
     has_own_slots: bool,
     /// The slots that wait for a task, the longest waiting first.
     free_slots: VecDeque<SlotId>,
-    claims: BTreeMap<ClaimId, Claim>,
+    claims: BTreeMap<ClaimId, ClaimState>,
     next_claim: u64,
     /// The task that runs alone, or is the next to do so.
     alone: Option<ClaimId>,
@@ -76,7 +76,7 @@ pub(crate) struct Report {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Claim {
+struct ClaimState {
     stage: Stage,
     won: Option<Won>,
     /// Whether the worker's health already reflects a failure of this task.
@@ -246,7 +246,7 @@ impl Scheduler {
     }
 
     /// Returns whether a time has come. Otherwise asks for a plan at this time.
-    fn has_come(&mut self, time: Time) -> bool {
+    fn is_due_or_wake_at(&mut self, time: Time) -> bool {
         if time > self.now {
             self.plan.wake_at = Some(self.plan.wake_at.map_or(time, |earlier| earlier.min(time)));
         }

@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 
 use super::events::{ClaimId, Effect, Mode, Search, Searched, Time};
 use super::room::SURVEY_EVERY;
-use super::{Claim, Scheduler, Stage};
+use super::{ClaimState, Scheduler, Stage};
 use crate::error::Error;
 
 /// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter. It pauses for this time, so that
@@ -25,7 +25,7 @@ impl Scheduler {
     /// Begins a search, unless one runs. Otherwise returns why the worker waits.
     pub(super) fn search(&mut self) -> Result<(), &'static str> {
         if self.ahead() > 0 {
-            self.has_come(self.pace.stale_at());
+            self.is_due_or_wake_at(self.pace.stale_at());
         }
         self.cancel_useless_search();
         if self.searching.current.is_some() {
@@ -37,7 +37,7 @@ impl Scheduler {
             return Err("it has enough tasks");
         }
         let (paused_until, reason) = self.searching.paused;
-        if !self.has_come(paused_until) {
+        if !self.is_due_or_wake_at(paused_until) {
             return Err(reason);
         }
         let (search, reason) = self.next_search(count)?;
@@ -135,7 +135,7 @@ impl Scheduler {
             let is_ahead = self.count(Stage::lacks_slot) >= self.usable_slots();
             let claim = ClaimId(self.next_claim);
             self.next_claim += 1;
-            let new = Claim {
+            let new = ClaimState {
                 stage: Stage::Taking { assumes_room },
                 won: None,
                 has_failed: false,

@@ -1,0 +1,147 @@
+//! The unordered map of an executor. One thread supplies the calls and reads their outcomes, but any thread may withdraw a call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_client::Field;
+use bts_client::tasks::{self, Batching, Cause, Tasks, Worker};
+use futures_util::FutureExt;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{sleep, timeout};
+
+use crate::call::{Call, Runtime};
+use crate::convert::Seconds;
+use crate::map::CHUNK;
+use crate::outcome::item;
+
+/// How long a question about the calls waits for the cluster.
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// Hashing a shorter part takes less time than regaining the GIL may.
+const SLOW_BYTES: usize = 1 << 20;
+
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Feed {
+    runtime: Runtime,
+    inputs: tasks::Feed<Field>,
+    /// `None` once it is closed.
+    map: Arc<Mutex<Option<tasks::Map<Field>>>>,
+    woken: Arc<Notify>,
+}
+
+/// A part of a call. One that many calls contain is copied and hashed only once.
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Part(tasks::Part);
+
+#[pymethods]
+impl Part {
+    #[new]
+    fn new(py: Python<'_>, bytes: PyBackedBytes) -> Self {
+        let new = || Self(tasks::Part::new(bytes.to_vec()));
+        if bytes.len() < SLOW_BYTES {
+            new()
+        } else {
+            py.detach(new)
+        }
+    }
+}
+
+impl Feed {
+    pub(crate) fn start(
+        runtime: Runtime,
+        tasks: &Tasks<Field, Field>,
+    ) -> Result<Self, bts_client::Error> {
+        let (inputs, map) = tasks.map_unordered()?;
+        Ok(Self {
+            runtime,
+            inputs,
+            map: Arc::new(Some(map).into()),
+            woken: Arc::default(),
+        })
+    }
+
+    /// Returns a worker that runs only these calls, unless a thread reads their outcomes already.
+    pub(crate) fn worker(&self, tasks: &Tasks<Field, Field>) -> Option<Worker<Field, Field>> {
+        Some(tasks.worker_for(self.map.try_lock().ok()?.as_ref()?))
+    }
+}
+
+#[pymethods]
+impl Feed {
+    /// Adds calls, each with the number of its series, if it may share a task. Returns their indexes.
+    fn send(&self, calls: Vec<(Vec<Bound<'_, Part>>, Option<u64>)>) -> Vec<u64> {
+        let send = |(parts, series): (Vec<Bound<'_, Part>>, Option<u64>)| {
+            let batching = series.map_or(Batching::Alone, Batching::Series);
+            let parts = parts.iter().map(|part| part.get().0.clone());
+            self.inputs.send_parts(parts.collect(), batching)
+        };
+        calls.into_iter().map(send).collect()
+    }
+
+    /// Waits for outcomes, for `wake`, for this time, or, if the caller `has_calls`, until the map needs some. The call returns the
+    /// outcomes with their indexes, and whether the map needs calls.
+    fn next(&self, has_calls: bool, time: Seconds) -> Call {
+        let map = Arc::clone(&self.map);
+        let inputs = self.inputs.clone();
+        let woken = Arc::clone(&self.woken);
+        self.runtime.call(async move {
+            let mut map = map.lock().await;
+            let map = map.as_mut().ok_or(bts_client::Error::Closed)?;
+            let mut next = tokio::select! {
+                biased;
+                first = map.next_outcome() => Some(first?.ok_or(bts_client::Error::Closed)?),
+                () = inputs.ready(), if has_calls => None,
+                () = woken.notified() => None,
+                () = sleep(time.0) => None,
+            };
+            let mut outcomes = Vec::new();
+            while let Some(outcome) = next {
+                outcomes.push((map.index(), item(outcome)));
+                next = (outcomes.len() < CHUNK)
+                    .then(|| map.arrived_outcome())
+                    .flatten();
+            }
+            Ok((outcomes, inputs.ready().now_or_never().is_some()))
+        })
+    }
+
+    fn wake(&self) {
+        self.woken.notify_one();
+    }
+
+    /// Begins to take back a call, unless a worker has it. The call returns whether this has succeeded in time.
+    fn withdraw(&self, index: u64) -> Call {
+        let withdrawing = self.inputs.withdraw(index);
+        let answer = async { Ok(timeout(ANSWER_TIME, withdrawing).await.unwrap_or(false)) };
+        self.runtime.call(answer)
+    }
+
+    /// The call returns whether a worker has this call, or has finished it.
+    fn has_begun(&self, index: u64) -> Call {
+        let asking = self.inputs.has_begun(index);
+        let answer = async { Ok(timeout(ANSWER_TIME, asking).await.unwrap_or(true)) };
+        self.runtime.call(answer)
+    }
+
+    /// The call returns why calls do not run: a sentence for each cause, and whether that is the lack of workers. It returns none if
+    /// the cluster does not answer within this time.
+    fn holdups(&self, time: Seconds) -> Call {
+        let map = Arc::clone(&self.map);
+        self.runtime.call(async move {
+            let asking = map.lock().await.as_ref().map(tasks::Map::holdups);
+            let asking = asking.ok_or(bts_client::Error::Closed)?;
+            let holdups = timeout(time.0, asking).await.ok().and_then(Result::ok);
+            let show = |holdup: tasks::Holdup| {
+                let lacks_workers = matches!(holdup.cause, Cause::NoWorker { .. });
+                (holdup.to_string(), lacks_workers)
+            };
+            Ok(Vec::from_iter(holdups.into_iter().flatten().map(show)))
+        })
+    }
+
+    /// The call waits a few seconds until the remaining tasks are removed.
+    fn close(&self) -> Call {
+        self.runtime.call(crate::map::close(Arc::clone(&self.map)))
+    }
+}

@@ -1,0 +1,145 @@
+//! The program's means to add inputs to a running map, and to take them back.
+
+use std::borrow::Borrow;
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex};
+
+use serde::Serialize;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::submitter::{Batching, Input};
+use crate::failed::Failed;
+use crate::mutex::lock;
+use crate::tasks::record::parts::PARTS_MAX;
+use crate::tasks::record::{FailureReason, Form};
+use crate::tasks::settings::Tasks;
+use crate::tasks::submit::parts::Part;
+use crate::tuple::Field;
+use crate::value::to_task_field;
+
+/// Adds inputs to a [`map_unordered`](Tasks::map_unordered), and takes them back. Cheap to clone. The inputs end when the last clone is
+/// dropped.
+///
+/// An input is named by its *index*: the number of inputs before it. Each input gets exactly one outcome in the [`Map`](super::Map), also
+/// one that is invalid or withdrawn. If the map ends, further inputs are ignored.
+#[derive(Debug)]
+pub struct Feed<T> {
+    /// The number of inputs so far. Its lock keeps their commands in order.
+    sent: Arc<Mutex<u64>>,
+    commands: mpsc::UnboundedSender<Command>,
+    demand: watch::Receiver<Option<u64>>,
+    is_checked: bool,
+    has_files: bool,
+    input: PhantomData<fn(T)>,
+}
+
+/// The driver's end of a [`Feed`].
+#[derive(Debug)]
+pub(super) struct Intake {
+    pub(super) commands: mpsc::UnboundedReceiver<Command>,
+    /// The index of the input that the submitter wants next, if it wants any.
+    pub(super) demand: watch::Sender<Option<u64>>,
+}
+
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "almost all commands are inputs")]
+pub(super) enum Command {
+    Send(Result<Input, Failed>),
+    Withdraw(u64, oneshot::Sender<bool>),
+    HasBegun(u64, oneshot::Sender<bool>),
+}
+
+impl<T> Feed<T> {
+    pub(super) fn new<R>(tasks: &Tasks<T, R>) -> (Self, Intake) {
+        let (sender, commands) = mpsc::unbounded_channel();
+        let (demand, receiver) = watch::channel(Some(0));
+        let feed = Self {
+            sent: Arc::default(),
+            commands: sender,
+            demand: receiver,
+            is_checked: tasks.check.is_some(),
+            has_files: tasks.queue.files.form() == Form::Files,
+            input: PhantomData,
+        };
+        (feed, Intake { commands, demand })
+    }
+
+    /// Waits until the map needs further inputs, or has ended. [`send`](Self::send) never waits, so call this before each input, or each
+    /// few hundred, to limit the memory.
+    pub async fn ready(&self) {
+        let has_read_all = |wanted: &Option<u64>| *wanted == Some(*lock(&self.sent));
+        let _ = self.demand.clone().wait_for(has_read_all).await;
+    }
+
+    /// Adds an input, and returns its index.
+    pub fn send(&self, input: impl Borrow<T>, batching: Batching) -> u64
+    where
+        T: Serialize,
+    {
+        let field = to_task_field::<T>(input.borrow(), self.is_checked);
+        self.add(field.map(Input::from), batching)
+    }
+
+    /// Adds an input that is bytes: these parts, one after the other. Returns its index. A batch has each different part once. A part of
+    /// at least 16 KiB is stored once for all inputs of the map that contain it, and workers cache it.
+    ///
+    /// The input fails as [invalid](FailureReason::Invalid) if the tasks are [checked](Tasks::checked), or have [files](Tasks::with_files).
+    pub fn send_parts(&self, mut parts: Vec<Part>, batching: Batching) -> u64 {
+        if self.is_checked || self.has_files {
+            let reason = "a task that is checked or has files cannot consist of parts";
+            return self.add(Err(reason.into()), batching);
+        }
+        if parts.len() > PARTS_MAX {
+            let rest = parts.split_off(PARTS_MAX - 1);
+            let rest = Vec::from_iter(rest.iter().map(Part::bytes));
+            parts.push(Part::new(rest.concat()));
+        }
+        let input = Input {
+            parts: Some(parts),
+            ..Field::from(false).into()
+        };
+        self.add(Ok(input), batching)
+    }
+
+    /// Takes back an input, unless a worker has its task. That begins at once, also if you drop the future.
+    ///
+    /// The future returns true if the input will not begin any more. Its outcome is then [`FailureReason::Cancelled`]. It returns false
+    /// if the input has ended, if a worker has its task, or if the map has ended. If that task is a batch that ends before the
+    /// input has begun, the input is cancelled nevertheless.
+    pub fn withdraw(&self, index: u64) -> impl Future<Output = bool> + Send + use<T> {
+        let (sender, answer) = oneshot::channel();
+        let _ = self.commands.send(Command::Withdraw(index, sender));
+        async { answer.await.unwrap_or(false) }
+    }
+
+    /// Returns false while an input waits for a worker, and otherwise true. This may cost a read.
+    pub fn has_begun(&self, index: u64) -> impl Future<Output = bool> + Send + use<T> {
+        let (sender, answer) = oneshot::channel();
+        let _ = self.commands.send(Command::HasBegun(index, sender));
+        async { answer.await.unwrap_or(true) }
+    }
+
+    fn add(&self, input: Result<Input, String>, batching: Batching) -> u64 {
+        let input = input.map(|input| Input { batching, ..input });
+        let mut sent = lock(&self.sent);
+        let _ = self.commands.send(Command::Send(input.map_err(invalid)));
+        *sent += 1;
+        *sent - 1
+    }
+}
+
+impl<T> Clone for Feed<T> {
+    fn clone(&self) -> Self {
+        Self {
+            sent: Arc::clone(&self.sent),
+            commands: self.commands.clone(),
+            demand: self.demand.clone(),
+            ..*self
+        }
+    }
+}
+
+/// Returns the outcome of an input that cannot be stored for this reason.
+pub(super) fn invalid(why: String) -> Failed {
+    Failed::new(FailureReason::Invalid, format!("invalid task: {why}"))
+}

@@ -1,0 +1,116 @@
+//! Inputs that the program no longer wants.
+//!
+//! One rule covers all places of such an input: it is never pushed again, and its task is removed unless a worker has it. The other
+//! inputs of that task are pushed again.
+
+use std::collections::VecDeque;
+
+use super::{Effect, Placed, Queued, Sent, Submitter, TaskNumber, Withdrawal};
+use crate::failed::Failed;
+use crate::tasks::found::failure;
+use crate::tasks::record::{CANCELLED, FailureReason};
+
+/// Where an input is.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Whereabouts {
+    /// No worker can have it yet.
+    Unsent,
+    /// Only the replicas know whether a worker has this task.
+    Queued(Queued),
+    /// A worker has had its task.
+    Begun,
+    Ended,
+}
+
+impl Submitter {
+    pub(crate) fn whereabouts(&self, position: u64) -> Whereabouts {
+        let Some(sent) = self.sent.values().find(|sent| sent.has(position)) else {
+            // A program that gives up often withdraws its last inputs first.
+            let singles = self.singles.iter().map(|(input, _)| input);
+            let mut waiting = self.unsent.iter().rev().chain(singles);
+            return if waiting.any(|(other, _)| *other == position) {
+                Whereabouts::Unsent
+            } else {
+                Whereabouts::Ended
+            };
+        };
+        match (&sent.queued, sent.withdrawal) {
+            (_, Withdrawal::TooLate) => Whereabouts::Begun,
+            (Some(task), _) => Whereabouts::Queued(task.clone()),
+            (None, _) => Whereabouts::Unsent,
+        }
+    }
+
+    pub(super) fn on_unwanted(&mut self, position: u64) {
+        let whereabouts = self.whereabouts(position);
+        if whereabouts != Whereabouts::Ended {
+            self.unwanted.insert(position);
+        }
+        if matches!(whereabouts, Whereabouts::Begun | Whereabouts::Ended) {
+            self.plan.not_withdrawn.push(position);
+        }
+    }
+
+    pub(super) fn on_withdrawn(&mut self, number: TaskNumber) {
+        let inputs = self.forget(number).inputs;
+        self.put_back(inputs);
+    }
+
+    pub(super) fn on_begun(&mut self, number: TaskNumber) {
+        let sent = self.sent.get_mut(&number).expect("it was being withdrawn");
+        sent.withdrawal = Withdrawal::TooLate;
+        self.uncollected.insert(sent.inputs[0].0, number);
+        let positions = sent.inputs.iter().map(|(position, _)| *position);
+        let unwanted = positions.filter(|position| self.unwanted.contains(position));
+        self.plan.not_withdrawn.extend(unwanted);
+    }
+
+    /// Ends the unwanted inputs that have no task, and tries to remove the tasks of the others.
+    pub(super) fn withdraw(&mut self) {
+        if self.unwanted.is_empty() {
+            return;
+        }
+        let is_unwanted = |(position, _): &Placed| self.unwanted.contains(position);
+        let mut inputs = extract(&mut self.unsent, is_unwanted);
+        let singles = extract(&mut self.singles, |(input, _)| is_unwanted(input));
+        inputs.extend(singles.into_iter().map(|(input, _)| input));
+        for input in inputs {
+            self.unwanted.remove(&input.0);
+            self.plan.withdrawn.push(input.0);
+            let cancelled = Failed::new(FailureReason::Cancelled, CANCELLED.into());
+            self.finish(input, failure(cancelled), None);
+        }
+        for (number, sent) in &mut self.sent {
+            if sent.withdrawal == Withdrawal::Untried
+                && let Some(task) = &sent.queued
+                && self.unwanted.range(sent.positions()).next().is_some()
+            {
+                sent.withdrawal = Withdrawal::UnderWay;
+                self.uncollected.remove(&sent.inputs[0].0);
+                let effect = Effect::Withdraw(*number, task.clone());
+                let reason = "the program no longer wants an input of it";
+                self.plan.effects.push((effect, reason));
+            }
+        }
+    }
+}
+
+impl Sent {
+    fn positions(&self) -> std::ops::Range<u64> {
+        let first = self.inputs.first().map_or(0, |(position, _)| *position);
+        first..first + self.inputs.len() as u64
+    }
+
+    fn has(&self, position: u64) -> bool {
+        self.positions().contains(&position)
+    }
+}
+
+fn extract<T>(items: &mut VecDeque<T>, is_chosen: impl Fn(&T) -> bool) -> VecDeque<T> {
+    if !items.iter().any(&is_chosen) {
+        return VecDeque::new();
+    }
+    let (chosen, others) = items.drain(..).partition(is_chosen);
+    *items = others;
+    chosen
+}

@@ -1,0 +1,274 @@
+//! The handle of a queue, and its settings. The modules above this one add its operations.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::ids::PublicKey;
+
+use super::checked::{self, Check};
+use super::found::Target;
+use super::handle::Handle;
+use super::record::{self, Terms};
+use super::store::Queue;
+use super::store::files::Files;
+use super::submit::Owner;
+use super::work::{self, Worker};
+use crate::access::millis;
+#[cfg(feature = "checked")]
+use crate::error::Error;
+use crate::space::Space;
+
+/// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](super).
+///
+/// Text, numbers, booleans and bytes are stored as such, everything else as JSON, in which bytes take about their own size. A value that JSON would change, such as a NaN in
+/// a struct, is an error. Wrap a `serde_json::Value` in a struct, because a reader could not tell its objects from its strings.
+/// Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the workers and readers.
+///
+/// A task carries the settings of the handle that pushed it. Those of the worker's handle apply where the task has none.
+#[derive(Debug)]
+pub struct Tasks<T, R> {
+    pub(super) queue: Queue,
+    /// The terms of new tasks.
+    pub(super) terms: Terms,
+    pub(super) owner: Option<Arc<Owner>>,
+    pub(super) check: Option<Check>,
+    /// Whether readers see only the checked tasks of this client.
+    pub(super) is_only_checked: bool,
+    /// The hash of the command that the workers run, and that `map` expects.
+    pub(super) command: Option<u32>,
+    types: PhantomData<fn(T) -> R>,
+}
+
+impl Space {
+    /// Returns a queue of tasks of type `T` with results of type `R`. You need not create it. See [`tasks`](crate::tasks).
+    pub fn tasks<T, R>(&self, name: &str) -> Tasks<T, R> {
+        Tasks {
+            queue: Queue::new(self, name),
+            terms: Terms::default(),
+            owner: None,
+            check: None,
+            is_only_checked: false,
+            command: None,
+            types: PhantomData,
+        }
+    }
+}
+
+impl<T, R> Tasks<T, R> {
+    /// Sets how often a task may fail before it fails permanently. The default is 3. Lost claims do not count.
+    #[must_use]
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.terms.limits.attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the delay after the first failed attempt. The default is 3 seconds. The delay doubles with each further failure, up to
+    /// an hour, and each delay is up to half longer at random.
+    #[must_use]
+    pub fn backoff(mut self, delay: Duration) -> Self {
+        self.terms.limits.backoff_ms = Some(millis(delay));
+        self
+    }
+
+    /// Sets how long an attempt may take before it fails. By default, there is no limit. If both the task and its worker have a
+    /// limit, the shorter one applies.
+    #[must_use]
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.terms.limits.time_limit_ms = Some(millis(limit));
+        self
+    }
+
+    /// Sets how long finished tasks stay. No worker drops them earlier: if they fill the room that it has for their submitter, it
+    /// leaves this submitter's other tasks waiting. With zero, a task that succeeds disappears at once.
+    ///
+    /// By default, and for failures with zero, tasks stay for 24 hours, or until there are [too many](Worker::results_max).
+    #[must_use]
+    pub fn keep_results(mut self, time: Duration) -> Self {
+        self.terms.limits.keep_ms = Some(millis(time));
+        self
+    }
+
+    /// Marks new tasks as lines without their line feeds. `bts tasks work` adds the line feed when it writes such a task to the
+    /// standard input of its program. Other workers get the task unchanged.
+    #[must_use]
+    pub fn lines(mut self) -> Self {
+        self.terms.is_line = true;
+        self
+    }
+
+    /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh [directory](super::Attempt::directory) with the
+    /// files, and whoever reads a result through this handle saves the returned ones. The files go when their tasks go.
+    ///
+    /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trusting), unless it accepts
+    /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can reach nothing outside the task's directory.
+    /// The [size limit](Space::with_size_limit) applies to the files of one task together. [`map`](Self::map) makes no batches.
+    ///
+    /// ```
+    /// use bts_client::tasks::{Attempt, Files};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// # let here = tempfile::tempdir()?;
+    /// # let here = here.path();
+    /// let shouts = space.tasks::<String, ()>("shouts");
+    /// tokio::spawn(shouts.worker().run_blocking(|name, attempt: Attempt| {
+    ///     let directory = attempt.directory().ok_or(std::io::ErrorKind::NotFound)?;
+    ///     let text = std::fs::read_to_string(directory.join("letter"))?;
+    ///     std::fs::write(directory.join("loud"), format!("{name}: {}", text.to_uppercase()))
+    /// }));
+    ///
+    /// std::fs::write(here.join("letter"), "hello")?;
+    /// let shouts = shouts.with_files(Files::default().within(here).sending("letter").returning("loud"));
+    /// shouts.push("ann".to_owned()).await?.wait().await?;
+    /// assert_eq!(std::fs::read_to_string(here.join("loud"))?, "ann: HELLO");
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_files(mut self, files: Files) -> Self {
+        self.queue.files = Arc::new(files);
+        self
+    }
+
+    /// Names the code that the workers of this handle run, for example by a command line or a version. Other clients see only a short
+    /// hash. This detects mistakes, but a malicious worker can lie.
+    ///
+    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers with another one, or with none, decline its
+    /// tasks. Other maps, and checked jobs, only [report](super::Map::unexpected_worker) such a worker.
+    #[must_use]
+    pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
+        self.command = Some(record::hash_of(command));
+        self
+    }
+
+    /// Sets the timeout of this handle, like [`Space::with_timeout`].
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.queue.space = self.queue.space.with_timeout(timeout);
+        self
+    }
+
+    /// Returns a handle that accepts only tasks and results that these clients or its own client key have signed. All handles sign
+    /// their tasks, but only such a handle signs its results. So workers can choose whom they serve, but a submitter who calls this
+    /// needs workers that call it too.
+    ///
+    /// Its workers decline all other tasks. A result counts as a failure unless both it and its task have such a signature, and
+    /// [`results`](Self::results) omits foreign tasks. A signature holds only for one push, and only while the cluster admits
+    /// its signer.
+    /// The dependencies of this handle's tasks count as done only with a result that this handle would accept.
+    ///
+    /// Other clients of the space can still read, delay, cancel and remove a task, forge its errors, and let it run again. An
+    /// [owned](Self::owned) task cannot run again once its owner has been gone for a few seconds. Because its owner waits for it,
+    /// such a task fails when all workers of the queue have declined it.
+    #[must_use]
+    pub fn trusting(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
+        self.queue.trusted = Some(clients.into_iter().chain([self.queue.me()]).collect());
+        self.terms.is_trusting = true;
+        self
+    }
+
+    /// Returns a handle whose tasks, also those of [`map`](Self::map), run once for each of several owners. An *owner* is a client
+    /// key, which may run any number of ordinary workers. A task succeeds when enough owners deliver equal results. It fails as
+    /// *disputed* when that has become impossible, or at its deadline.
+    ///
+    /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer owners collude than must agree.
+    /// Only this client key can read results, and learn from the [`Verdict`](super::Verdict) who agrees. So a task ends only when a client with this
+    /// key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a
+    /// cheat can get their result by pushing the same input.
+    ///
+    /// Fails with [`Error::Invalid`] if an owner is named twice, or if less than a majority has to agree.
+    ///
+    /// ```
+    /// use bts_client::tasks::Check;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = bts_cluster::Cluster::start_with_faulty(4, 1, &["alice", "paris", "oslo", "lima"])?;
+    /// # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
+    /// # let (alice, paris, oslo, lima) = (connect("alice").await?, connect("paris").await?, connect("oslo").await?, connect("lima").await?);
+    /// for (owner, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {
+    ///     let squares = owner.space("default")?.tasks::<u64, u64>("squares");
+    ///     let worker = squares.trusting([alice.public_key()]).worker();
+    ///     tokio::spawn(worker.run(move |number, _| async move { number * number + error }));
+    /// }
+    /// let owners = [&paris, &oslo, &lima].map(|it| it.public_key());
+    /// let squares = alice.space("default")?.tasks::<u64, u64>("squares").checked(Check::by(owners))?;
+    /// let ended = squares.push(7).await?.ended().await?;
+    /// assert_eq!(ended.result?, 49);
+    ///
+    /// let receipt = ended.verdict.and_then(|it| it.receipt).expect("the task has succeeded");
+    /// receipt.verify(&owners, None, &7, &49)?;
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "checked")]
+    pub fn checked(mut self, check: Check) -> Result<Self, Error> {
+        check.threshold().map_err(Error::invalid("check"))?;
+        self.check = Some(check);
+        Ok(self.only_checked())
+    }
+
+    /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and [`follow`](Self::follow) ignore ordinary tasks, which
+    /// any client can push with any id and result. A [checked](Self::checked) handle does so too.
+    #[must_use]
+    pub fn only_checked(mut self) -> Self {
+        self.is_only_checked = true;
+        self
+    }
+
+    /// Returns the name of the queue.
+    pub fn name(&self) -> &str {
+        &self.queue.name
+    }
+
+    /// Returns a handle for the task with this id, without checking that it exists.
+    pub fn task(&self, id: impl Into<String>) -> Handle<R> {
+        let target = match self.is_only_checked {
+            true => Target::AnyChecked,
+            false => Target::Any,
+        };
+        Handle::new(&self.queue, id.into(), target)
+    }
+
+    /// Returns a worker for this queue, with the settings of this handle.
+    pub fn worker(&self) -> Worker<T, R> {
+        self.worker_in(work::Scope::All)
+    }
+
+    pub(super) fn worker_in(&self, scope: work::Scope) -> Worker<T, R> {
+        let mut queue = self.queue.without_timeout();
+        // Another client may have begun an ordinary job, whose submitter and inputs the worker compares instead.
+        let trusts_only_itself = match scope {
+            work::Scope::All => false,
+            work::Scope::Owner(_) => true,
+            work::Scope::Job { .. } => self.check.is_some(),
+        };
+        if trusts_only_itself {
+            queue.trusted = Some([queue.me()].into());
+        }
+        Worker::new(work::Setup {
+            queue,
+            limits: self.terms.limits,
+            command: self.command,
+            scope,
+            runs: &checked::CheckedRuns,
+        })
+    }
+
+    /// Returns the same handle for other types.
+    pub(super) fn cast<U, S>(&self) -> Tasks<U, S> {
+        Tasks {
+            queue: self.queue.clone(),
+            terms: self.terms.clone(),
+            owner: self.owner.clone(),
+            check: self.check.clone(),
+            is_only_checked: self.is_only_checked,
+            command: self.command,
+            types: PhantomData,
+        }
+    }
+}
+
+impl<T, R> Clone for Tasks<T, R> {
+    fn clone(&self) -> Self {
+        self.cast()
+    }
+}
