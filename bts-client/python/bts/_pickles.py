@@ -110,7 +110,7 @@ class Series:
             raise copy.error
         # The arguments may need modules that the iterables have imported.
         if self._imports != (imports := _modules.latest_import()):
-            self._head = [_native.Part(data) for data in self._calls.head((self._function, (), {}), self._began)]
+            self._head = [_native.Part(data) for data in _join_short(self._calls.head((self._function, (), {}), self._began))]
             self._imports = imports
         parts, new_bytes = self._head.copy(), 0
         for part in copy.parts:

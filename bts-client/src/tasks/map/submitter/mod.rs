@@ -33,6 +33,8 @@ use memory::Memory;
 
 /// Number of inputs that are read at once.
 pub(super) const CHUNK: usize = 1024;
+/// A map reads no further input while this many wait for their push.
+const UNSENT_MAX: usize = 64 * CHUNK;
 /// A map reads no further input while it holds this many bytes of inputs and results.
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// A job pushes, collects and removes this many tasks at a time.
@@ -179,7 +181,9 @@ impl Submitter {
         let has_idle_slot = self.unsent.is_empty() && self.sent.len() <= self.slots;
         let may_exceed = has_idle_slot && self.outputs.is_empty();
         let has_room = self.memory.bytes < HELD_BYTES_MAX || may_exceed;
-        (!self.has_all_inputs && self.unsent.len() < CHUNK && has_room).then_some(self.read)
+        // With fewer unsent inputs than two batches for each slot, it would seem that the end is near, and batches would shrink.
+        let enough = (2 * self.slots.saturating_mul(self.batch_size)).clamp(CHUNK, UNSENT_MAX);
+        (!self.has_all_inputs && self.unsent.len() < enough && has_room).then_some(self.read)
     }
 
     /// Returns whether a job needs this process no longer.

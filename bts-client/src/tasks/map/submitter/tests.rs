@@ -270,6 +270,18 @@ fn submitter_can_pass_outputs_as_they_come() {
 }
 
 #[test]
+fn submitter_reads_enough_inputs_for_whole_batches() {
+    let mut submitter = fed([]);
+    submitter.batch_size = 500;
+    submitter.handle(0, Event::Slots(10));
+    while let Some(position) = submitter.wanted_input() {
+        submitter.handle(0, Event::Input(Ok(Field::from(position).into())));
+    }
+    let tasks = settle(&mut submitter);
+    assert!(tasks[..10].iter().all(|(_, task)| task.inputs() == 500));
+}
+
+#[test]
 fn submitter_forms_batches_only_within_a_series() {
     use Batching::{Alone, Series};
     let input = |batching| Input {
