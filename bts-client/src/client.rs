@@ -86,6 +86,8 @@ pub(crate) struct Shared {
     pub(crate) unreadable: Memo<(Suspect, Limit, Option<[u8; 32]>), ()>,
     /// For the hash of each topic of a warning about tasks, the greatest number that the user has been told.
     pub(crate) warned: Memo<[u8; 32], u64>,
+    /// The hashes of the signatures of tasks that this client has made or verified, each with what it signs.
+    pub(crate) signatures: Arc<Memo<[u8; 32], ()>>,
     pub(crate) transfers: Transfers,
 }
 
@@ -235,6 +237,7 @@ impl Client {
             next_place: AtomicU64::new(0),
             unreadable: Memo::new(),
             warned: Memo::new(),
+            signatures: Arc::new(Memo::new()),
             transfers: Transfers::default(),
         });
         Ok((Self { shared }, driving))

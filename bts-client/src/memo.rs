@@ -1,4 +1,4 @@
-//! A cache of answers that would cost round trips to get again.
+//! A cache of answers that would cost round trips or much computing to get again.
 
 use std::collections::HashMap;
 use std::hash::Hash;

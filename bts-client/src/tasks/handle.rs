@@ -13,8 +13,9 @@ use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
 use super::logs::{self, LogPart};
 use super::record::TaskState;
+use super::record::tuple::Phase;
 use super::store::Queue;
-use super::submit::Owner;
+use super::submit::{self, Owner};
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
@@ -35,7 +36,8 @@ pub struct Handle<R> {
     queue: Queue,
     id: String,
     pub(super) target: Target,
-    pub(super) is_new: bool,
+    /// The phase in which the task will end, if the push that returned this handle has added it.
+    pub(super) pushed: Option<Phase>,
     pub(super) owner: Weak<Owner>,
     /// What the last wait has seen. It saves the read before a removal.
     finished: Mutex<Option<Removable>>,
@@ -56,7 +58,7 @@ impl<R> Handle<R> {
             queue: queue.clone(),
             id,
             target,
-            is_new: false,
+            pushed: None,
             owner: Weak::new(),
             finished: Mutex::default(),
             result: PhantomData,
@@ -77,7 +79,7 @@ impl<R> Handle<R> {
 
     /// Returns whether the push that returned this handle added the task. Otherwise a task with this id existed already.
     pub fn is_new(&self) -> bool {
-        self.is_new
+        self.pushed.is_some()
     }
 
     /// Waits until the task has finished, and returns its result. The result stays in the queue.
@@ -136,7 +138,14 @@ impl<R> Handle<R> {
             queue.space.entries.timeout = Timeout::Total(total.max(READ_TIME));
             after = total;
         }
-        let mut found = self.target.find(&queue, &self.id).await?;
+        let mut found = match (&self.target, self.pushed) {
+            // Most new tasks are unfinished, so a first read would only cost a round trip.
+            (Target::Ordinary(entry), Some(phase)) if after == Duration::MAX => {
+                let ended = submit::until_ended(&queue, entry, phase).await?;
+                ended.map(Found::from)
+            }
+            (target, _) => target.find(&queue, &self.id).await?,
+        };
         found.iter().try_for_each(|it| it.check_submitter(&queue))?;
         if let Some(open) = found.take_if(|it| !it.state().is_finished()) {
             let left = CallState::current().left_of(after);

@@ -315,7 +315,7 @@ impl<T, R> Tasks<T, R> {
 
     fn new_handle(&self, id: String, target: Target) -> Handle<R> {
         let mut handle = Handle::new(&self.queue, id, target);
-        handle.is_new = true;
+        handle.pushed = Some(self.terms.last_phase());
         handle.owner = self.owner.as_ref().map(Arc::downgrade).unwrap_or_default();
         handle
     }

@@ -7,8 +7,6 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, BoxFuture, OptionFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use tokio::sync::mpsc::{self, Permit};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -69,10 +67,9 @@ impl Driver {
         tasks.queue = tasks.queue.without_timeout();
         let mut template = tasks.new_task(false.into());
         template.terms.form = tasks.queue.files.form();
-        let random = StdRng::seed_from_u64(host::random());
         Self {
             tasks,
-            submitter: Submitter::new(lifetime, order, template, random),
+            submitter: Submitter::new(lifetime, order, template, host::rng()),
             news,
             intake: None,
             requests: FuturesUnordered::new(),

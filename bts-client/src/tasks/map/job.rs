@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::driver::Driver;
 use super::plan::{self, Course, Likeness, LocalFiles, Older, Planned, Run};
 use super::requests::ID_HASH_BYTES;
-use super::results::{COUNT_EVERY, Map, News, Port};
+use super::results::{Map, News, Port, pause_between_counts};
 use super::submitter::{Event, Input, Lifetime, Order, Queued};
 use crate::access::millis;
 use crate::calls;
@@ -36,7 +36,7 @@ use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{FailureReason, Fingerprint, Form, Group, Recipe, TaskState, check_id};
 use crate::tasks::settings::Tasks;
-use crate::tasks::store::{Queue, Stored, recheck_after};
+use crate::tasks::store::{Queue, Stored};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
@@ -387,7 +387,7 @@ async fn keep_counting(
             let failed = job.count(TaskState::Failed) + job.count(TaskState::Cancelled);
             news.raise_progress(done, failed);
         }
-        let pause = COUNT_EVERY.max(recheck_after(started.elapsed()) / 4);
+        let pause = pause_between_counts(started.elapsed());
         sleep(pause.max(COUNTING_DIVISOR * began.elapsed())).await;
     }
 }

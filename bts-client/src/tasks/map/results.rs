@@ -34,7 +34,7 @@ const RESULTS_MAX: usize = 1024;
 /// A worker counts with at most this many slots.
 const SLOTS_MAX: usize = 4096;
 /// The slots are counted at most this often.
-pub(super) const COUNT_EVERY: Duration = Duration::from_secs(2);
+const COUNT_EVERY: Duration = Duration::from_secs(2);
 
 /// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the order of the inputs, unless the map is
 /// [unordered](crate::tasks::Tasks::map_unordered). Dropping it removes the tasks in the background, unless they belong to a job.
@@ -286,11 +286,13 @@ impl News {
         if lock(&self.progress).slots.replace(slots) != Some(slots) {
             *same_since = Instant::now();
         }
-        Ok((
-            slots,
-            COUNT_EVERY.max(recheck_after(same_since.elapsed()) / 4),
-        ))
+        Ok((slots, pause_between_counts(same_since.elapsed())))
     }
+}
+
+/// The longer a map has waited, the less often it counts.
+pub(super) fn pause_between_counts(waited: Duration) -> Duration {
+    COUNT_EVERY.max(recheck_after(waited) / 4)
 }
 
 pub(super) fn removed() -> Failed {

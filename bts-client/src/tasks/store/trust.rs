@@ -5,6 +5,8 @@
 //! Every other tuple is [junk](super::junk). Neither half suffices: any client can copy a signature into a new entry, and can swap a
 //! tuple that another client has created. An entry holds only one push, so no copy of a task is ever a task.
 
+use std::sync::Arc;
+
 use bts_core::client::Draft;
 use bts_core::codec;
 use bts_core::content::NewTuple;
@@ -80,7 +82,13 @@ impl Queue {
             return Err(Junk::Malformed);
         }
         let decided = self.decided_by(&task);
-        decided.verify(entry, Signed::Task, &task.signature)?;
+        // All versions of a task have the same signature.
+        let known = &self.entries().shared.signatures;
+        let key = hash(&(decided.in_entry(entry), &task.signature));
+        if known.get(&key).is_none() {
+            decided.verify(entry, Signed::Task, &task.signature)?;
+            known.set(key, ());
+        }
         Ok(task)
     }
 
@@ -95,6 +103,7 @@ impl Queue {
         let decided = self.decided_by(&task);
         let key = self.signing_key();
         let submitter = self.me();
+        let known = Arc::clone(&self.entries().shared.signatures);
         let now = now_ms();
         let content = move |task: &Task| {
             let storage = Storage {
@@ -108,7 +117,9 @@ impl Queue {
         Draft {
             unfinished: content(&task),
             finish: Box::new(move |entry| {
-                task.signature = decided.in_entry(entry).sign(&key, Signed::Task);
+                let digest = decided.in_entry(entry);
+                task.signature = digest.sign(&key, Signed::Task);
+                known.set(hash(&(digest, &task.signature)), ());
                 content(&task)
             }),
         }
