@@ -11,6 +11,7 @@ REPLACEMENTS = {
     r"\basync (def|with)\b": r"\1",
     r"\bawait (?!it first)": "",
     r"__a(enter|exit|next)__": r"__\1__",
+    r"AsyncIterator, (?=Callable)": "",
     r"Async(Iterat)": r"\1",
     r"wait_async": "wait",
     r"\n\n\n(?= )": "\n\n",

@@ -14,7 +14,7 @@ pub struct Failed {
     pub reason: FailureReason,
     /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
     pub errors: Vec<String>,
-    /// The result that the task has delivered, if it has failed only because of [`FailureReason::FileExists`].
+    /// What the last attempt has [left](crate::tasks::Attempt::keep_output). With [`FailureReason::FileExists`], the whole result.
     pub output: Option<Box<Field>>,
 }
 
@@ -43,7 +43,7 @@ pub enum FailureReason {
     Invalid,
     /// A client has removed it while a `map` waited for it.
     Removed,
-    /// It is done, but a file of the user has the name of a returned one. The returned file was saved beside it.
+    /// It is done, but a file of the user, or of another task, has the name of a returned one. The returned file was saved beside it.
     FileExists,
 }
 
@@ -57,6 +57,13 @@ impl Failed {
             reason,
             errors,
             output: None,
+        }
+    }
+
+    pub(crate) fn file_exists(why: String, result: Field) -> Self {
+        Self {
+            output: Some(Box::new(result)),
+            ..Self::new(FailureReason::FileExists, why)
         }
     }
 

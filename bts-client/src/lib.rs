@@ -79,6 +79,8 @@ mod large;
 mod lease;
 mod memo;
 mod mutex;
+#[cfg(any(feature = "admin", feature = "tasks"))]
+mod scratch;
 #[cfg(feature = "seal")]
 pub mod seal;
 mod space;

@@ -16,7 +16,7 @@ from ._checked import verify
 from ._child import Attempt, Declined, GiveUp, RetryAfter, current_attempt
 from ._executor import Executor
 from ._tasks import Tasks
-from ._values import Field, Finished, KeyInfo, LockInfo, LogPart, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Verdict, Versioned, Vote, Worked, WorkerInfo
+from ._values import Field, Finished, JobPlan, KeyInfo, LockInfo, LogPart, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Verdict, Versioned, Vote, Worked, WorkerInfo
 from ._workers import Stopper
 from .errors import (
     ClosedError,
@@ -41,5 +41,5 @@ __all__ = [
     "Lease", "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Progress", "Queue",
     "QueueInfo", "RefusedError", "Space", "SealingKey", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
     "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_attempt",
-    "KeyInfo", "LockInfo", "LogPart", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter",
+    "KeyInfo", "LockInfo", "LogPart", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter", "JobPlan",
 ]  # fmt: skip

@@ -50,11 +50,12 @@ class Tasks:
         workers: Iterable[str] | None = None,
         agree: int | None = None,
         deadline: float | None = None,
+        command: str | None = None,
     ) -> None:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
         self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
-        self._settings |= _check(workers, agree, deadline)
+        self._settings |= _check(workers, agree, deadline) | _given(command=command)
         self._options: dict[str, Any] = {}
         self._registry = Registry()
 
@@ -117,15 +118,15 @@ class Tasks:
         return self.queue(client).push_all([_functions.task_of(name, items(args), {}) for args in arguments], **self._options)
 
     @overload
-    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, return_exceptions: bool = False) -> _blocking.Map: ...
+    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> _blocking.Map: ...
     @overload
-    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, return_exceptions: bool = False) -> aio.Map: ...
-    def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, return_exceptions: bool = False) -> Any:
+    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> aio.Map: ...
+    def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> Any:
         """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`."""
         if not iterables or self._options:
             raise TypeError(f"map cannot use {', '.join(self._options)}: use push_all" if iterables else "map needs an iterable")
         calls = map(_functions.tasks_of(self._registry.name_of(function)), zip(*iterables))
-        return self.queue(client).map(calls, job=job, return_exceptions=return_exceptions)
+        return self.queue(client).map(calls, job=job, keep_done=keep_done, force=force, return_exceptions=return_exceptions)
 
     @overload
     def task(self, client: _blocking.Client, id: str) -> _blocking.Handle: ...

@@ -108,6 +108,29 @@ class Progress(NamedTuple):
     failed: int
 
 
+class JobPlan(NamedTuple):
+    """What a run of a job does with its inputs. Each input counts once."""
+
+    done: int
+    """Their results are reused."""
+    kept: int
+    """Their results are out of date, but reused because of `keep_done`."""
+    unfinished: int
+    """An earlier run has pushed them."""
+    new: int
+    changed_command: int
+    changed_files: int
+    failed: int
+    forced: int
+    """With the four before, these are the inputs that run, by their reasons."""
+    skipped: int
+    """They have no result, and do not run: they were cancelled or disputed, or only another host or client can push them."""
+
+
+def plan_of(native: str) -> JobPlan:
+    return JobPlan(**json.loads(native))
+
+
 class SpaceInfo(NamedTuple):
     """The size of a space. `keys` includes deleted keys, locks and the values of logs."""
 

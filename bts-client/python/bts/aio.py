@@ -17,7 +17,7 @@ import asyncio  # asyncio only
 import os
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from collections.abc import Generator  # asyncio only
 from typing import Any, BinaryIO, Literal, TypeVar, cast
 
@@ -25,7 +25,7 @@ from . import _calls, _native
 from ._calls import wait_async
 from ._checked import FilePath, file_names
 from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Verdict, Versioned, Worked, WorkerInfo, queue_info, verdict_of
-from ._values import KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items
+from ._values import JobPlan, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items, plan_of
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, MissedEventsError
 
@@ -223,7 +223,10 @@ class Space:
         files: Iterable[FilePath] = (),
         returns: Iterable[FilePath] = (),
         directory: FilePath = ".",
+        results: FilePath | None = None,
         overwrite: bool = False,
+        command: str | None = None,
+        program: FilePath | None = None,
     ) -> Queue:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
@@ -238,19 +241,24 @@ class Space:
         workers: push checked tasks. Each of these clients runs each task, and only this client can read their results.
         agree: how many of the `workers` must deliver equal results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
-        files: the files that each task brings into its `Attempt.directory`. Each is a relative path, in which the task replaces ``{}``.
-        returns: the files that each task must create there. Reading the result saves them under the same names. A push or
-            a map first reads all its inputs, and raises `MalformedError` if two tasks would return the same file.
+        files: the files and directories that each task brings into its `Attempt.directory`. Each is a relative path, in which the task
+            replaces ``{}``, or a part of it replaces ``{.}``, ``{/}``, ``{//}`` or ``{/.}``, as in GNU parallel.
+        returns: those that each task must create there, perhaps with wildcards. Reading the result saves them under the same names. A
+            push or a map first reads all its inputs, and raises `MalformedError` if two tasks would return the same file.
         directory: where these names begin on this machine.
+        results: give each task a directory in this one instead, like ``bts tasks map --results``.
         overwrite: let returned files replace any file. Otherwise they replace only those that BTS has saved or their task has brought,
             and that are unchanged since. Beside any other file they are saved as ``NAME.bts-new``, and the result raises `TaskError`.
+        command: names the code of the workers, for example by a version. A job reuses only the results of this code, and only workers
+            with the same setting run its tasks.
+        program: a file whose bytes count as a part of `command`.
         """
         at_least(1, attempts=attempts, agree=agree)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
         if workers is not None or agree or deadline:
             native = native.checked(items(workers or [], is_ordered=False), agree, deadline)
-        return Queue(native.with_files(file_names(files, returns, directory), overwrite))
+        return Queue(native.with_command(command, program).with_files(file_names(files, returns, directory), results, overwrite))
 
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name."""
@@ -401,17 +409,34 @@ class Queue:
         pushed = await wait_async(self._native.push_all(batch, id, delay, priority, dependencies))
         return [Handle(self, it) for it in pushed]
 
-    def map(self, inputs: Iterable[Field], *, job: str | None = None, return_exceptions: bool = False) -> Map:
+    def map(self, inputs: Iterable[Field], *, job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> Map:
         """Run a task for each input, and iterate over the results in the order of the inputs.
 
         For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
 
         job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
-            A later call with this name runs only the inputs that are new, have failed, or have other files. It cannot notice that the
-            workers' function has changed: choose another name then. ``CLIENT/NAME`` collects the job of another client. Results stay
-            for a week, unless `keep_results` says otherwise.
+            A later call with this name runs only the inputs that are new, have failed, or have other files or another `command`.
+            Without that setting, it cannot notice that the workers' function has changed. Results stay for a week after their latest
+            use, unless `keep_results` says otherwise.
+        keep_done: reuse all results of the job, whatever has changed.
+        force: run all inputs of the job again.
         """
-        return Map(self, inputs, job, return_exceptions)._begin()
+        inputs = _iterator(inputs)
+        if job is None and (keep_done or force):
+            raise ValueError("keep_done and force need a job")
+        plan = None if job is None else lambda: self._native.plan_job(job, list(inputs), keep_done, force)
+        return Map(self, inputs, plan, return_exceptions)._begin()
+
+    async def plan(self, inputs: Iterable[Field], *, job: str, keep_done: bool = False, force: bool = False) -> JobPlan:
+        """Return how many inputs `map` would reuse and run. Change nothing."""
+        return plan_of((await wait_async(self._native.plan_job(job, list(_iterator(inputs)), keep_done, force))).plan)
+
+    def collect(self, job: str, *, return_exceptions: bool = False) -> Map:
+        """Iterate over the results of the latest run of this client's job, or of ``CLIENT/NAME``, without its inputs. Change nothing.
+
+        Raise `MalformedError` if there is no such job, or if its latest run was interrupted before it had pushed all its inputs.
+        """
+        return Map(self, iter(()), lambda: self._native.plan_job(job, None, False, False), return_exceptions)._begin()
 
     async def remove_job(self, job: str) -> int:
         """Remove the tasks and results of this client's job, or of ``CLIENT/NAME``, and return their number. Workers stop the running tasks."""
@@ -554,6 +579,12 @@ class Handle:
         return f"<task {self.id}>"
 
 
+def _iterator(inputs: Iterable[Field]) -> Iterator[Field]:
+    if isinstance(inputs, (str, bytes)):
+        raise TypeError(f"expected a list or tuple, or another iterable, not {type(inputs).__name__}")
+    return iter(inputs)
+
+
 class Map(AsyncIterator[Any]):
     """The results of `Queue.map`. While you read them, the map reads inputs, as fast as the workers need them, and packs short ones into batches.
 
@@ -565,14 +596,14 @@ class Map(AsyncIterator[Any]):
     """How far the map was at the latest read. Inputs finish in any order."""
     verdict: Verdict | None = None
     """Who agrees on the latest result, if the tasks are checked."""
+    plan: JobPlan | None = None
+    """How many inputs a job reuses and runs, once the map has started."""
 
-    def __init__(self, queue: Queue, inputs: Iterable[Field], job: str | None, return_exceptions: bool) -> None:
-        if isinstance(inputs, (str, bytes)):
-            raise TypeError(f"expected a list or tuple, or another iterable, not {type(inputs).__name__}")
+    def __init__(self, queue: Queue, inputs: Iterator[Field], plan_job: Callable[[], _native.Call] | None, return_exceptions: bool) -> None:
         self._queue: _native.Queue | None = queue._native
         self._native: _native.Map | None = None
-        self._job = job
-        self._inputs, self._decode, self._returns_exceptions = iter(inputs), queue._codec.result, return_exceptions
+        self._plan_job = plan_job
+        self._inputs, self._decode, self._returns_exceptions = inputs, queue._codec.result, return_exceptions
         self._results: deque[Any] = deque()
         self._verdicts: dict[int, str] = {}
         self._position = -1
@@ -612,8 +643,9 @@ class Map(AsyncIterator[Any]):
 
     async def _start(self) -> Map:
         if self._queue:
-            starting = self._queue.map() if self._job is None else self._queue.map_job(self._job, list(self._inputs))
-            self._native = await wait_async(starting)
+            job = await wait_async(self._plan_job()) if self._plan_job else None
+            self.plan = job and plan_of(job.plan)
+            self._native = await wait_async(job.start() if job else self._queue.map())
             self._queue = None
         return self
 

@@ -85,7 +85,7 @@ class TaskError(Error):
     errors: Sequence[str] = ()
     """The errors of the last ten attempts, the latest last. Long ones lack their middle."""
     output: object = None
-    """With "file_exists", the result that the task has delivered."""
+    """The end of the standard output of a program that has failed. With "file_exists", the whole result of the task."""
 
 
 class TaskGoneError(Error, LookupError):

@@ -35,7 +35,7 @@ mod _native {
         command, default_settings,
         feed::{Feed, Part},
         keys::{Keys, Lease, Log},
-        map::Map,
+        map::{Job, Map},
         pool::{Death, Vacancy, Worker},
         processors,
         space::{SealingKey, Space, connect},
@@ -63,5 +63,5 @@ fn default_settings() -> OsString {
 /// Returns the number of processors that this process may use.
 #[pyfunction]
 fn processors() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
+    bts_client::tasks::default_slots()
 }

@@ -26,6 +26,16 @@ pub(crate) struct Map {
     inputs: Mutex<Option<mpsc::Sender<Vec<Value>>>>,
 }
 
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Job {
+    runtime: Runtime,
+    /// The fields of `bts.JobPlan`, as JSON.
+    #[pyo3(get)]
+    plan: String,
+    /// `None` once it has started.
+    job: Mutex<Option<tasks::Job<Field>>>,
+}
+
 impl Map {
     pub(crate) async fn start(runtime: Runtime, tasks: Tasks<Field, Field>) -> Result<Self, Error> {
         let (sender, mut chunks) = mpsc::channel::<Vec<Value>>(1);
@@ -38,13 +48,32 @@ impl Map {
         })
     }
 
-    /// A job has all its inputs already.
-    pub(crate) fn of_job(runtime: Runtime, map: tasks::Map<Field>) -> Self {
+}
+
+impl Job {
+    pub(crate) fn new(runtime: Runtime, job: tasks::Job<Field>) -> Self {
         Self {
             runtime,
-            map: Arc::new(Some(map).into()),
-            inputs: None.into(),
+            plan: serde_json::json!(job.plan()).to_string(),
+            job: Some(job).into(),
         }
+    }
+}
+
+#[pymethods]
+impl Job {
+    /// The call returns the map, which has all its inputs already.
+    fn start(&self) -> Call {
+        let job = lock(&self.job).take();
+        let runtime = self.runtime;
+        runtime.call(async move {
+            let map = job.ok_or(Error::Closed)?.start().await?;
+            Ok(Map {
+                runtime,
+                map: Arc::new(Some(map).into()),
+                inputs: None.into(),
+            })
+        })
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, StateCounts, TaskInfo,
+    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, Reuse, StateCounts, TaskInfo,
     TaskState, Tasks,
 };
 use bts_client::{Effect, Field, PublicKey};
@@ -19,7 +19,7 @@ use crate::convert::{ClaimTtl, Seconds, Value};
 use crate::errors::Failure;
 use crate::events;
 use crate::feed::Feed;
-use crate::map::Map;
+use crate::map::{Job, Map};
 use crate::outcome::{Errors, as_json, errors_of};
 use crate::pool::Worker;
 
@@ -92,8 +92,11 @@ impl Queue {
         })
     }
 
-    fn with_files(&self, names: FileNames, overwrite: bool) -> Self {
+    fn with_files(&self, names: FileNames, results: Option<PathBuf>, overwrite: bool) -> Self {
         let mut files = files_of(names);
+        if let Some(directory) = results {
+            files = files.results(directory);
+        }
         if overwrite {
             files = files.overwriting();
         }
@@ -101,6 +104,17 @@ impl Queue {
             tasks: self.tasks.clone().with_files(files),
             ..self.clone()
         }
+    }
+
+    fn with_command(&self, command: Option<&str>, program: Option<PathBuf>) -> Self {
+        let mut queue = self.clone();
+        if let Some(command) = command {
+            queue.tasks = queue.tasks.command(command);
+        }
+        if let Some(program) = program {
+            queue.tasks = queue.tasks.program(program);
+        }
+        queue
     }
 
     fn owned(&self) -> Call {
@@ -123,12 +137,22 @@ impl Queue {
             .await?)
     }
 
-    fn map_job(&self, name: String, inputs: Vec<Value>) -> Call {
-        let inputs: Vec<_> = inputs.into_iter().map(|it| it.0).collect();
-        call!(self, |queue| {
-            let map = queue.tasks.map_job(&name, inputs).await?;
-            Map::of_job(queue.client.runtime, map)
-        })
+    /// The call returns a job that has not started. Without inputs, it only collects.
+    fn plan_job(&self, name: String, inputs: Option<Vec<Value>>, keep_done: bool, force: bool) -> PyResult<Call> {
+        let reuse = match (keep_done, force) {
+            (false, false) => Reuse::UpToDate,
+            (true, false) => Reuse::AllDone,
+            (false, true) => Reuse::Nothing,
+            (true, true) => return Err(PyValueError::new_err("choose either keep_done or force")),
+        };
+        let inputs = inputs.map(|inputs| Vec::from_iter(inputs.into_iter().map(|value| value.0)));
+        Ok(call!(self, |queue| {
+            let job = match inputs {
+                Some(inputs) => queue.tasks.plan_job(&name, inputs, reuse).await?,
+                None => queue.tasks.collect_job(&name).await?,
+            };
+            Job::new(queue.client.runtime, job)
+        }))
     }
 
     fn remove_job(&self, name: String) -> Call {

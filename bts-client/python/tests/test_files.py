@@ -63,3 +63,25 @@ def test_returned_file_replaces_no_file_of_the_user(client, tmp_path, monkeypatc
     assert [(tmp_path / name).read_text() for name in ("a", "a.bts-new")] == ["mine", "returned"]
     assert space.queue("q", returns="{}", directory=tmp_path, overwrite=True).task(task.id).result() == "said"
     assert (tmp_path / "a").read_text() == "returned"
+
+
+def test_job_is_planned_repeated_and_collected_with_its_directories(client, tmp_path):
+    def run(version, **options):
+        def write(name):
+            (bts.current_attempt().directory / "out" / "same").write_text(name)
+            return name + version
+
+        queue = space.queue("q", returns="out/*", results=tmp_path / "results", command=version)
+        plan = queue.plan("a b".split(), job="night", **options)
+        results = queue.map("a b".split(), job="night", **options)
+        assert results.plan == plan
+        return queue.work(write, until_empty=True).finished, list(results)
+
+    space = client.space("repeated")
+    assert run("1") == (2, ["a1", "b1"])
+    assert run("2", keep_done=True) == (0, ["a1", "b1"])
+    assert run("2") == run("2", force=True) == (2, ["a2", "b2"])
+    assert list(space.queue("q", results=tmp_path / "elsewhere").collect("night")) == ["a2", "b2"]
+    assert [path.read_text() for path in sorted(tmp_path.glob("*/b/files/out/same"))] == ["b", "b"]
+    with pytest.raises(bts.MalformedError, match="has no job"):
+        space.queue("q").collect("day")

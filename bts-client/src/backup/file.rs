@@ -19,8 +19,9 @@ use tempfile::NamedTempFile;
 
 use super::error::{BackupError, failed};
 use super::lost::{LostFile, describe, stored_files};
-use super::scratch::{Scratch, directory_of};
+use super::scratch::Scratch;
 use crate::access::now_ms;
+use crate::scratch::directory_of;
 
 /// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names the state.
 type Header = (u64, String);

@@ -1,8 +1,9 @@
 //! The bytes of a file that the client uploads, with their hashes.
 
+use std::fmt::Debug;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bts_core::file::{BLOCK_BYTES, Block, ChainBuilder, FILE_BYTES_MAX, Links, Root};
@@ -25,6 +26,14 @@ pub(crate) enum Bytes {
     Path(PathBuf),
     /// With the name for error messages.
     Open(Mutex<File>, PathBuf),
+    /// Like `Path`, but the name is opened within this directory.
+    Within(Arc<dyn Directory>, PathBuf),
+}
+
+/// A directory that opens its files in its own way.
+pub(crate) trait Directory: Debug + Send + Sync {
+    /// Blocks.
+    fn open(&self, name: &Path) -> io::Result<File>;
 }
 
 #[derive(Debug)]
@@ -59,6 +68,10 @@ impl Bytes {
                 .and_then(|file| read(&file))
                 .map_err(Error::file("read", path)),
             Self::Open(file, name) => read(&lock(file)).map_err(Error::file("read", name)),
+            Self::Within(directory, name) => directory
+                .open(name)
+                .and_then(|file| read(&file))
+                .map_err(Error::file("read", name)),
         }
     }
 }

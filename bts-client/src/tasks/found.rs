@@ -4,8 +4,8 @@ use bts_core::ids::VersionId;
 
 use super::checked::{self, DISPUTED, Decision, Tally, Verdict, entry};
 use super::record::tuple::Position;
-use super::record::{CANCELLED, Event, FailureReason, Task, TaskState};
-use super::store::parcels::Unpacked;
+use super::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
+use super::store::unpack::Unpacked;
 use super::store::{Queue, Stored};
 use super::submit;
 use crate::access::now_ms;
@@ -23,7 +23,7 @@ pub struct Ended<R> {
     pub verdict: Option<Verdict>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Found {
     Ordinary(Box<Stored>),
     Checked(Box<Tally>),
@@ -46,10 +46,18 @@ pub(super) enum Target {
 pub(super) enum Change {
     Cancel,
     Retry,
+    Reuse,
     Remove,
 }
 
 impl Target {
+    pub(super) fn entry(&self) -> Option<&VersionId> {
+        match self {
+            Self::Ordinary(entry) | Self::Checked(entry) => Some(entry),
+            Self::Any | Self::AnyChecked => None,
+        }
+    }
+
     pub(super) async fn find(&self, queue: &Queue, id: &str) -> Result<Option<Found>, Error> {
         let with_id = || [(Position::Id, id.into())];
         let checked = match self {
@@ -95,6 +103,17 @@ impl Found {
         match self {
             Self::Ordinary(stored) => stored.task.state(),
             Self::Checked(tally) => tally.entry.task.state(),
+        }
+    }
+
+    /// Returns its entry, with its terms and its stored input.
+    pub(super) fn push(&self) -> (&VersionId, &Terms, &Field) {
+        match self {
+            Self::Ordinary(stored) => (&stored.version, &stored.task.terms, &stored.task.input),
+            Self::Checked(tally) => {
+                let entry::Entry { version, task, .. } = &tally.entry;
+                (version, &task.terms, &task.input)
+            }
         }
     }
 
@@ -168,6 +187,7 @@ impl Found {
                 let event = match change {
                     Change::Cancel => Event::Cancel,
                     Change::Retry => Event::Retry(queue.next_place()),
+                    Change::Reuse => Event::Reuse,
                     Change::Remove => Event::Remove,
                 };
                 return submit::change(queue, *stored, qualifies, &event).await;
@@ -178,6 +198,11 @@ impl Found {
             let is_changed = match change {
                 Change::Cancel => entry.replace(queue, Some(cancelled)).await?,
                 Change::Retry => Box::pin(checked::retry(queue, &mut entry)).await?,
+                Change::Reuse => {
+                    let mut reused = entry.task.clone();
+                    reused.roster.round.ended = Some(now_ms());
+                    entry.replace(queue, Some(reused)).await?
+                }
                 Change::Remove => entry.replace(queue, None).await?,
             };
             if is_changed {

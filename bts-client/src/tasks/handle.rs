@@ -1,6 +1,7 @@
 //! The handle of one task.
 
 use std::marker::PhantomData;
+use std::path::Path;
 use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
@@ -8,6 +9,8 @@ use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use serde::de::DeserializeOwned;
 
 use super::counts;
+use super::directories;
+use super::fetched::{self, Fetched};
 use super::found::{Change, Ended, Found, Target};
 use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
@@ -162,7 +165,7 @@ impl<R> Handle<R> {
             });
         }
         let ended = match found {
-            Some(finished) => finished.ended(&queue).await?,
+            Some(finished) => directories::ended(&queue, &finished, None).await?,
             None => None,
         };
         if ended.is_none()
@@ -232,6 +235,20 @@ impl<R> Handle<R> {
                 self.queue.clone()
             };
             logs::read(queue, found, follow).await
+        })
+        .await
+    }
+
+    /// Returns the input of the task, so that you can run it by hand. If the task has [files](super::Tasks::with_files), this creates a
+    /// directory below `parent` as a worker would, and leaves it to you.
+    ///
+    /// Fails with [`Error::Invalid`] for a batch of `map`, and for the files of a client that this handle does not
+    /// [trust](super::Tasks::trusting).
+    pub async fn fetch(&self, parent: impl AsRef<Path>) -> Result<Fetched, Error> {
+        calls::run(async {
+            let found = self.find().await?;
+            let found = self.or_gone(found).await?;
+            fetched::fetch(&self.queue, &found, parent.as_ref()).await
         })
         .await
     }

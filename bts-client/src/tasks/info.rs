@@ -41,7 +41,7 @@ pub struct TaskInfo {
     pub inputs: u32,
     /// The files that it brings, unless the input is large.
     pub files: Vec<PathBuf>,
-    /// The files that it returns, unless the input is large.
+    /// The names and patterns that it returns, unless the input is large.
     pub returns: Vec<PathBuf>,
     /// The client that pushed the task. Nobody can forge this.
     pub submitter: PublicKey,
@@ -101,11 +101,8 @@ impl TaskInfo {
 
 impl Found {
     pub(super) fn info(self, queue: &Queue) -> TaskInfo {
-        let (form, input) = match &self {
-            Self::Ordinary(it) => (it.task.terms.form, &it.task.input),
-            Self::Checked(it) => (it.entry.task.terms.form, &it.entry.task.input),
-        };
-        let manifest = Parcel::open(form, input.clone())
+        let (_, terms, input) = self.push();
+        let manifest = Parcel::open(terms.form, input.clone())
             .ok()
             .and_then(|it| it.manifest);
         let mut info = match self {
@@ -119,11 +116,8 @@ impl Found {
                 .keys()
                 .map(|it| it.as_path().into())
                 .collect();
-            info.returns = manifest
-                .returns
-                .iter()
-                .map(|it| it.as_path().into())
-                .collect();
+            let returns = manifest.returns.iter();
+            info.returns = returns.map(|pattern| pattern.as_str().into()).collect();
         }
         info
     }

@@ -6,6 +6,7 @@ use super::checked;
 use super::record::log::{self, LOG};
 use super::record::tuple::{self, FIELDS, PROPOSAL, RUN, TASK};
 use super::store::drops::{self, DROPS};
+use super::store::job_list::{self, JOB_LIST};
 use super::store::presence::{self, WORKER};
 use super::store::signal::{self, SIGNAL};
 use super::store::{OWNER, OWNER_FIELDS};
@@ -27,6 +28,7 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         SIGNAL => fields == signal::FIELDS,
         WORKER => fields == presence::FIELDS,
         DROPS => fields == drops::FIELDS,
+        JOB_LIST => fields == job_list::FIELDS,
         LOG => fields == log::FIELDS,
         OWNER => fields == OWNER_FIELDS,
         _ => false,

@@ -16,7 +16,7 @@ use super::info::TaskInfo;
 use super::record::tuple::{Phase, Position, RUN, group_field};
 use super::record::{FailureReason, Group, TaskState};
 use super::settings::Tasks;
-use super::store::{CONCURRENT, Queue, Stored, drops};
+use super::store::{CONCURRENT, Queue, Stored, drops, job_list};
 use super::work::Scope;
 use crate::calls;
 use crate::error::Error;
@@ -97,6 +97,7 @@ impl<T, R> Tasks<T, R> {
             )?;
             tokio::try_join!(
                 queue.remove_all(queue.signals(), |_| true),
+                queue.remove_all(job_list::template(queue, None), |_| true),
                 queue.remove_all(drops::template(Some(&queue.name)), |_| true),
             )?;
             Ok(tasks + checked + runs)
@@ -110,7 +111,12 @@ impl<T, R> Tasks<T, R> {
         let (submitter, name) = self.queue.job_named(name)?;
         let job = Group::Job(name.into());
         let belongs = |found: &FoundVersion| *found.id.origin() == submitter;
-        calls::run(remove_group(&self.queue, &job, belongs)).await
+        calls::run(async {
+            let lists = job_list::template(&self.queue, Some(name));
+            self.queue.remove_all(lists, belongs).await?;
+            remove_group(&self.queue, &job, belongs).await
+        })
+        .await
     }
 
     fn described(

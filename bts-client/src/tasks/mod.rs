@@ -49,6 +49,8 @@ mod work;
 
 // The public interface, which joins them.
 mod counts;
+mod directories;
+mod fetched;
 mod found;
 mod handle;
 mod holdup;
@@ -66,6 +68,7 @@ pub use crate::failed::{Failed, FailureReason};
 pub use checked::{Check, ReceiptError, Scope, Verified};
 pub use checked::{Receipt, Stance, Verdict, Vote};
 pub use counts::{QueueInfo, StateCounts};
+pub use fetched::Fetched;
 pub use found::Ended;
 pub use handle::Handle;
 pub use holdup::{Cause, Holdup};
@@ -74,12 +77,14 @@ pub use info::TaskInfo;
 pub(crate) use internal::queue_and_id;
 pub use internal::{is_internal, is_internal_template};
 pub use logs::LogPart;
-pub use map::{Batching, Feed, JobPlan, Map, MapProgress};
+pub use map::{Batching, Feed, Job, JobPlan, Map, MapProgress, Reuse};
 pub use push::{Dependency, Push};
-pub use record::{Priority, TaskState};
+pub use record::{Priority, TaskState, TextTemplate};
 pub use results::Finished;
 pub use settings::Tasks;
 pub use store::files::Files;
 pub use store::presence::WorkerInfo;
 pub use submit::parts::Part;
-pub use work::{Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, Worked, Worker};
+pub use work::{
+    Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, Worked, Worker, default_slots,
+};

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::checked::entry::Entry;
 use super::checked::{Checked, Verdict, entry, settle_all};
+use super::directories;
 use super::found::{Ended, Found, Target, ended_ordinary, or_failed};
 use super::handle::{bad_value, for_waiting};
 use super::manage::list_checked;
@@ -192,7 +193,17 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
             return Ok(None);
         }
     };
-    let Some(Ended { result, verdict }) = or_failed(listed.ended(queue).await)? else {
+    let ended = match queue.files.results_directory() {
+        None => listed.ended(queue).await,
+        // A watch reports too little to describe the task.
+        Some(_) => match target.find(queue, id).await? {
+            Some(found) if found.state().is_finished() => {
+                directories::ended(queue, &found, None).await
+            }
+            _ => Ok(None),
+        },
+    };
+    let Some(Ended { result, verdict }) = or_failed(ended)? else {
         return Ok(None);
     };
     Ok(Some(Finished {

@@ -1,6 +1,7 @@
 //! The handle of a queue, and its settings. The modules above this one add its operations.
 
 use std::marker::PhantomData;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use bts_core::ids::PublicKey;
 use super::checked::{self, Check};
 use super::found::Target;
 use super::handle::Handle;
-use super::record::{self, Terms};
-use super::store::Queue;
+use super::record::Terms;
 use super::store::files::Files;
+use super::store::{Command, Queue};
 use super::submit::Owner;
 use super::work::{self, Worker};
 use crate::access::millis;
@@ -35,8 +36,8 @@ pub struct Tasks<T, R> {
     pub(super) check: Option<Check>,
     /// Whether readers see only the checked tasks of this client.
     pub(super) is_only_checked: bool,
-    /// The hash of the command that the workers run, and that `map` expects.
-    pub(super) command: Option<u32>,
+    /// What the workers run, and what `map` expects.
+    pub(super) command: Option<Arc<Command>>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -137,7 +138,17 @@ impl<T, R> Tasks<T, R> {
     /// tasks. Other maps, and checked jobs, only [report](super::Map::unexpected_worker) such a worker.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
-        self.command = Some(record::hash_of(command));
+        let program = self.command.and_then(|known| known.program());
+        self.command = Some(Command::new(command.as_ref().into(), program));
+        self
+    }
+
+    /// Lets the bytes of this file count as a part of the [command](Self::command). This call reads the file, and so blocks. Each run of
+    /// a job looks at it again, and so does a worker before each task of a job.
+    #[must_use]
+    pub fn program(mut self, file: impl Into<PathBuf>) -> Self {
+        let text = self.command.map(|known| known.text.clone());
+        self.command = Some(Command::new(text.unwrap_or_default(), Some(file.into())));
         self
     }
 
@@ -247,7 +258,7 @@ impl<T, R> Tasks<T, R> {
         Worker::new(work::Setup {
             queue,
             limits: self.terms.limits,
-            command: self.command,
+            command: self.command.clone(),
             scope,
             runs: &checked::CheckedRuns,
         })
@@ -261,7 +272,7 @@ impl<T, R> Tasks<T, R> {
             owner: self.owner.clone(),
             check: self.check.clone(),
             is_only_checked: self.is_only_checked,
-            command: self.command,
+            command: self.command.clone(),
             types: PhantomData,
         }
     }

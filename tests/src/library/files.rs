@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bts_client::Error;
 use bts_client::tasks::{Attempt, Files, Outcome, Push};
@@ -41,7 +41,7 @@ async fn run(lab: Arc<Lab>, name: String, attempt: Attempt) -> Outcome<String> {
     attempt.log(first_line(&name));
     sleep(lab.up_to(4)).await;
     attempt.log("done\n");
-    fs::write(directory.join(format!("{name}.out")), output).expect("a temporary directory");
+    write(&directory.join(format!("{name}.out")), &output);
     lab.ledger().note_progress();
     Outcome::Done(name)
 }
@@ -115,6 +115,13 @@ fn first_line(name: &str) -> String {
 fn write_file(lab: &Lab, path: &Path) -> Vec<u8> {
     let mut rng = lab.rng();
     let bytes = rng.bytes().repeat(rng.one_of([0, 1, 2048, 5000]));
-    fs::write(path, &bytes).expect("a temporary directory");
+    write(path, &bytes);
     bytes
+}
+
+/// The time of a file travels with it, so the real one would make a seed unrepeatable.
+fn write(path: &Path, bytes: &[u8]) {
+    let written = fs::write(path, bytes).and_then(|()| fs::File::open(path));
+    let dated = written.and_then(|file| file.set_modified(UNIX_EPOCH));
+    dated.expect("a temporary directory");
 }

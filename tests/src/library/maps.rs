@@ -152,6 +152,12 @@ async fn job(lab: &Arc<Lab>) {
         let queue = program.queue_in(&program.space.without_timeout());
         let finishing = async {
             let map = run_job(&program, &queue, &numbers).await?;
+            // Only the name leads to the results, unless the quota had no room for the list.
+            let collecting = program.lab.rng().chance(500);
+            let map = match queue.collect_job(JOB).await {
+                Ok(job) if collecting => job.start().await?,
+                _ => map,
+            };
             read(&program, map, &numbers).await?;
             let mut done = numbers.clone();
             done.retain(|number| program.lab.ledger().inputs[*number].result.is_some());

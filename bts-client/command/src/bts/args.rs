@@ -62,8 +62,8 @@ pub(crate) struct Args {
     #[arg(long, global = true, conflicts_with = "sealed")]
     pub(crate) raw: bool,
     /// Maximum size of the large values in a tuple or task that this client reads. Also limits the results of `tasks work`, and
-    /// the request bodies of `serve`
-    #[arg(long, global = true, value_name = "BYTES", default_value_t = bts_client::SIZE_LIMIT)]
+    /// the request bodies of `serve`. K, M and G multiply by 1024, as in 10M
+    #[arg(long, global = true, value_name = "SIZE", default_value_t = bts_client::SIZE_LIMIT, value_parser = crate::value::size)]
     pub(crate) size_limit: u64,
     /// Print JSON
     #[arg(long, global = true)]

@@ -55,6 +55,12 @@ pub(crate) fn without_middle(text: &str, chars_max: usize) -> String {
     }
 }
 
+/// Parses a number of bytes, such as `10M`. Each unit is 1024 times the previous one.
+pub(crate) fn size(text: &str) -> Result<u64, String> {
+    let parsed = parse_size::Config::new().with_binary().parse_size(text);
+    parsed.or(Err("expected a size such as 4096, 500K, 10M or 2G".into()))
+}
+
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     time(text.parse().unwrap_or(f64::NAN), SECONDS_MIN)
 }

@@ -80,7 +80,7 @@ fn shell_job_with_a_corrected_script_repeats_all_inputs() {
         echo 'echo new' > script; printf 'a\nb\n' | job; grep -c '2 to run again with other files' errors
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
         echo a | push q --id x --file a --return a; bts tasks show q x | grep -c '^files\|^returns'
-        bts tasks wait q x 2>&1 | grep -c 'only --return saves'
+        bts tasks wait q x 2>&1 | grep -c 'only --results or --return save'
         echo b | push q --id y --file b; echo > b; echo b | push q --id y --file b 2>&1 | grep -c 'older version'"#;
     with_workers(
         &site,
@@ -148,7 +148,7 @@ fn shell_symbolic_links_lead_nowhere() {
     let script = r#"mkdir secrets; echo secret > secrets/key; echo mine > mine
         worker bob links -- sh -c 'eval "$0"' {}
         try() { echo "$1" | bts tasks map links --attempts 1 --return $2 2>&1 | grep -c 'must be a regular file'; test ! -e $2; }
-        try "ln -s $PWD/secrets/key out" out; try "ln -s $PWD/secrets in" in/key; try 'mkfifo out' out; try 'mkdir out' out
+        try "ln -s $PWD/secrets/key out" out; try "rmdir in; ln -s $PWD/secrets in" in/key; try 'mkfifo out' out; try 'mkdir out; mkfifo out/a' out
         echo "d=\$PWD; cd ..; rm -r \$d; ln -s $PWD/secrets \$d" | bts tasks map links --attempts 1 --return key 2>&1 | grep -c 'has not created'
         ln -s mine out; echo 'echo theirs > out; echo more > mine; mkdir -p a/b; chmod 0 a' | bts tasks map links --return out --overwrite
         cat mine out secrets/key; no_directories

@@ -144,6 +144,7 @@ pub(super) async fn read_output(
             .flat_map(|it| it.files.values_mut())
         {
             file.is_executable = false;
+            file.modified_ns = None;
         }
         (result.fingerprint() == wanted).then_some(result)
     };

@@ -12,7 +12,8 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 
 use super::check::threshold;
-use crate::tasks::record::parcel::{FileName, hash_of_list};
+use crate::tasks::record::names::FileName;
+use crate::tasks::record::parcel::hash_of_list;
 use crate::tasks::record::{Fingerprint, Kind};
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::Files;

@@ -61,7 +61,7 @@ pub(crate) struct Round {
     pub(super) answers: Vec<u8>,
     pub(super) answered: u64,
     pub(crate) decision: Decision,
-    /// In Unix milliseconds.
+    /// When it has ended, or when a job has last used its result. In Unix milliseconds.
     pub(crate) ended: Option<u64>,
 }
 

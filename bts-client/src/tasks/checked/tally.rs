@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{Phase, Position, RUN};
 use crate::tasks::record::{Fingerprint, TaskState, log};
-use crate::tasks::store::parcels::Unpacked;
+use crate::tasks::store::unpack::Unpacked;
 use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, junk, recheck_after};
 use crate::tuple::Field;
 
@@ -30,7 +30,7 @@ use crate::tuple::Field;
 const DELIVERY_MS: u64 = 10_000;
 
 /// A checked task with its answers. The lists have one element for each owner.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Tally {
     pub(crate) entry: Entry,
     /// Whether this client key has submitted the task. Other clients know no answers.

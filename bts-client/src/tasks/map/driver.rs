@@ -21,6 +21,7 @@ use crate::access::now_ms;
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::host;
+use crate::tasks::directories::Names;
 use crate::tasks::found::Found;
 use crate::tasks::settings::Tasks;
 use crate::tasks::submit::parts::Holdings;
@@ -45,6 +46,8 @@ pub(super) struct Driver {
     /// The callers that wait for the withdrawal of the input at each position.
     withdrawing: BTreeMap<u64, Vec<oneshot::Sender<bool>>>,
     waits_because: Option<&'static str>,
+    /// `None` unless each result gets a directory.
+    directories: Option<Names>,
 }
 
 #[derive(Default)]
@@ -68,6 +71,11 @@ impl Driver {
         let mut template = tasks.new_task(false.into());
         template.terms.form = tasks.queue.files.form();
         Self {
+            directories: tasks
+                .queue
+                .files
+                .results_directory()
+                .map(|_| Names::default()),
             tasks,
             submitter: Submitter::new(lifetime, order, template, host::rng()),
             news,
@@ -81,6 +89,14 @@ impl Driver {
 
     pub(super) fn handle(&mut self, event: Event) {
         self.submitter.handle(now_ms(), event);
+    }
+
+    pub(super) fn add_input(&mut self, mut input: Result<Input, Failed>) {
+        if let (Ok(input), Some(names)) = (&mut input, &mut self.directories) {
+            input.directory = Some(names.next(&input.value));
+        }
+        // No rule about a new input depends on the time.
+        self.submitter.handle(0, Event::Input(input));
     }
 
     /// Runs until each input of a job has its task.
@@ -163,9 +179,8 @@ impl Driver {
         let Some(chunk) = chunk else {
             return self.handle(Event::InputsEnded);
         };
-        let now = now_ms();
         for input in chunk {
-            self.submitter.handle(now, Event::Input(input));
+            self.add_input(input);
         }
     }
 
@@ -175,13 +190,12 @@ impl Driver {
             self.intake = None;
             self.handle(Event::InputsEnded);
         }
-        let now = now_ms();
         for command in commands {
             match command {
-                Command::Send(input) => self.submitter.handle(now, Event::Input(input)),
+                Command::Send(input) => self.add_input(input),
                 Command::Withdraw(position, caller) => {
                     self.withdrawing.entry(position).or_default().push(caller);
-                    self.submitter.handle(now, Event::Unwanted(position));
+                    self.handle(Event::Unwanted(position));
                 }
                 Command::HasBegun(position, caller) => self.look_up(position, caller),
             }
@@ -283,10 +297,10 @@ impl Driver {
                 };
                 pushing.boxed()
             }
-            Effect::Collect(number, task, input) => {
+            Effect::Collect(number, task, destination) => {
                 let news = Arc::clone(&self.news);
                 let collecting = async move {
-                    let collected = requests::collect(&tasks, &task.target, &input, &news);
+                    let collected = requests::collect(&tasks, &task.target, &destination, &news);
                     let (report, finished) = collected.await?;
                     held.finished = finished;
                     Ok(Some((Event::Collected(number, report), held)))

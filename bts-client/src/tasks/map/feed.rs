@@ -10,8 +10,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::submitter::{Batching, Input};
 use crate::failed::Failed;
 use crate::mutex::lock;
+use crate::tasks::record::FailureReason;
 use crate::tasks::record::parts::PARTS_MAX;
-use crate::tasks::record::{FailureReason, Form};
 use crate::tasks::settings::Tasks;
 use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
@@ -58,7 +58,7 @@ impl<T> Feed<T> {
             commands: sender,
             demand: receiver,
             is_checked: tasks.check.is_some(),
-            has_files: tasks.queue.files.form() == Form::Files,
+            has_files: !tasks.queue.files.allows_batches(),
             input: PhantomData,
         };
         (feed, Intake { commands, demand })

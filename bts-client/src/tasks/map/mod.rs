@@ -8,6 +8,7 @@
 //! | `plan` | which tasks of an earlier run a job can use |
 //! | `feed`, `results` | the program's ends: where inputs go in, and where outcomes come out |
 //! | `requests` | the I/O for one task |
+//! | `survey` | reads the tasks that a job has, for its plan |
 //! | `driver` | passes events to the submitter, and executes its effects |
 //! | `owned`, `job` | the start of a map whose tasks end with its process, and of one whose tasks stay |
 
@@ -19,8 +20,10 @@ mod plan;
 mod requests;
 mod results;
 mod submitter;
+mod survey;
 
 pub use feed::Feed;
-pub use plan::JobPlan;
+pub use job::Job;
+pub use plan::{JobPlan, Reuse};
 pub use results::{Map, MapProgress};
 pub use submitter::Batching;

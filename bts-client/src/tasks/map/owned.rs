@@ -77,7 +77,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// [`Map::index`] names its input. Use this to build an executor, or a server that runs a task for each request.
     ///
     /// The call does not wait for the cluster. It fails with [`Error::Invalid`] if the name of the queue is invalid, or if the tasks
-    /// return files, because it cannot know whether two of them return the same one.
+    /// return files into one directory, because it cannot know whether two of them return the same one.
     ///
     /// ```
     /// use bts_client::tasks::Batching;
@@ -98,8 +98,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// ```
     pub fn map_unordered(&self) -> Result<(Feed<T>, Map<R>), Error> {
         self.queue.check_name()?;
-        if self.queue.files.has_returns() {
-            let reason = "an unordered map cannot return files: use `map`";
+        if self.queue.files.may_collide() {
+            let reason = "an unordered map returns files only into directories of results: use these, or `map`";
             return Err(Error::invalid("files")(reason.into()));
         }
         let token = host::random();
@@ -158,7 +158,7 @@ async fn drive(
 
 /// Fails if two tasks would return the same file. To know that, it must read all inputs, unless the tasks return no files.
 async fn with_distinct_returns(queue: &Queue, inputs: Inputs) -> Result<Inputs, Error> {
-    if !queue.files.has_returns() {
+    if !queue.files.may_collide() {
         return Ok(inputs);
     }
     let chunks: Vec<_> = inputs.collect().await;

@@ -1,11 +1,13 @@
 //! The I/O for one task of a map or a job. `tasks` has the terms of the map, and no timeout.
 
+use std::collections::BTreeSet;
+
 use bts_core::codec;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
 use super::results::{News, removed};
-use super::submitter::{Queued, Removal, Report};
+use super::submitter::{Destination, Queued, Removal, Report};
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::tasks::checked::{self, Tally};
@@ -77,10 +79,10 @@ pub(super) fn failure_of_push(error: Error) -> Result<Failed, Error> {
 pub(super) async fn collect(
     tasks: &Tasks<Field, Field>,
     target: &Target,
-    input: &Field,
+    destination: &Destination,
     news: &News,
 ) -> Result<(Report, Option<Found>), Error> {
-    let queue = &tasks.queue.for_input(input)?;
+    let queue = &tasks.queue.for_input(&destination.input)?;
     let finished = match target {
         Target::Ordinary(entry) => {
             let ended = submit::until_ended(queue, entry, tasks.terms.last_phase());
@@ -92,8 +94,10 @@ pub(super) async fn collect(
         }
         Target::Any | Target::AnyChecked => unreachable!("a submitter knows its entries"),
     };
+    let command = tasks.command.as_ref().map(|command| command.latest());
+    let directory = destination.directory.as_deref();
     let ended = match &finished {
-        Some(finished) => news.read(queue, tasks.command, finished).await?,
+        Some(finished) => news.read(queue, command, finished, directory).await?,
         None => None,
     };
     let (Some(finished), Some(ended)) = (finished, ended) else {
@@ -103,7 +107,7 @@ pub(super) async fn collect(
         return Ok((Report::Whole(failure(removed())), None));
     };
     // The submitter learns nothing about the time of other tasks, and so makes no batches of them.
-    let may_share = tasks.owner.is_some() && queue.files.form() != Form::Files;
+    let may_share = tasks.owner.is_some() && queue.files.allows_batches();
     let report = match (&finished, ended.result) {
         (Found::Ordinary(stored), Ok(output)) if may_share => Report::Done(Box::new(Task {
             output,
@@ -152,6 +156,15 @@ pub(super) async fn withdraw(queue: &Queue, task: &Queued) -> Result<bool, Error
         Err(Error::Forgotten) => Ok(task.target.find(queue, &task.id).await?.is_none()),
         Err(error) => Err(error),
     }
+}
+
+/// Lets the time for which a result stays begin anew.
+pub(super) async fn renew(queue: &Queue, task: &Queued) -> Result<(), Error> {
+    if let Some(found) = task.target.find(queue, &task.id).await? {
+        let is_done = |state| state == TaskState::Done;
+        found.change(queue, is_done, Change::Reuse).await?;
+    }
+    Ok(())
 }
 
 /// Returns false if a task is known to wait for a worker.
@@ -203,9 +216,9 @@ fn hash_of_recipe(packed: &Task) -> String {
     let files = manifest.and_then(|parcel| parcel.manifest).map(|list| {
         let sent = list.files.into_iter();
         let sent = Vec::from_iter(sent.map(|(name, file)| (name, file.version())));
-        (sent, list.returns)
+        (sent, BTreeSet::from_iter(list.returns))
     });
     let recipe = packed.terms.recipe.as_ref();
-    let recipe = recipe.map(|recipe| (&recipe.input, recipe.command));
+    let recipe = recipe.map(|recipe| (&recipe.input, recipe.command, recipe.round));
     HEXLOWER.encode(&Sha256::digest(codec::encode(&(recipe, files)))[..ID_HASH_BYTES])
 }

@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::failed::Failed;
 use crate::mutex::lock;
 use crate::tasks::checked::Verdict;
+use crate::tasks::directories;
 use crate::tasks::found::{Ended, Found, or_failed};
 use crate::tasks::holdup::{self, Holdup};
 use crate::tasks::record::FailureReason;
@@ -261,13 +262,14 @@ impl News {
         queue: &Queue,
         command: Option<u32>,
         finished: &Found,
+        directory: Option<&str>,
     ) -> Result<Option<Ended<Field>>, Error> {
         if let Some(command) = command.filter(|_| self.unexpected_worker.get().is_none())
             && let Some(worker) = finished.worker_with_other_command(queue, command).await?
         {
             self.unexpected_worker.get_or_init(|| worker);
         }
-        or_failed(finished.ended(queue).await)
+        or_failed(directories::ended(queue, finished, directory).await)
     }
 
     /// Counts the slots of the workers that serve this scope. Also returns when to count again, which is later the longer the number has

@@ -40,7 +40,7 @@ fn frozen_terms_are_kept() {
         r#"[{},
             {"priority": "high", "not_before": 2, "access": "a",
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6},
-             "parent": {"owner": VERSION}, "group": {"owner": 7}, "recipe": {"input": "b", "command": 9}, "form": {"batch": 8},
+             "parent": {"owner": VERSION}, "group": {"owner": 7}, "recipe": {"input": "b", "command": 9, "round": 1}, "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
             {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
             {"form": "files"}]"#,
@@ -53,6 +53,7 @@ fn frozen_terms_have_no_further_field() {
     let recipe = Recipe {
         input: String::new(),
         command: None,
+        round: 0,
     };
     let limits = Limits {
         attempts: None,
@@ -83,7 +84,7 @@ fn frozen_terms_have_no_further_field() {
 fn frozen_history_is_kept() {
     assert_kept::<History>(
         r#"{"place": 1, "due": 2, "dependencies_left": 3, "notice": "owed", "worker": "a", "command": 4,
-            "limits": {"attempts": 5}, "started": 6, "ended": 7, "failures": 8, "lost": 9, "declines": 10, "decliners": [11],
+            "limits": {"attempts": 5}, "started": 6, "ended": 7, "reused": 7, "failures": 8, "lost": 9, "declines": 10, "decliners": [11],
             "cut": 12, "errors": ["b"], "report": "c", "signature": "d", "is_passed_on": true}"#,
     );
     assert_kept::<Notice>(r#""given""#);
@@ -93,11 +94,9 @@ fn frozen_history_is_kept() {
 fn frozen_batch_is_kept() {
     use FailureKind::{Error, Final, RetryAfter, TimeLimit};
     let results = ["a".into(), Field::Bytes(vec![7])].map(Ok);
-    let failures = [Error, TimeLimit, RetryAfter(9), Final].map(|kind| {
-        let error = "e".into();
-        Err(Failure { kind, error })
-    });
-    let stored = b"\x01\x01a\x11\x01\x07\x31\x03\x00\x01e\x31\x03\x01\x01e\x31\x04\x02\x09\x01e\x31\x03\x03\x01e";
+    let failures =
+        [Error, TimeLimit, RetryAfter(9), Final].map(|kind| Err(Failure::new(kind, "e")));
+    let stored = b"\x01\x01a\x11\x01\x07\x31\x04\x00\x01e\0\x31\x04\x01\x01e\0\x31\x05\x02\x09\x01e\0\x31\x04\x03\x01e\0";
     let packed = batch::pack(results.into_iter().chain(failures));
     assert_eq!(packed, Field::Bytes(stored.into()));
 }

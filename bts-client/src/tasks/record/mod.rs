@@ -6,6 +6,7 @@
 //! | `step` | the only function that changes a record |
 //! | `tuple` | the tuple and the timer that store a record |
 //! | `batch`, `parts`, `fingerprint` | several values in one field, inputs that share parts, and the hash of a value |
+//! | `placeholders`, `names` | the names of files, and the patterns that select them |
 //! | `parcel`, `log` | the files of an input or an output, and the pages of a log |
 
 pub(crate) mod batch;
@@ -13,8 +14,10 @@ mod fingerprint;
 #[cfg(test)]
 mod frozen;
 pub(crate) mod log;
+pub(crate) mod names;
 pub(crate) mod parcel;
 pub(crate) mod parts;
+mod placeholders;
 mod state;
 mod step;
 mod task;
@@ -24,6 +27,7 @@ pub(crate) mod tuple;
 
 pub(crate) use crate::failed::FailureReason;
 pub(crate) use fingerprint::{Fingerprint, Kind};
+pub use placeholders::TextTemplate;
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
     Claimant, DECLINED, ERROR_BYTES, Event, Holder, LOST_BEFORE_ALONE, Renewal, Step, Success,

@@ -1,10 +1,6 @@
 //! A value together with the list of its files: the input or the output of a task with [files](Form::Files).
-//!
-//! Submitters and workers do not trust each other's names. So the only way to get a [`FileName`] is to pass its check.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::{Component, Path};
 
 use bts_core::codec;
 use bts_core::file::Root;
@@ -14,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::batch;
 use super::fingerprint::Fingerprint;
+use super::names::{FileName, FilePattern};
 use super::task::Form;
 use crate::large::reference::{Reference, bytes_of};
 use crate::large::source::FileKey;
@@ -21,12 +18,6 @@ use crate::tuple::Field;
 
 /// Maximum number of files that a task brings, and that it returns.
 pub(crate) const FILES_MAX: usize = 1000;
-const NAME_BYTES_MAX: usize = 1024;
-
-/// A relative path that cannot leave its directory. Its parts are separated by `/`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String")]
-pub(crate) struct FileName(String);
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Parcel {
@@ -40,8 +31,8 @@ pub(crate) struct Manifest {
     /// The client that has uploaded the files.
     pub(crate) author: PublicKey,
     pub(crate) files: BTreeMap<FileName, Packed>,
-    /// The files that the task must return. An output has none.
-    pub(crate) returns: Vec<FileName>,
+    /// What the task must return. An output has none.
+    pub(crate) returns: Vec<FilePattern>,
 }
 
 /// One file of a parcel.
@@ -53,48 +44,10 @@ pub(crate) struct Packed {
     /// Encrypts a file that an owner returns for a checked task.
     pub(crate) key: Option<FileKey>,
     pub(crate) is_executable: bool,
+    /// The time of its last change, in Unix nanoseconds. The files of a checked task have none.
+    pub(crate) modified_ns: Option<u64>,
     /// Whether other tasks bring it too, so that a worker should keep it.
     pub(crate) is_shared: bool,
-}
-
-impl TryFrom<String> for FileName {
-    type Error = String;
-
-    /// Drops `.` and empty parts. The error says why the name is not allowed.
-    fn try_from(name: String) -> Result<Self, String> {
-        let parts = Vec::from_iter(name.split('/').filter(|it| !matches!(*it, "" | ".")));
-        let is_plain = |part: &&str| {
-            let mut components = Path::new(part).components();
-            matches!(
-                (components.next(), components.next()),
-                (Some(Component::Normal(_)), None)
-            )
-        };
-        let why = if name.len() > NAME_BYTES_MAX {
-            "is too long"
-        } else if name.contains(char::is_control) {
-            "has a control character"
-        } else if name.starts_with('/') || !parts.iter().all(is_plain) {
-            "must be a relative path without `..`: start from a directory that contains all files"
-        } else if parts.is_empty() {
-            "names no file"
-        } else {
-            return Ok(Self(parts.join("/")));
-        };
-        Err(format!("{name:.200?} {why}"))
-    }
-}
-
-impl FileName {
-    pub(crate) fn as_path(&self) -> &Path {
-        Path::new(&self.0)
-    }
-}
-
-impl fmt::Display for FileName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.0)
-    }
 }
 
 impl Parcel {
@@ -109,8 +62,7 @@ impl Parcel {
         let parse = || {
             let [value, manifest] = <[_; 2]>::try_from(batch::unpack(&field)?).ok()?;
             let manifest: Manifest = codec::decode_payload(bytes_of(&manifest.ok()?)).ok()?;
-            let is_short = manifest.files.len().max(manifest.returns.len()) <= FILES_MAX;
-            is_short.then_some(Self {
+            manifest.is_well_formed().then_some(Self {
                 value: value.ok()?,
                 manifest: Some(manifest),
             })
@@ -128,7 +80,7 @@ impl Parcel {
 }
 
 impl Packed {
-    /// Returns all that a program can see of the file.
+    /// Returns what counts for a recipe. A changed time alone repeats nothing.
     pub(crate) fn version(&self) -> ([u8; 32], bool) {
         (self.sha256, self.is_executable)
     }
@@ -144,6 +96,16 @@ impl Manifest {
     pub(crate) fn check_size(&self, limit: u64) -> Result<(), String> {
         let lengths = self.files.values().map(|it| it.root.length);
         check_size(lengths.fold(0, u64::saturating_add), limit)
+    }
+
+    pub(crate) fn may_return(&self, name: &FileName) -> bool {
+        self.returns.iter().any(|pattern| pattern.covers(name))
+    }
+
+    fn is_well_formed(&self) -> bool {
+        let mut directories = self.files.keys().flat_map(FileName::directories);
+        self.files.len().max(self.returns.len()) <= FILES_MAX
+            && directories.all(|directory| !self.files.contains_key(&directory))
     }
 
     pub(crate) fn reference(&self, file: &Packed) -> Reference {
@@ -168,7 +130,7 @@ pub(crate) fn check_size(bytes: u64, limit: u64) -> Result<(), String> {
 pub(crate) fn hash_of_list<'a>(
     files: impl Iterator<Item = (&'a FileName, [u8; 32])>,
 ) -> Option<[u8; 32]> {
-    let lines = files.map(|(name, hash)| format!("{}  {}\n", bts_link::hex(&hash), name.0));
+    let lines = files.map(|(name, hash)| format!("{}  {}\n", bts_link::hex(&hash), name.as_str()));
     let list = String::from_iter(lines);
     (!list.is_empty()).then(|| Sha256::digest(list).into())
 }
@@ -178,37 +140,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_cannot_leave_its_directory() {
-        let name = |text: &str| FileName::try_from(text.to_owned()).map(|it| it.0);
-        assert_eq!(name("./a//b/./c.x").as_deref(), Ok("a/b/c.x"));
-        assert_eq!(name("..a/b..").as_deref(), Ok("..a/b.."));
-        for bad in [
-            "",
-            ".",
-            "/",
-            "/etc/passwd",
-            "..",
-            "a/../../b",
-            "a/..",
-            "a\nb",
-            "a\0",
-        ] {
-            assert!(name(bad).is_err(), "{bad:?}");
-        }
-    }
-
-    #[test]
     fn parcel_with_a_forbidden_name_is_malformed() {
-        for (name, is_allowed) in [("a/b", true), ("../b", false), ("/b", false)] {
-            let manifest = Manifest {
-                author: PublicKey([1; 32]),
-                files: BTreeMap::new(),
-                returns: vec![FileName(name.into())],
-            };
-            let opened = Parcel::open(Form::Files, manifest.with_value(7.into()));
+        let root = bts_core::file::ChainBuilder::default().finish().root();
+        let file = ([0u8; 32], root, None::<FileKey>, false, None::<u64>, false);
+        let cases = [
+            ("a/b a/c", true),
+            ("../b", false),
+            ("/b", false),
+            ("a a/b", false),
+        ];
+        for (names, is_allowed) in cases {
+            let files = BTreeMap::from_iter(names.split(' ').map(|name| (name, file)));
+            let manifest = codec::encode(&(PublicKey([1; 32]), files, vec!["out/*"]));
+            let field = batch::pack([Ok(7.into()), Ok(Field::Bytes(manifest))]);
             assert_eq!(
-                opened.ok().and_then(|it| it.manifest),
-                is_allowed.then_some(manifest)
+                Parcel::open(Form::Files, field).is_ok(),
+                is_allowed,
+                "{names}"
             );
         }
     }

@@ -57,6 +57,8 @@ pub(crate) enum Event {
     Cancel,
     /// With the new place in the queue.
     Retry(u64),
+    /// A job uses the result again, so the time for which it stays begins anew.
+    Reuse,
     /// Another task begins to wait for this one.
     Await,
     /// A worker begins to tell the dependants, because the client that has ended the task has not done so.
@@ -117,7 +119,10 @@ pub(crate) enum Step {
 impl Event {
     /// Returns whether the step leaves the claim or the result as it is.
     pub(crate) fn passes_on(&self) -> bool {
-        matches!(self, Self::Await | Self::Announce | Self::Announced)
+        matches!(
+            self,
+            Self::Reuse | Self::Await | Self::Announce | Self::Announced
+        )
     }
 }
 
@@ -133,7 +138,11 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
         (Running(_) | Expired(_), Event::Succeed(success)) => next.succeed(success, now),
         (Running(_) | Expired(_), Event::Fail(failure, report, limits)) => {
             next.end_attempt(report, *limits, now);
-            next.fail(failure, *limits, now, random)
+            let status = next.fail(failure, *limits, now, random);
+            if let (Failed(_), Some(output)) = (&status, &failure.output) {
+                next.output = output.clone();
+            }
+            status
         }
         (Running(_) | Expired(_), Event::Decline(reason)) => next.decline(reason, now),
         (Running(_) | Expired(_), Event::Release) => next.put_back(Waiting),
@@ -160,6 +169,10 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
             Cancelled
         }
         (Failed(_) | Cancelled, Event::Retry(place)) => next.retry(*place, now),
+        (Done, Event::Reuse) => {
+            next.history.reused = Some(now);
+            Done
+        }
         (Done | Discarded, Event::Await) => return Step::Impossible,
         (status, Event::Await) if task.history.notice == Notice::Unneeded => {
             next.history.notice = match task.is_finished() {
@@ -275,6 +288,7 @@ impl Task {
 
     /// The task gets all its attempts again. Its delay and its dependencies still apply.
     fn retry(&mut self, place: u64, now: u64) -> Status {
+        self.output = false.into();
         self.history = History {
             place,
             dependencies_left: self.history.dependencies_left,

@@ -24,7 +24,7 @@ pub(crate) struct Task {
     pub(crate) queue: String,
     pub(crate) id: String,
     pub(crate) input: Field,
-    /// The result of a task that is [done](Status::Done), and otherwise `false`.
+    /// The result of a task that is [done](Status::Done), what a failed one has [left](Failure::output), or else `false`.
     pub(crate) output: Field,
     /// The encoded list of the tasks that it waits for, or `false`.
     pub(crate) dependencies: Field,
@@ -80,6 +80,9 @@ pub(crate) struct Recipe {
     /// The hash of the command that its worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) command: Option<u32>,
+    /// How often a user has forced the input to run again. The new task needs an id beside that of the success.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) round: u32,
 }
 
 /// The random number of a `map`, and the position of one of its inputs.
@@ -199,6 +202,9 @@ pub(crate) struct History {
     pub(crate) started: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) ended: Option<u64>,
+    /// When a run of its job has last used the result.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) reused: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) failures: u32,
     /// The claims that were lost, without one that is [expired](Status::Expired) now.
@@ -229,6 +235,8 @@ pub(crate) struct History {
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
     pub(crate) error: String,
+    /// What the attempt has left, in the form of a result. The task keeps it if this attempt is its last.
+    pub(crate) output: Option<Field>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -351,6 +359,13 @@ impl Task {
     }
 }
 
+impl History {
+    /// Returns when the time began for which a finished task stays.
+    pub(crate) fn kept_since(&self) -> Option<u64> {
+        self.reused.max(self.ended)
+    }
+}
+
 impl Limits {
     /// Returns the settings of a task on a worker with these settings.
     pub(crate) fn on(self, worker: Self) -> Self {
@@ -396,8 +411,11 @@ impl Parent {
 
 impl Failure {
     pub(crate) fn new(kind: FailureKind, error: impl Into<String>) -> Self {
-        let error = error.into();
-        Self { kind, error }
+        Self {
+            kind,
+            error: error.into(),
+            output: None,
+        }
     }
 }
 

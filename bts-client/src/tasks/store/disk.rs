@@ -1,24 +1,107 @@
-//! What tasks need to know of a local file. These functions block.
+//! What tasks need to know of local files. These functions block.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 
 use crate::error::Error;
+use crate::tasks::record::names::{FileName, FilePattern};
+use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed};
 
-/// Fails unless this is a regular file.
+/// The symbolic links to directories that [`select`] follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Follow {
+    /// Those that the user has named.
+    Named,
+    None,
+}
+
+/// Returns all that a pattern covers in a directory, except for directories. A link that is not followed counts as a file, so that
+/// opening it can fail. Fails if a name is not allowed, or if there are too many.
+pub(crate) fn select(
+    root: &Path,
+    pattern: &FilePattern,
+    follow: Follow,
+) -> io::Result<BTreeSet<FileName>> {
+    let parts = pattern.parts();
+    let named = pattern.base().components().count();
+    let mut files = BTreeSet::new();
+    let mut directories = vec![(String::new(), 0)];
+    while let Some((directory, depth)) = directories.pop() {
+        let part = parts.get(depth);
+        let children = match part.and_then(|part| part.literal()) {
+            Some(literal) => vec![literal.into()],
+            None => {
+                let entries = fs::read_dir(root.join(&directory))?;
+                let names = entries.map(|entry| Ok(entry?.file_name()));
+                names.collect::<io::Result<_>>()?
+            }
+        };
+        for child in children {
+            if part.is_some_and(|part| !part.matches(&child.to_string_lossy())) {
+                continue;
+            }
+            let not_text = || io::Error::other(format!("the name {child:?} is not UTF-8"));
+            let name = format!("{directory}/{}", child.to_str().ok_or_else(not_text)?);
+            let name = name.trim_start_matches('/').to_owned();
+            let name = FileName::try_from(name).map_err(io::Error::other)?;
+            let path = root.join(name.as_path());
+            let metadata = if depth < named && follow == Follow::Named {
+                fs::metadata(path)
+            } else {
+                fs::symlink_metadata(path)
+            };
+            let metadata = match metadata {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                metadata => metadata?,
+            };
+            if metadata.is_dir() {
+                directories.push((name.as_str().into(), depth + 1));
+            } else if depth + 1 >= parts.len() || (depth < named && metadata.is_symlink()) {
+                files.insert(name);
+            }
+        }
+        check_count(files.len())?;
+    }
+    Ok(files)
+}
+
+pub(crate) fn check_count(files: usize) -> io::Result<()> {
+    if files > FILES_MAX {
+        let why = format!("a task can have at most {FILES_MAX} files: use an archive");
+        return Err(io::Error::other(why));
+    }
+    Ok(())
+}
+
+/// Creates the directories that are to contain the returned files of a task. If that fails, the task will say why it cannot write.
+pub(crate) fn create_parents(root: &Path, manifest: &Manifest) {
+    for parent in manifest.returns.iter().map(FilePattern::parent) {
+        if !manifest
+            .files
+            .keys()
+            .any(|name| parent.starts_with(name.as_path()))
+        {
+            let _ = fs::create_dir_all(root.join(parent));
+        }
+    }
+}
+
+/// Fails unless this is a regular file, or a link to one.
 pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     match fs::metadata(path).map_err(Error::file("read", path))? {
         metadata if metadata.is_file() => Ok(metadata),
         _ => Err(Error::file("send", path)(
-            "it is no regular file: name each file, or send an archive",
+            "it is no regular file; a link to a directory counts only if you name it",
         )),
     }
 }
 
-pub(super) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
+pub(crate) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
     let mut reader = io::BufReader::with_capacity(64 << 10, File::open(path)?);
     let mut hash = Sha256::new();
     loop {
@@ -32,7 +115,34 @@ pub(super) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
     }
 }
 
-pub(crate) fn is_executable(metadata: &Metadata) -> bool {
+/// Notes the executable bit and the time of a local file.
+pub(crate) fn read_attributes(packed: &mut Packed, metadata: &Metadata) {
+    packed.is_executable = is_executable(metadata);
+    packed.modified_ns = Some(modified_ns(metadata));
+}
+
+/// Gives a new file its executable bit and its time. Call this after the last write.
+pub(crate) fn write_attributes(file: &File, packed: &Packed) -> io::Result<()> {
+    set_executable(file, packed.is_executable)?;
+    packed
+        .modified_ns
+        .map_or(Ok(()), |time| set_modified(file, time))
+}
+
+/// Works like [`write_attributes`] for a file that had the right bytes already. Its time never goes back, or make would build it again.
+pub(super) fn update_attributes(path: &Path, packed: &Packed) -> io::Result<()> {
+    let Some(time) = packed.modified_ns else {
+        return Ok(());
+    };
+    let file = File::open(path)?;
+    set_executable(&file, packed.is_executable)?;
+    if time > modified_ns(&file.metadata()?) {
+        set_modified(&file, time)?;
+    }
+    Ok(())
+}
+
+pub(super) fn is_executable(metadata: &Metadata) -> bool {
     #[cfg(unix)]
     return std::os::unix::fs::MetadataExt::mode(metadata) & 0o100 != 0;
     #[cfg(not(unix))]
@@ -42,14 +152,26 @@ pub(crate) fn is_executable(metadata: &Metadata) -> bool {
     };
 }
 
-/// Lets those execute a new file who may read it, if that is `wanted`.
-pub(crate) fn make_executable(file: &File, wanted: bool) -> io::Result<()> {
+/// Lets those execute a file who may read it, or else nobody.
+pub(super) fn set_executable(file: &File, wanted: bool) -> io::Result<()> {
     #[cfg(unix)]
-    if wanted {
+    if wanted != is_executable(&file.metadata()?) {
         use std::os::unix::fs::PermissionsExt;
-        let mode = file.metadata()?.permissions().mode();
-        file.set_permissions(fs::Permissions::from_mode(mode | (mode & 0o444) >> 2))?;
+        let mode = file.metadata()?.permissions().mode() & !0o111;
+        let execute = if wanted { (mode & 0o444) >> 2 } else { 0 };
+        file.set_permissions(fs::Permissions::from_mode(mode | execute))?;
     }
     let _ = (file, wanted);
     Ok(())
+}
+
+/// Times before 1970 count as 0.
+pub(super) fn modified_ns(metadata: &Metadata) -> u64 {
+    let modified = metadata.modified().unwrap_or(UNIX_EPOCH);
+    let since = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
+    since.as_nanos().try_into().unwrap_or(u64::MAX)
+}
+
+fn set_modified(file: &File, unix_ns: u64) -> io::Result<()> {
+    file.set_modified(UNIX_EPOCH + Duration::from_nanos(unix_ns))
 }

@@ -36,7 +36,7 @@ pub(crate) const OWNER: &str = "task owner";
 pub(crate) const OWNER_FIELDS: usize = 2;
 /// A client that waits for an entry checks that it still exists after this part of its time so far, within these limits.
 const RECHECK_DIVISOR: u32 = 4;
-const RECHECK_MIN: Duration = Duration::from_secs(1);
+const RECHECK_MIN: Duration = Duration::from_secs(2);
 const RECHECK_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug)]

@@ -3,6 +3,7 @@
 //! [`decide`] is the whole rule. To know its own files later, BTS keeps a *record* of the path and the hash of each file that it has
 //! saved. The record is only ever a reason to replace a file. So if it is lost, or cannot be written, more files stay.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, Write};
@@ -14,6 +15,8 @@ use tempfile::TempPath;
 
 use super::disk::{self, hash_of_file};
 use crate::host;
+use crate::scratch::directory_of;
+use crate::tasks::record::Fingerprint;
 use crate::tasks::record::parcel::Packed;
 
 /// Follows the name of a file that stays, in the name of the returned one.
@@ -27,7 +30,7 @@ type Hash = [u8; 32];
 
 /// The files that a returned one may replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Overwrite {
+pub(crate) enum Overwrite {
     /// Those that BTS has saved, or has sent with the same task, and that are unchanged since.
     #[default]
     Own,
@@ -52,6 +55,19 @@ pub(super) struct Returned {
     /// `None` if the file has no name at all, so that not even a crash leaves anything behind.
     hidden: Option<TempPath>,
     record: PathBuf,
+}
+
+/// The files that the results of one handle have claimed so far, by their [destinations](destination).
+#[derive(Debug, Default)]
+pub(super) struct Arrivals(BTreeMap<PathBuf, Arrival>);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    /// The input of its task.
+    pub(super) input: Option<Fingerprint>,
+    pub(super) sha256: Hash,
+    /// Whether the reader has given its whole name, and so knows which tasks return it.
+    pub(super) is_named: bool,
 }
 
 /// What has the name of a returned file.
@@ -98,6 +114,17 @@ fn decide(
     }
 }
 
+impl Arrivals {
+    /// Returns false if the file must not get this name, because the task of another input has returned other bytes under it.
+    pub(super) fn admit(&mut self, destination: PathBuf, new: Arrival) -> bool {
+        let known = self.0.entry(destination).or_insert(new);
+        if known.input == new.input || (known.is_named && new.is_named) {
+            *known = new;
+        }
+        known.sha256 == new.sha256
+    }
+}
+
 impl Returned {
     /// Creates an empty file that is to get this path, and bytes with this hash.
     pub(super) fn begin(path: &Path, sha256: Hash) -> io::Result<Self> {
@@ -133,7 +160,7 @@ impl Returned {
         let is_own = |hash| sent == Some(hash) || is_recorded(hash);
         match decide(occupant_of(&path)?, sha256, overwrite, is_own) {
             Action::Nothing => return Ok(Saved::InPlace),
-            Action::Yield => return self.save_beside().map(Saved::Beside),
+            Action::Yield => return self.finish_beside().map(Saved::Beside),
             Action::Create => self.create(&path)?,
             Action::Replace => self.into_hidden()?.persist(&path)?,
         }
@@ -141,6 +168,13 @@ impl Returned {
             warn_of_record(&error);
         }
         Ok(Saved::InPlace)
+    }
+
+    /// Gives the file its name in a new directory.
+    pub(super) fn finish_new(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        let path = self.path.clone();
+        self.create(&path)
     }
 
     /// The user may have hidden the older file from others.
@@ -152,13 +186,14 @@ impl Returned {
             let mode = older.permissions().mode() & 0o666;
             self.file
                 .set_permissions(fs::Permissions::from_mode(mode))?;
-            disk::make_executable(&self.file, is_executable)?;
+            disk::set_executable(&self.file, is_executable)?;
         }
         Ok(())
     }
 
-    /// Replaces nothing, because the user may not have looked at an earlier such file yet.
-    fn save_beside(self) -> io::Result<PathBuf> {
+    /// Gives the file a name beside its own. Replaces nothing, because the user may not have looked at an earlier such file yet.
+    pub(super) fn finish_beside(self) -> io::Result<PathBuf> {
+        self.file.sync_all()?;
         let mut number = 1u64;
         loop {
             let mut name = OsString::from(&self.path);
@@ -323,12 +358,6 @@ fn hidden_in<T>(
         .prefix(".bts-")
         .make_in(directory, |name| create(name.into()));
     made.map(tempfile::NamedTempFile::into_parts)
-}
-
-fn directory_of(path: &Path) -> &Path {
-    path.parent()
-        .filter(|parent| *parent != Path::new(""))
-        .unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

@@ -186,6 +186,12 @@ impl Queue {
         ))
     }
 
+    /// A client that fills the directory of a task can often run code there. So the user must have named it.
+    pub(crate) fn accepts_files_of(&self, client: PublicKey) -> bool {
+        let is_named = |trusted: &Arc<[PublicKey]>| trusted.contains(&client);
+        client == self.me() || self.trusted.as_ref().is_some_and(is_named)
+    }
+
     pub(crate) fn admits(&self, client: PublicKey) -> bool {
         let cluster = self.entries().shared.cluster();
         cluster.configuration().policy().admits(&client)

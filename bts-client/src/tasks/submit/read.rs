@@ -8,7 +8,7 @@ use crate::failed::Failed;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
-use crate::tasks::store::parcels::Unpacked;
+use crate::tasks::store::unpack::Unpacked;
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
 use crate::tuple::Field;
 
@@ -42,8 +42,13 @@ pub(crate) async fn result_of(
     task: &Task,
 ) -> Result<Option<Result<Field, Failed>>, Error> {
     if let Some(reason) = task.failure_reason() {
-        let errors = task.history.errors.clone();
-        return Ok(Some(Err(Failed::with_errors(reason, errors))));
+        let mut failed = Failed::with_errors(reason, task.history.errors.clone());
+        if task.output != false.into() {
+            let input = (task.terms.form, &task.input);
+            let left = Box::pin(queue.unpack_failure(entry, input, &task.output));
+            failed.output = left.await?.map(Box::new);
+        }
+        return Ok(Some(Err(failed)));
     }
     if task.status != Status::Done {
         return Ok(None);

@@ -1,5 +1,6 @@
 //! What a claim shares with the slot that runs its task.
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -12,9 +13,13 @@ use crate::mutex::lock;
 use crate::tasks::record::log::Log;
 use crate::tasks::record::{Failure, FailureKind, Holder, InputId, Renewal, batch};
 use crate::tasks::store::Stored;
+use crate::tuple::Field;
 
 /// A batch that still runs after this time loses the inputs that have not begun.
 pub(super) const OVERRUN_TIME: Duration = Duration::from_millis(1500);
+
+/// A failed task keeps this many bytes from the end of its output.
+const KEPT_OUTPUT_BYTES: usize = 128 << 10;
 
 /// One attempt at one input, as the code that runs it sees it. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -56,7 +61,15 @@ struct Progress {
     begun: u32,
     /// When the input began that runs now.
     running_since: Option<Instant>,
+    output: KeptOutput,
     ending: Ending,
+}
+
+/// The end of what the latest input has written.
+#[derive(Debug, Default)]
+struct KeptOutput {
+    omitted: usize,
+    bytes: VecDeque<u8>,
 }
 
 /// How a claim is to end.
@@ -123,6 +136,17 @@ impl Attempt {
         self.execution.logged().append(bytes.as_ref());
     }
 
+    /// Appends to the output so far. If this attempt fails and is the last one, readers get the last 128 KiB in
+    /// [`Failed::output`](crate::tasks::Failed::output). The task then also keeps up to 16 MiB of the files that it was to return. A
+    /// checked task keeps neither, because all clients could read them.
+    pub fn keep_output(&self, bytes: impl AsRef<[u8]>) {
+        let output = &mut lock(&self.execution.progress).output;
+        output.bytes.extend(bytes.as_ref());
+        let excess = output.bytes.len().saturating_sub(KEPT_OUTPUT_BYTES);
+        output.bytes.drain(..excess);
+        output.omitted += excess;
+    }
+
     /// Sets a text for people, such as the progress or the end of a log. While the task runs, they see its last line, with a delay
     /// of a few seconds. Afterwards they see 2,000 bytes.
     pub fn report(&self, text: impl Into<String>) {
@@ -138,6 +162,29 @@ impl Attempt {
     /// Waits until [`is_stopped`](Self::is_stopped).
     pub async fn stopped(&self) {
         self.execution.stopped().await;
+    }
+}
+
+impl KeptOutput {
+    fn to_field(&self) -> Option<Field> {
+        let mark =
+            (self.omitted > 0).then(|| format!("[... {} bytes omitted ...]\n", self.omitted));
+        let mut bytes = mark.unwrap_or_default().into_bytes();
+        bytes.extend(&self.bytes);
+        let field = String::from_utf8(bytes);
+        let field = field.map_or_else(|error| Field::Bytes(error.into_bytes()), Field::Text);
+        (!self.bytes.is_empty()).then_some(field)
+    }
+}
+
+impl Progress {
+    fn add_outcome(&mut self, mut outcome: batch::Item) {
+        if let Err(failure) = &mut outcome {
+            failure.output = self.output.to_field();
+        }
+        if let Ending::Outcomes(outcomes) = &mut self.ending {
+            outcomes.push(outcome);
+        }
     }
 }
 
@@ -190,6 +237,7 @@ impl Execution {
         let mut progress = lock(&self.progress);
         let attempt = self.attempt_at(progress.begun);
         progress.begun += 1;
+        progress.output = KeptOutput::default();
         progress.running_since = Some(Instant::now());
         attempt
     }
@@ -219,10 +267,8 @@ impl Execution {
         if !left.is_zero() {
             return Some(left);
         }
-        if let Ending::Outcomes(outcomes) = &mut progress.ending {
-            let error = format!("the time limit of {limit:?} has passed");
-            outcomes.push(Err(Failure::new(FailureKind::TimeLimit, error)));
-        }
+        let error = format!("the time limit of {limit:?} has passed");
+        progress.add_outcome(Err(Failure::new(FailureKind::TimeLimit, error)));
         self.stop();
         None
     }
@@ -231,11 +277,14 @@ impl Execution {
     pub(super) fn end_input(&self, outcome: batch::Item) {
         let mut progress = lock(&self.progress);
         progress.running_since = None;
-        if !self.is_stopped()
-            && let Ending::Outcomes(outcomes) = &mut progress.ending
-        {
-            outcomes.push(outcome);
+        if !self.is_stopped() {
+            progress.add_outcome(outcome);
         }
+    }
+
+    /// Returns what the latest input has [written](Attempt::keep_output).
+    pub(super) fn kept_output(&self) -> Option<Field> {
+        lock(&self.progress).output.to_field()
     }
 
     /// Lets the claim end in another way, unless an input has an outcome or the execution is stopped.

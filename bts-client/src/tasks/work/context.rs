@@ -21,7 +21,7 @@ use crate::mutex::lock;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Form, Group, Limits};
 use crate::tasks::store::presence::{Contact, WorkerInfo};
-use crate::tasks::store::{Queue, Stored};
+use crate::tasks::store::{Command, Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
 
@@ -36,8 +36,7 @@ pub(crate) struct Setup {
     /// Has no timeout.
     pub(crate) queue: Queue,
     pub(crate) limits: Limits,
-    /// The hash of the command that the worker runs.
-    pub(crate) command: Option<u32>,
+    pub(crate) command: Option<Arc<Command>>,
     pub(crate) scope: Scope,
     pub(crate) runs: &'static dyn Runs,
 }

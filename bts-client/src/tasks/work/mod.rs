@@ -38,4 +38,4 @@ pub use outcome::{Outcome, TaskOutput};
 pub use runner::Runner;
 pub use scheduler::Worked;
 pub use stopper::Stopper;
-pub use worker::Worker;
+pub use worker::{Worker, default_slots};

@@ -117,7 +117,10 @@ impl Offer {
             Outcome::GiveUp(error) => Err(failure(FailureKind::Final, &error)),
             Outcome::Declined(reason) => return self.decline(reason),
         };
-        self.bytes_left = self.bytes_left.saturating_sub(encoded_len(&item) as u64);
+        let left = item.is_err().then(|| self.execution.kept_output());
+        self.bytes_left = self
+            .bytes_left
+            .saturating_sub(encoded_len(&(&item, left)) as u64);
         self.execution.end_input(item);
     }
 

@@ -42,10 +42,23 @@ pub struct Worker<T, R> {
     types: PhantomData<fn(T) -> R>,
 }
 
+/// Returns the number of processors that this process may use. Under Slurm, these are at most those of its allocation, also if nothing
+/// confines it to them.
+pub fn default_slots() -> usize {
+    let available = std::thread::available_parallelism().map_or(1, usize::from);
+    let number = |name| std::env::var(name).ok()?.parse::<usize>().ok();
+    // Several tasks of one `srun` share the processors of their node.
+    let is_one_of_several = number("SLURM_STEP_NUM_TASKS").is_some_and(|tasks| tasks > 1);
+    let allocated = number("SLURM_CPUS_PER_TASK")
+        .or(is_one_of_several.then_some(1))
+        .or_else(|| number("SLURM_CPUS_ON_NODE"));
+    allocated.map_or(available, |allocated| allocated.clamp(1, available))
+}
+
 impl<T, R> Worker<T, R> {
     pub(crate) fn new(setup: Setup) -> Self {
         let settings = Settings {
-            slots: std::thread::available_parallelism().map_or(1, usize::from),
+            slots: default_slots(),
             grace: GRACE,
             until_empty: false,
             files_from_anybody: false,
@@ -62,7 +75,7 @@ impl<T, R> Worker<T, R> {
         }
     }
 
-    /// Sets how many tasks run at a time. The default is the number of processors that the process may use.
+    /// Sets how many tasks run at a time. The default is [`default_slots`].
     #[must_use]
     pub fn slots(mut self, slots: usize) -> Self {
         self.settings_mut().slots = slots.max(1);

@@ -3,9 +3,9 @@
 //! A directory is empty when the worker writes the submitter's files into it, and these are all regular files. So no name can lead
 //! outside. Afterwards the task may have made symbolic links, for example from an archive, and the worker follows none of them.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
-use std::io::{self, Seek};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -17,17 +17,22 @@ use tokio::sync::OnceCell;
 use crate::error::Error;
 use crate::host;
 use crate::large::reference::Reference;
-use crate::large::source::Bytes;
+use crate::large::source::{Bytes, Directory};
 use crate::mutex::lock;
-use crate::tasks::record::parcel::{FileName, Manifest, Packed, check_size};
+use crate::tasks::record::names::{FileName, FilePattern};
+use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed, check_size};
 use crate::tasks::store::Queue;
-use crate::tasks::store::disk::{is_executable, make_executable};
+use crate::tasks::store::disk::{
+    Follow, check_count, create_parents, read_attributes, select, write_attributes,
+};
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::parcels::FILES_AT_ONCE;
 
 /// A worker keeps this many shared files, as far as they fit into this many times its size limit.
 const CACHED_FILES_MAX: usize = 256;
 const CACHED_LIMITS_MAX: u64 = 4;
+/// A failed task keeps this many bytes of the files that it was to return.
+const REMAINS_BYTES_MAX: u64 = 16 << 20;
 /// Its input closes however the worker ends. The programs of the tasks may need a moment longer.
 const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read -r _
     for pause in 0 1 5; do sleep $pause; [ -e "$ROOT" ] || exit; chmod -R u+rwx "$ROOT"; rm -rf "$ROOT"; done"#;
@@ -114,11 +119,12 @@ impl Workspaces {
         }
         let creating = (Arc::clone(workspace), name.clone());
         let create = move || creating.0.create_file(&creating.1, cached.as_deref());
-        let local = client.blocking(create).await?.map_err(&failed)?;
+        let mut local = client.blocking(create).await?.map_err(&failed)?;
         if !packed.is_shared {
-            fetch(local).await?;
+            local = fetch(local).await?;
         }
-        Ok(())
+        let finish = move || write_attributes(&local, &packed);
+        client.blocking(finish).await?.map_err(&failed)
     }
 
     /// Returns the cell for a shared file, and drops the oldest cells that no longer fit.
@@ -204,6 +210,7 @@ impl Workspace {
             .path()
             .join(format!("{:016x}", host::random::<u64>()));
         fs::create_dir(&path)?;
+        create_parents(&path, &manifest);
         Ok(Self {
             #[cfg(unix)]
             opened: File::open(&path)?,
@@ -218,7 +225,6 @@ impl Workspace {
         let path = self.path.join(name.as_path());
         fs::create_dir_all(path.parent().unwrap_or(&self.path))?;
         let mut file = File::create_new(path)?;
-        make_executable(&file, self.manifest.files[name].is_executable)?;
         if let Some(cached) = cached {
             let mut cached = lock(cached);
             cached.rewind()?;
@@ -229,52 +235,92 @@ impl Workspace {
 
     /// Hashes the files that the task must return. Those of a checked task get keys. The error says why the attempt has failed.
     pub(super) fn collect(
-        &self,
+        self: &Arc<Self>,
         size_limit: u64,
         is_checked: bool,
     ) -> Result<BTreeMap<FileName, Scanned>, String> {
+        let mut names = BTreeSet::new();
+        for pattern in &self.manifest.returns {
+            let failed = |error| format!("the task cannot return {pattern}: {error}");
+            let selected = self.select(pattern).map_err(failed)?;
+            if selected.is_empty() {
+                return Err(format!("the task has not created the file {pattern}"));
+            }
+            names.extend(selected);
+            check_count(names.len()).map_err(failed)?;
+        }
         let mut files = BTreeMap::new();
         let mut bytes = 0u64;
-        for name in &self.manifest.returns {
-            let missing = |error: io::Error| match error.kind() {
+        for name in names {
+            let (_, metadata) = self.open_regular(&name).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => format!("the task has not created the file {name}"),
                 _ => format!(
                     "the task cannot return {name}, which must be a regular file, not behind a symbolic link: {error}"
                 ),
-            };
-            let file = self.open(name).map_err(missing)?;
-            let metadata = file.metadata().map_err(missing)?;
-            if !metadata.is_file() {
-                return Err(missing(io::ErrorKind::InvalidInput.into()));
-            }
+            })?;
             bytes = bytes.saturating_add(metadata.len());
             check_size(bytes, size_limit)?;
-            let key = is_checked.then(host::random);
-            let scanned = Scanned::of(
-                Bytes::open(file, name.as_path()),
-                key,
-                is_executable(&metadata),
-            );
-            files.insert(name.clone(), scanned.map_err(|it| it.to_string())?);
+            let source = Bytes::Within(Arc::<Self>::clone(self), name.as_path().into());
+            let scanned = Scanned::of(source, is_checked.then(host::random));
+            let mut scanned = scanned.map_err(|error| error.to_string())?;
+            if !is_checked {
+                read_attributes(&mut scanned.packed, &metadata);
+            }
+            files.insert(name, scanned);
         }
         Ok(files)
     }
 
+    /// Returns those files to return that a failed attempt has made, as far as they fit. It copies them, because a program that was
+    /// stopped may still write.
+    pub(super) fn remains(&self, size_limit: u64) -> BTreeMap<FileName, Scanned> {
+        let patterns = self.manifest.returns.iter();
+        let names = patterns.flat_map(|pattern| self.select(pattern).unwrap_or_default());
+        let mut bytes_left = REMAINS_BYTES_MAX.min(size_limit);
+        let mut copy = |name: &FileName| {
+            let (file, metadata) = self.open_regular(name).ok()?;
+            bytes_left = bytes_left.checked_sub(metadata.len())?;
+            let mut bytes = Vec::new();
+            file.take(metadata.len()).read_to_end(&mut bytes).ok()?;
+            let mut scanned = Scanned::of(Bytes::Memory(bytes), None).ok()?;
+            read_attributes(&mut scanned.packed, &metadata);
+            Some(scanned)
+        };
+        let names = BTreeSet::from_iter(names).into_iter().take(FILES_MAX);
+        let files = names.filter_map(|name| copy(&name).map(|file| (name, file)));
+        files.collect()
+    }
+
+    fn select(&self, pattern: &FilePattern) -> io::Result<BTreeSet<FileName>> {
+        select(&self.path, pattern, Follow::None)
+    }
+
+    fn open_regular(&self, name: &FileName) -> io::Result<(File, Metadata)> {
+        let file = self.open(name.as_path())?;
+        let metadata = file.metadata()?;
+        if !metadata.is_file() {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        Ok((file, metadata))
+    }
+}
+
+impl Directory for Workspace {
     /// Follows no symbolic link, and does not wait for the writer of a pipe.
     #[cfg(unix)]
-    fn open(&self, name: &FileName) -> io::Result<File> {
+    fn open(&self, name: &Path) -> io::Result<File> {
         use rustix::fs::{Mode, OFlags, openat};
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut opened = self.opened.try_clone()?;
-        for part in name.as_path() {
+        for part in name {
             opened = openat(&opened, part, flags, Mode::empty())?.into();
         }
         Ok(opened)
     }
 
     #[cfg(not(unix))]
-    fn open(&self, name: &FileName) -> io::Result<File> {
-        let path = self.path.join(name.as_path());
+    fn open(&self, name: &Path) -> io::Result<File> {
+        let path = self.path.join(name);
         match path.canonicalize()?.starts_with(self.path.canonicalize()?) {
             true => File::open(path),
             false => Err(io::ErrorKind::PermissionDenied.into()),

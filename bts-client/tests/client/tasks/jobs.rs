@@ -133,6 +133,24 @@ async fn job_runs_only_what_is_out_of_date() -> Tested {
 }
 
 #[tokio::test]
+async fn job_renews_the_results_that_it_reuses() -> Tested {
+    let (_, space) = connect("job-renewal").await;
+    let keep = Duration::from_secs(300);
+    let tasks = space.tasks::<u32, u32>("q").keep_results(keep);
+    run_job(&tasks, 1, &[1, 2]).await?;
+    tokio::time::sleep(keep / 90).await;
+    assert_eq!(run_job(&tasks, 1, &[1]).await?, (vec![Some(1)], Vec::new()));
+    for (input, is_renewed) in [(1, true), (2, false)] {
+        let task = space.rd(having(INPUT, input)).await?;
+        assert_eq!(
+            format!("{:?}", task.0[RECORD]).contains("reused"),
+            is_renewed
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn worker_with_another_command_declines_the_tasks_of_a_job() -> Tested {
     let tasks = queue::<u32, u32>("job-command").await;
     let job = tasks.clone().command("new").map_job("night", [1]).await?;

@@ -2,10 +2,10 @@
 
 use std::ffi::OsString;
 use std::num::{NonZeroU32, NonZeroUsize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Files, Priority, TaskState, Tasks};
+use bts_client::tasks::{Check, Files, Priority, Reuse, TaskState, Tasks};
 use bts_client::{Client, Field, Lease, Space};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
@@ -30,22 +30,21 @@ pub(crate) enum Command {
     /// Inputs that fail are reported on stderr, and the exit code is then 1. With --json, each line is {"task", "result"} or
     /// {"task", "error", "reason"}.
     ///
-    /// With --file and --return, workers need no shared file system.
-    /// Example: find scans -name '*.tiff' | bts tasks map scans --file {} --return {}.xz
+    /// With --job, the tasks and their results stay without this command, and repeating it runs only what has changed, as make does.
+    /// Without, the tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour.
     ///
-    /// With --return, the command first reads all inputs, and refuses two that would return the same file. A returned file replaces
-    /// only one that BTS has saved or that its task has brought, and that is unchanged since. Any other file stays: the returned one
-    /// is then saved as FILE.bts-new, and its input counts as failed.
+    /// With --file and --return, workers need no shared file system. --results gives each input a directory.
+    /// Example: ls scans/*.tiff | bts tasks map ocr --job night --file {} --file model --return 'out/*' --results results -- ./ocr {}
     ///
-    /// The tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour. With --job, the
-    /// tasks and their results stay without it, and the same command continues the job later, on any host with this client key.
+    /// The placeholders are those of GNU parallel. For the input scans/a.tiff, {} is scans/a.tiff, {.} is scans/a, {/} is a.tiff,
+    /// {//} is scans, and {/.} is a.
     Map(MapOptions),
     /// Run a program for each task of a queue. Start this command on any number of hosts
     ///
     /// Example: bts tasks work hashes -- sha256sum {}
     ///
-    /// The task replaces each {} in the arguments. No shell sees it, but the program may take a task that begins with - for an
-    /// option. Without {}, the program reads the task from its standard input: with a line feed if the task was pushed as a line,
+    /// The task replaces each {} in the arguments; `map --help` has the other placeholders. No shell sees it, but the program may take a task that begins with - for an
+    /// option. Without a placeholder, the program reads the task from its standard input: with a line feed if the task was pushed as a line,
     /// and otherwise byte for byte. Its standard output is the result, byte for byte.
     ///
     /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
@@ -83,22 +82,14 @@ pub(crate) enum Command {
     ///
     /// For a checked task, stderr and "verdict" name the owners that agree, differ, have failed or are silent. A disputed task
     /// counts as failed. Only the client that has pushed a checked task can wait for it.
-    Wait {
-        queue: String,
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<String>,
-        /// Save the owners' signatures of a checked task in this file, for `bts verify`. Implies --checked
-        #[arg(long, value_name = "FILE")]
-        receipt: Option<PathBuf>,
-        /// Refuse ordinary tasks, which any client can push with any id and result
-        #[arg(long)]
-        checked: bool,
-        /// Save this file, which the push has asked for. The input replaces each {}. Repeat the option for several files
-        #[arg(long = "return", value_name = "FILE")]
-        returns: Vec<String>,
-        #[command(flatten)]
-        overwrite: Overwrite,
-    },
+    Wait(WaitOptions),
+    /// Run a program for a task on this machine, as a worker would, to find out why it fails
+    ///
+    /// Example: bts tasks debug ocr night:5c0ffee15dec0de5 -- ./ocr {}
+    ///
+    /// A task with files gets a new directory below the current one, which stays. Nothing in the queue changes. The exit code is 1 if
+    /// the program fails.
+    Debug(DebugOptions),
     /// Print the standard error of a task's program, also while it runs
     ///
     /// The first 32 KiB and the last 96 KiB of the latest attempt stay as long as the task does. A line in brackets marks each cut.
@@ -168,11 +159,20 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct MapOptions {
     pub(super) queue: String,
-    /// Keep the tasks and their results under this name, for a week after each has finished. A later run with this name repeats
-    /// only the inputs that are new, have failed, or have other files or another program. CLIENT/NAME collects the job of another client, and pushes nothing
+    /// Keep the tasks and their results under this name. A later run with this name repeats only the inputs that are new, have
+    /// failed, or have other files or another program. `wait --job` collects the results on any host
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
-    /// How long the results of the job stay [default: 604800, a week]
+    /// Only say how many inputs the job would reuse and run
+    #[arg(long, short = 'n', requires = "job")]
+    pub(super) dry_run: bool,
+    /// Reuse all results of the job, also those of other files or another program
+    #[arg(long, requires = "job")]
+    keep_done: bool,
+    /// Run all inputs of the job again
+    #[arg(long, requires = "job", conflicts_with = "keep_done")]
+    force: bool,
+    /// How long the results of the job stay after their latest use [default: 604800, a week]
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
     /// Number of programs to run here at the same time [default: the number of processors]
@@ -184,12 +184,46 @@ pub(crate) struct MapOptions {
     #[command(flatten)]
     pub(super) files: FileOptions,
     #[command(flatten)]
-    pub(super) overwrite: Overwrite,
+    pub(super) saving: Saving,
     #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) checking: Checking,
     /// The program and its arguments, after `--`. The input replaces each {}
+    #[arg(last = true, value_name = "PROGRAM")]
+    pub(super) program: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WaitOptions {
+    pub(super) queue: String,
+    #[arg(required_unless_present = "job", value_name = "ID")]
+    pub(super) ids: Vec<String>,
+    /// Print the outputs of the latest run of this job instead, and save its files, as its `map` does. CLIENT/NAME names the job of another
+    /// client, whose files only --results or --return save
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["ids", "receipt"])]
+    pub(super) job: Option<String>,
+    /// Save the owners' signatures of a checked task in this file, for `bts verify`. Implies --checked
+    #[arg(long, value_name = "FILE")]
+    pub(super) receipt: Option<PathBuf>,
+    /// Refuse ordinary tasks, which any client can push with any id and result
+    #[arg(long)]
+    pub(super) checked: bool,
+    /// Save these files, which the push has asked for. The input replaces each {}. Repeat the option for several names
+    #[arg(long = "return", value_name = "PATTERN", conflicts_with = "results")]
+    pub(super) returns: Vec<String>,
+    #[command(flatten)]
+    pub(super) saving: Saving,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DebugOptions {
+    pub(super) queue: String,
+    pub(super) id: String,
+    /// Accept the files of these clients too
+    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+    pub(super) from: Vec<String>,
+    /// The program and its arguments, after `--`, as for `work`. Without it, the command only makes the directory
     #[arg(last = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
 }
@@ -273,18 +307,24 @@ pub(crate) struct PushOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct FileOptions {
-    /// A file that the task brings into its directory on the worker: a relative path, in which the input replaces each {}. Repeat
-    /// the option for several files
-    #[arg(long = "file", value_name = "FILE")]
+    /// A file or directory that the task brings into its directory on the worker: a relative path, in which the input replaces each {}.
+    /// Repeat the option for several
+    #[arg(long = "file", value_name = "PATH")]
     sent: Vec<String>,
-    /// A file that the task must create, and that comes back under the same name. Otherwise like --file
-    #[arg(long = "return", value_name = "FILE")]
+    /// A file or directory that the task must create, and that comes back under the same name. Like --file, but it may have the
+    /// wildcards *, ? and [...]: quote them
+    #[arg(long = "return", value_name = "PATTERN")]
     returned: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Overwrite {
-    /// Also replace files that BTS has not written, or that have changed since
+pub(crate) struct Saving {
+    /// Give each task a directory in DIR, with stdout, stderr, status.json, and its returned files in files/. Those of failed tasks
+    /// are in DIR/failed
+    #[arg(long, value_name = "DIR")]
+    pub(super) results: Option<PathBuf>,
+    /// Also replace files that BTS has not written, or that have changed since. Otherwise these stay, the new ones are saved beside
+    /// them, and their task counts as failed
     #[arg(long)]
     overwrite: bool,
 }
@@ -356,18 +396,39 @@ impl Limits {
 }
 
 impl FileOptions {
+    /// Returns whether each task brings the file at this path.
+    pub(super) fn all_bring(&self, path: &Path) -> bool {
+        let below_here = |path: &Path| Path::new(".").join(path);
+        let contains = |name: &String| below_here(path).starts_with(below_here(name.as_ref()));
+        self.sent.iter().any(contains)
+    }
+
     pub(crate) fn files(&self) -> Files {
         files_of(&self.sent, &self.returned)
     }
 }
 
-impl Overwrite {
-    pub(super) fn apply(&self, files: Files) -> Files {
-        if self.overwrite {
-            files.overwriting()
+impl MapOptions {
+    pub(super) fn reuse(&self) -> Reuse {
+        if self.force {
+            Reuse::Nothing
+        } else if self.keep_done {
+            Reuse::AllDone
         } else {
-            files
+            Reuse::UpToDate
         }
+    }
+}
+
+impl Saving {
+    pub(super) fn apply(&self, mut files: Files) -> Files {
+        if let Some(directory) = &self.results {
+            files = files.results(directory);
+        }
+        if self.overwrite {
+            files = files.overwriting();
+        }
+        files
     }
 }
 

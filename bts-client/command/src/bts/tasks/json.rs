@@ -1,6 +1,8 @@
 //! Tasks, queues and results as JSON, for the shell, HTTP and the console.
 
-use bts_client::tasks::{Failed, QueueInfo, StateCounts, TaskInfo, TaskState, Verdict};
+use bts_client::tasks::{
+    Failed, FailureReason, QueueInfo, StateCounts, TaskInfo, TaskState, Verdict,
+};
 use bts_client::text::json::field_value;
 use bts_client::{Client, Field};
 use serde_json::{Value, json};
@@ -42,8 +44,9 @@ pub(crate) fn with_result(
         Err(failed) => {
             object["error"] = failed.to_string().into();
             object["reason"] = failed.reason.name().into();
-            if let Some(result) = &failed.output {
-                object["result"] = field_value(result);
+            if let Some(output) = &failed.output {
+                let is_whole = failed.reason == FailureReason::FileExists;
+                object[if is_whole { "result" } else { "output" }] = field_value(output);
             }
         }
     }

@@ -56,6 +56,14 @@ pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, A
 }
 
 impl Reading {
+    /// Returns the state after this many lines, which were all.
+    pub(super) fn ended_after(lines: u64) -> Self {
+        Self {
+            lines: lines.into(),
+            ended: Ok(()).into(),
+        }
+    }
+
     /// Returns the number of lines so far, and whether these are all.
     pub(super) fn count(&self) -> (u64, bool) {
         let has_ended = self.ended.get().is_some();

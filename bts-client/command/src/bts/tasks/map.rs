@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{IsTerminal, stdout};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use bts_client::tasks::{Failed, Map, MapProgress, Stance, Vote};
+use bts_client::tasks::{Cause, Failed, FailureReason, Job, Map, MapProgress, Stance, Vote};
 use bts_client::{Client, Field, Space};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::BoxStream;
 use indicatif::ProgressBar;
 
-use super::args::MapOptions;
+use super::args::{MapOptions, WaitOptions};
 use super::holdups::Explainer;
 use super::lines::{self, Reading};
 use super::program::Program;
 use super::terminal::{self, counted};
-use super::{Queue, results};
+use super::{Queue, job, results};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::printer::above;
@@ -41,6 +42,10 @@ struct Printer {
     bar: ProgressBar,
     output: Output,
     failed: u64,
+    /// The id of the first task of a job whose program has failed.
+    first_failed: Option<String>,
+    /// Names the command that removes older results, if these wait for their replacement.
+    how_to_discard: Option<String>,
     /// For each owner, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     explainer: Explainer,
@@ -68,6 +73,9 @@ pub(super) async fn run(
         map = start(&queue, options, lines.boxed(), &reading, &bar, output) => map?,
         () = signals.next() => return Err(interrupted()),
     };
+    let Some(map) = map else {
+        return Ok(Exit::Done);
+    };
     let mut worker = queue.worker_for(&map);
     if let Some(slots) = options.slots {
         worker = worker.slots(slots.get());
@@ -76,18 +84,8 @@ pub(super) async fn run(
     let has_own_worker = program.is_some();
     let serve = |program: Program| worker.run_with(move |_| program.clone());
     let mut serving = pin!(OptionFuture::from(program.map(serve)));
-    let mut printer = Printer {
-        map,
-        inputs,
-        reading,
-        bar: bar.clone(),
-        output: *output,
-        failed: 0,
-        silent: BTreeMap::new(),
-        explainer: Explainer::new(),
-        has_warned_of_command: false,
-        updated: Instant::now(),
-    };
+    let mut printer = Printer::new(map, inputs, reading, bar.clone(), output);
+    printer.how_to_discard = how_to_discard(options, &printer.map);
     let mut is_serving = has_own_worker;
     let ended = tokio::select! {
         ended = printer.run() => ended,
@@ -102,21 +100,54 @@ pub(super) async fn run(
     // Nobody waits for the running tasks, so they get no grace period.
     stopper.stop();
     stopper.stop();
+    let summary = printer.summary(&options.queue, options.saving.results.as_deref());
     tokio::join!(
         printer.map.close(),
         OptionFuture::from(is_serving.then_some(serving))
     );
     bar.finish_and_clear();
     ended?;
-    Ok(summarize(
-        printer.failed,
-        printer.reading.count().0,
-        &printer.silent,
-        output,
-    ))
+    summary.iter().for_each(|line| output.message(line));
+    Ok(Exit::found(printer.failed == 0))
 }
 
-/// Begins the map. A job needs all its inputs first.
+/// `bts tasks wait --job`: prints what the latest `map` of a job would print.
+pub(super) async fn collect(
+    queue: &Queue,
+    name: &str,
+    options: &WaitOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let job = queue.collect_job(name).await?;
+    let count = job.inputs().len();
+    output.message(&job::summary(name, count, job.plan()));
+    let (sender, inputs) = mpsc::channel();
+    for input in job.inputs() {
+        let _ = sender.send(input.clone());
+    }
+    let reading = Arc::new(Reading::ended_after(count as u64));
+    let bar = terminal::progress_bar(queue.name(), TEMPLATE);
+    let mut printer = Printer::new(job.start().await?, inputs, reading, bar.clone(), output);
+    tokio::select! {
+        ended = printer.run() => ended?,
+        () = pipe::closed() => {}
+    }
+    bar.finish_and_clear();
+    let directory = options.saving.results.as_deref();
+    if let Some(id) = printer.map.task_id()
+        && name.contains('/')
+        && options.returns.is_empty()
+        && directory.is_none()
+    {
+        results::name_files(queue, id, output).await;
+    }
+    for line in printer.summary(&options.queue, directory) {
+        output.message(&line);
+    }
+    Ok(Exit::found(printer.failed == 0))
+}
+
+/// Begins the map, unless this is a dry run. A job needs all its inputs first.
 async fn start(
     queue: &Queue,
     options: &MapOptions,
@@ -124,27 +155,56 @@ async fn start(
     reading: &Reading,
     bar: &ProgressBar,
     output: &Output,
-) -> Result<Map<Field>, Failure> {
-    let Some(job) = &options.job else {
-        return Ok(queue.map_stream(lines).await?);
+) -> Result<Option<Map<Field>>, Failure> {
+    let Some(name) = &options.job else {
+        return Ok(Some(queue.map_stream(lines).await?));
     };
     let inputs: Vec<_> = lines.collect().await;
     reading.check()?;
+    let collecting = format!("`bts tasks wait {} --job {name}`", options.queue);
     if inputs.is_empty() {
-        let message =
-            "a job needs its inputs, also when you continue it: the standard input has none";
+        let message = format!(
+            "a job needs its inputs, but the standard input has none; {collecting} only collects"
+        );
         return Err(Failure::new(Exit::Usage, message));
     }
-    let all = counted(inputs.len() as u64, "input");
-    bar.set_message(format!("submitting {all}"));
-    let map = queue.map_job(job, inputs).await?;
-    let plan = map.plan().unwrap_or_default();
-    let mut message = format!("job {job} has {all}: {plan}");
-    if plan.pushed() + plan.unfinished > 0 {
-        message += "; you may stop this command, and repeat it later for the results";
+    let say = |message: &str| above(bar, || output.message(message));
+    bar.set_message("comparing with earlier runs");
+    let job: Job<Field> = queue.plan_job(name, inputs, options.reuse()).await?;
+    let plan = job.plan();
+    let summary = job::summary(name, job.inputs().len(), plan);
+    if options.dry_run {
+        bar.finish_and_clear();
+        output.line(&if output.json {
+            job::json(plan)
+        } else {
+            summary
+        })?;
+    } else {
+        say(&summary);
     }
-    above(bar, || output.message(&message));
-    Ok(map)
+    for remark in job::remarks(options, plan) {
+        say(&remark);
+    }
+    if options.dry_run {
+        return Ok(None);
+    }
+    bar.set_message(format!("submitting {}", counted(plan.pushed(), "input")));
+    let map = job.start().await?;
+    if plan.pushed() + plan.unfinished > 0 {
+        say(&format!(
+            "submitted; you may stop this command, and repeat it later, or collect with {collecting}"
+        ));
+    }
+    Ok(Some(map))
+}
+
+fn how_to_discard(options: &MapOptions, map: &Map<Field>) -> Option<String> {
+    let (job, plan) = options.job.as_ref().zip(map.plan())?;
+    let queue = &options.queue;
+    (plan.changed_command + plan.changed_files + plan.forced > 0).then(|| {
+        format!("the older results of this job need room until newer ones replace them; `bts tasks rm {queue} --job {job}` discards all its results")
+    })
 }
 
 fn interruption(options: &MapOptions) -> Failure {
@@ -156,19 +216,6 @@ fn interruption(options: &MapOptions) -> Failure {
         ),
     };
     Failure::new(Exit::Interrupted, message)
-}
-
-fn summarize(failed: u64, all: u64, silent: &BTreeMap<String, u64>, output: &Output) -> Exit {
-    let all = counted(all, "input");
-    for (owner, count) in silent {
-        output.message(&format!(
-            "{owner} had not answered for {count} of {all} when the others agreed"
-        ));
-    }
-    if failed > 0 {
-        output.message(&format!("{failed} of {all} failed"));
-    }
-    Exit::found(failed == 0)
 }
 
 /// Says which owners have no worker, after giving them a moment to start one.
@@ -204,11 +251,61 @@ fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queu
         .queue(space, &options.queue, options.keep_results);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
-    let files = options.overwrite.apply(options.files.files());
+    let files = options.saving.apply(options.files.files());
     options.checking.apply(client, queue.with_files(files))
 }
 
 impl Printer {
+    fn new(
+        map: Map<Field>,
+        inputs: mpsc::Receiver<Field>,
+        reading: Arc<Reading>,
+        bar: ProgressBar,
+        output: &Output,
+    ) -> Self {
+        Self {
+            map,
+            inputs,
+            reading,
+            bar,
+            output: *output,
+            failed: 0,
+            first_failed: None,
+            how_to_discard: None,
+            silent: BTreeMap::new(),
+            explainer: Explainer::new(),
+            has_warned_of_command: false,
+            updated: Instant::now(),
+        }
+    }
+
+    /// Returns the last messages of the command.
+    fn summary(&self, queue: &str, results: Option<&Path>) -> Vec<String> {
+        let all = counted(self.reading.count().0, "input");
+        let describe = |(owner, count)| {
+            format!("{owner} had not answered for {count} of {all} when the others agreed")
+        };
+        let mut lines = Vec::from_iter(self.silent.iter().map(describe));
+        if let Some(id) = &self.first_failed {
+            let place = results.map_or(
+                "--results DIR saves all that failed tasks have left".into(),
+                |results| {
+                    format!(
+                        "{} has all that failed tasks have left",
+                        results.join("failed").display()
+                    )
+                },
+            );
+            lines.push(format!(
+                "{place}, and `bts tasks debug {queue} {id} -- PROGRAM` runs the first one here"
+            ));
+        }
+        if self.failed > 0 {
+            lines.push(format!("{} of {all} failed", self.failed));
+        }
+        lines
+    }
+
     /// Prints all outputs. Ends early if the reader closes the pipe.
     async fn run(&mut self) -> Result<(), Failure> {
         loop {
@@ -248,10 +345,14 @@ impl Printer {
         let id = self.map.task_id().map(|id| format!(" (task {id})"));
         if let Err(failed) = result {
             self.failed += 1;
-            let (input, error) = (
-                value::show(&input),
-                terminal::indented(&failed.to_string(), 4),
-            );
+            if matches!(
+                failed.reason,
+                FailureReason::Attempts | FailureReason::TimeLimit | FailureReason::GaveUp
+            ) && self.first_failed.is_none()
+            {
+                self.first_failed = self.map.task_id().map(String::from);
+            }
+            let (input, error) = (value::show(&input), terminal::failure(failed));
             above(&self.bar, || {
                 self.output.message(&format!(
                     "{input}{} failed: {error}",
@@ -298,7 +399,11 @@ impl Printer {
         self.bar
             .set_message(describe(progress, total, is_all, self.bar.elapsed()));
         if self.explainer.pause().is_zero() {
-            for message in self.explainer.news(self.map.holdups().await) {
+            let holdups = self.map.holdups().await;
+            let mut causes = holdups.iter().flatten().map(|holdup| &holdup.cause);
+            let is_full = causes.any(|cause| matches!(cause, Cause::QuotaFull { .. }));
+            let advice = self.how_to_discard.take_if(|_| is_full);
+            for message in self.explainer.news(holdups).into_iter().chain(advice) {
                 above(&self.bar, || self.output.message(&message));
             }
         }

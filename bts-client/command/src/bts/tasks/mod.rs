@@ -1,7 +1,9 @@
 //! `bts tasks`: task queues from the shell.
 
 pub(crate) mod args;
+mod debug;
 mod holdups;
+mod job;
 pub(crate) mod json;
 mod lines;
 mod list;
@@ -38,7 +40,7 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let named = |name: &str| -> Queue { space.tasks(name) };
-    let reading = |name, is_only_checked| match is_only_checked {
+    let reading = |name: &str, is_only_checked| match is_only_checked {
         true => named(name).only_checked(),
         false => named(name),
     };
@@ -46,18 +48,16 @@ pub(crate) async fn run(
         Command::Map(options) => map::run(client, space, options, output).await,
         Command::Work(options) => work::run(client, space, options, output).await,
         Command::Push(options) => push::run(client, space, options, output).await,
-        Command::Wait {
-            queue,
-            ids,
-            receipt,
-            checked,
-            returns,
-            overwrite,
-        } => {
-            let queue = reading(queue, *checked || receipt.is_some());
-            let files = overwrite.apply(args::files_of(&[], returns));
-            results::wait(queue, ids, &files, receipt.as_deref(), output).await
+        Command::Wait(options) => {
+            let files = options.saving.apply(args::files_of(&[], &options.returns));
+            let queue = reading(&options.queue, options.checked || options.receipt.is_some());
+            let queue = queue.with_files(files.clone());
+            match &options.job {
+                Some(job) => map::collect(&queue, job, options, output).await,
+                None => results::wait(&queue, options, &files, output).await,
+            }
         }
+        Command::Debug(options) => debug::run(client, space, options, output).await,
         Command::Logs { queue, id, follow } => {
             logs::run(client, &named(queue).task(id), *follow, output).await
         }
@@ -130,12 +130,11 @@ fn with_command(queue: Queue, words: &[OsString]) -> Queue {
     let Some(program) = words.first().map(Path::new) else {
         return queue;
     };
-    let mut command = words.join("\0".as_ref()).into_encoded_bytes();
+    let queue = queue.command(words.join("\0".as_ref()).into_encoded_bytes());
     if program.is_relative() && program.components().count() > 1 {
-        // A program that cannot be read is reported when it is to start.
-        command.extend(std::fs::read(program).unwrap_or_default());
+        return queue.program(program);
     }
-    queue.command(command)
+    queue
 }
 
 /// Converts a line or the output of a program to a field. All bytes stay.

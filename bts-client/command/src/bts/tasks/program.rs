@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use bts_client::tasks::{Attempt, Outcome, Runner};
+use bts_client::tasks::{Attempt, Fetched, Outcome, Runner, TextTemplate};
 use bts_client::{Client, Field, PublicKey, Space};
 use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
@@ -23,7 +23,6 @@ use crate::printer::above;
 use crate::process_tree::{Placement, ProcessTree};
 use crate::value;
 
-const PLACEHOLDER: &[u8] = b"{}";
 /// The exit codes that sysexits.h calls `EX_DATAERR`, `EX_UNAVAILABLE` and `EX_TEMPFAIL`.
 const GIVE_UP: i32 = 65;
 const DECLINE: i32 = 69;
@@ -43,6 +42,7 @@ pub(super) struct Program {
     /// Where the program was found. A task with files must not replace it.
     path: PathBuf,
     arguments: Vec<OsString>,
+    templates: Vec<TextTemplate>,
     /// Whether no argument has a placeholder.
     reads_task: bool,
     size_limit: u64,
@@ -70,9 +70,11 @@ impl Program {
     ) -> Result<Self, Failure> {
         let (name, arguments) = (words[0].clone(), words[1..].to_vec());
         let path = find(Path::new(&name)).map_err(|why| Failure::new(Exit::Usage, why))?;
-        let has_placeholder = |it: &OsString| placeholder_in(it.as_encoded_bytes()).is_some();
+        let parse = |argument: &OsString| TextTemplate::parse(argument.as_encoded_bytes());
+        let templates = Vec::from_iter(arguments.iter().map(parse));
         Ok(Self {
-            reads_task: !arguments.iter().any(has_placeholder),
+            reads_task: templates.iter().all(TextTemplate::is_fixed),
+            templates,
             name,
             path,
             arguments,
@@ -82,6 +84,23 @@ impl Program {
         })
     }
 
+    /// Runs the program for a task with the output and the terminal of this process.
+    pub(super) async fn run_here(&self, task: &Fetched, id: &str) -> io::Result<ExitStatus> {
+        let bytes = self.bytes_for(&task.input, task.is_line, task.is_checked);
+        let bytes = bytes.map_err(io::Error::other)?;
+        let directory = task
+            .directory
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose()?;
+        let mut command = self.command(&bytes, directory.as_deref(), (id, 1, 0))?;
+        let mut child = command.spawn()?;
+        let has_exited = watch::Sender::new(false);
+        let writing = write(child.stdin.take(), &bytes, &has_exited);
+        let waiting = async { (child.wait().await, has_exited.send_replace(true)).0 };
+        Ok(tokio::try_join!(writing, waiting)?.1)
+    }
+
     /// Returns the output of the program, or else the outcome that says why there is none.
     async fn output_for(
         &self,
@@ -89,10 +108,8 @@ impl Program {
         attempt: &Attempt,
     ) -> Result<Vec<u8>, Outcome<Field>> {
         self.check_files(attempt).map_err(Outcome::Declined)?;
-        let mut task = bytes_of(input);
-        if self.reads_task && is_line(input, attempt).map_err(Outcome::Failed)? {
-            task.push(b'\n');
-        }
+        let task = self.bytes_for(input, attempt.is_line(), attempt.is_checked());
+        let task = task.map_err(Outcome::Failed)?;
         let mut tree = self.start(&task, attempt).map_err(|error| {
             let message = format!("cannot start {}: {error}", self.name.display());
             match error.kind() {
@@ -132,7 +149,7 @@ impl Program {
         };
         let ended = tokio::try_join!(
             write(input, &task, &has_exited),
-            self.read_output(Reader::new(output, &has_exited)),
+            self.read_output(Reader::new(output, &has_exited), attempt),
             self.pass_errors_on(Reader::new(errors, &has_exited), attempt),
             exit,
         );
@@ -171,35 +188,60 @@ impl Program {
         }
     }
 
-    fn start(&self, task: &[u8], attempt: &Attempt) -> io::Result<ProcessTree> {
+    /// Returns what the program gets of an input.
+    fn bytes_for(&self, input: &Field, is_line: bool, is_checked: bool) -> Result<Vec<u8>, String> {
+        let mut bytes = bytes_of(input);
+        if self.reads_task && needs_line_feed(input, is_line, is_checked)? {
+            bytes.push(b'\n');
+        }
+        Ok(bytes)
+    }
+
+    fn command(
+        &self,
+        task: &[u8],
+        directory: Option<&Path>,
+        (id, attempt, slot): (&str, u32, usize),
+    ) -> io::Result<Command> {
         let mut command = Command::new(&self.name);
-        if let Some(directory) = attempt.directory() {
+        if let Some(directory) = directory {
             command = Command::new(&self.path);
             command.current_dir(directory).env("PWD", directory);
         }
-        for argument in &self.arguments {
-            command.arg(substituted(argument.as_encoded_bytes(), task)?);
+        for template in &self.templates {
+            command.arg(argument_of(template.fill(task))?);
         }
         command
-            .env("BTS_TASK_ID", attempt.id())
-            .env("BTS_TASK_ATTEMPT", attempt.number().to_string())
-            .env("BTS_TASK_SLOT", attempt.slot().to_string())
+            .env("BTS_TASK_ID", id)
+            .env("BTS_TASK_ATTEMPT", attempt.to_string())
+            .env("BTS_TASK_SLOT", slot.to_string())
             .stdin(if self.reads_task {
                 Stdio::piped()
             } else {
                 Stdio::null()
-            })
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+            });
+        Ok(command)
+    }
+
+    fn start(&self, task: &[u8], attempt: &Attempt) -> io::Result<ProcessTree> {
+        let variables = (attempt.id(), attempt.number(), attempt.slot());
+        let mut command = self.command(task, attempt.directory(), variables)?;
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         // Ctrl-C must reach only the worker, which lets the program finish.
         ProcessTree::start(&mut command, Placement::Isolated)
     }
 
-    async fn read_output(&self, mut pipe: Reader<ChildStdout>) -> io::Result<Vec<u8>> {
+    async fn read_output(
+        &self,
+        mut pipe: Reader<ChildStdout>,
+        attempt: &Attempt,
+    ) -> io::Result<Vec<u8>> {
         // One growing buffer would need more than twice the limit for an endless output.
         let (mut parts, mut part) = (Vec::new(), Vec::new());
         let (mut bytes, limit) = (0, self.size_limit);
+        let mut known = 0;
         while pipe.read(&mut part).await? {
+            attempt.keep_output(&part[known..]);
             if bytes + part.len() as u64 > limit {
                 let message =
                     format!("the result is larger than {limit} bytes: raise --size-limit");
@@ -210,6 +252,7 @@ impl Program {
                 parts.push(part.clone());
                 part.clear();
             }
+            known = part.len();
         }
         parts.push(part);
         Ok(parts.concat())
@@ -364,7 +407,7 @@ fn outcome_of(status: ExitStatus, output: &[u8], errors: &str) -> Outcome<Field>
     }
 }
 
-fn describe(status: ExitStatus, errors: &str) -> String {
+pub(super) fn describe(status: ExitStatus, errors: &str) -> String {
     let status = match status.code() {
         Some(code) => format!("exit code {code}"),
         None => status
@@ -388,31 +431,19 @@ fn bytes_of(task: &Field) -> Vec<u8> {
 }
 
 /// Returns whether a task needs a line feed on the standard input.
-fn is_line(task: &Field, attempt: &Attempt) -> Result<bool, String> {
-    if !attempt.is_checked() {
-        return Ok(attempt.is_line());
+fn needs_line_feed(task: &Field, is_line: bool, is_checked: bool) -> Result<bool, String> {
+    if !is_checked {
+        return Ok(is_line);
     }
     // A receipt names only the input. The submitter must not get a receipt for another output by pushing it in another way.
     match task {
         Field::Text(text) if !text.contains('\n') => Ok(true),
-        _ if attempt.is_line() => {
-            Err("a checked line must be UTF-8: push other bytes with --null".into())
-        }
+        _ if is_line => Err("a checked line must be UTF-8: push other bytes with --null".into()),
         _ => Ok(false),
     }
 }
 
-fn placeholder_in(argument: &[u8]) -> Option<usize> {
-    (argument.windows(PLACEHOLDER.len())).position(|it| it == PLACEHOLDER)
-}
-
-fn substituted(mut argument: &[u8], task: &[u8]) -> io::Result<OsString> {
-    let mut bytes = Vec::new();
-    while let Some(at) = placeholder_in(argument) {
-        bytes.extend([&argument[..at], task].concat());
-        argument = &argument[at + PLACEHOLDER.len()..];
-    }
-    bytes.extend(argument);
+fn argument_of(bytes: Vec<u8>) -> io::Result<OsString> {
     #[cfg(unix)]
     let argument = Some(std::os::unix::ffi::OsStringExt::from_vec(bytes));
     #[cfg(not(unix))]

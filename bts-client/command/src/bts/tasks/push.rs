@@ -50,7 +50,7 @@ async fn push_lines(
         lines = stream::iter(first).boxed();
     }
     let files = options.files.files();
-    if files.has_returns() {
+    if files.may_collide() {
         let all: Vec<_> = lines.collect().await;
         reading.check()?;
         files.check_destinations(&all)?;

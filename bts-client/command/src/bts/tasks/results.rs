@@ -13,6 +13,7 @@ use bts_client::{Error, Field};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
+use super::args::WaitOptions;
 use super::holdups::Explainer;
 use super::json::with_result;
 use super::{Queue, print_drops, print_hint, terminal};
@@ -26,19 +27,23 @@ const CONCURRENT: usize = 16;
 const DESCRIPTORS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
 
 pub(super) async fn wait(
-    queue: Queue,
-    ids: &[String],
+    queue: &Queue,
+    options: &WaitOptions,
     files: &Files,
-    receipt: Option<&Path>,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let queue = queue.with_files(files.clone());
     let naming = async {
-        if !files.has_returns() {
-            name_files(&queue, &ids[0], output).await;
+        if options.returns.is_empty() && options.saving.results.is_none() {
+            name_files(queue, &options.ids[0], output).await;
         }
     };
-    let printing = print_ends(&queue, ids, files, receipt, output);
+    let printing = print_ends(
+        queue,
+        &options.ids,
+        files,
+        options.receipt.as_deref(),
+        output,
+    );
     tokio::join!(biased; naming, printing).1
 }
 
@@ -118,7 +123,7 @@ async fn check_destinations(
     receipt: Option<&Path>,
 ) -> Result<(), Failure> {
     let ids = BTreeSet::from_iter(ids);
-    if !files.has_returns() || (ids.len() < 2 && receipt.is_none()) {
+    if !files.may_collide() || (ids.len() < 2 && receipt.is_none()) {
         return Ok(());
     }
     // An input that is too large to be shown can be no part of a name.
@@ -160,7 +165,7 @@ fn print_outcome(
             "task {id} is disputed: {verdict}\n`bts tasks show` has the errors, and with --output-of the outputs. Honest owners differ too if the task is not deterministic"
         ),
         (Err(failed), _) => {
-            let error = terminal::indented(&failed.to_string(), 4);
+            let error = terminal::failure(failed);
             match failed.reason {
                 FailureReason::Cancelled => format!("task {id} was cancelled"),
                 FailureReason::FileExists => format!("task {id}: {error}"),
@@ -172,11 +177,11 @@ fn print_outcome(
 }
 
 /// Tells a user who waits without `--return` that the task has files.
-async fn name_files(queue: &Queue, id: &str, output: &Output) {
+pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
     let returns = queue.task(id).info().await.map(|it| it.returns);
     if let Some(first) = returns.unwrap_or_default().first() {
         output.message(&format!(
-            "task {id} returns files, which only --return saves: for example --return {first:?}"
+            "task {id} returns files, which only --results or --return save: for example --return {first:?}"
         ));
     }
 }
@@ -235,8 +240,8 @@ pub(super) fn printed(
         _ if output.json => json_line(json!({ name.0: field_value(name.1) }), result, verdict),
         Ok(result) => output.contents(result),
         Err(failed) => match &failed.output {
-            Some(result) => output.contents(result),
-            None => Vec::new(),
+            Some(result) if failed.reason == FailureReason::FileExists => output.contents(result),
+            _ => Vec::new(),
         },
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bts_client::Field;
+use bts_client::tasks::{Failed, FailureReason};
 use bts_client::text::escape;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -11,6 +12,9 @@ use crate::value::{self, without_middle};
 /// Maximum length of a task, and of a line of its error, in a table or a message. In characters.
 const TASK_WIDTH: usize = 100;
 const LINE_WIDTH: usize = 200;
+
+/// The message about a failed task has this many lines of its output.
+const OUTPUT_LINES: usize = 10;
 
 /// Creates a line of progress that disappears when it is dropped. Without a terminal on stderr, nothing is shown.
 pub(crate) fn progress_bar(title: &str, template: &str) -> ProgressBar {
@@ -35,6 +39,22 @@ pub(super) fn gist(text: &str) -> String {
     let is_status = |it: &&str| it.starts_with("exit code ") || it.starts_with("killed by ");
     let status = lines.next().filter(is_status).unwrap_or_default();
     without_middle(format!("{status} {last}").trim(), LINE_WIDTH)
+}
+
+/// Returns the error of a task, and the end of the output that it has left. All lines but the first are indented.
+pub(super) fn failure(failed: &Failed) -> String {
+    let error = indented(&failed.to_string(), 4);
+    let output = match failed.output.as_deref() {
+        _ if failed.reason == FailureReason::FileExists => return error,
+        Some(Field::Text(text)) => text.into(),
+        Some(Field::Bytes(bytes)) => String::from_utf8_lossy(bytes),
+        _ => return error,
+    };
+    let lines = output.trim_end().lines().rev().take(OUTPUT_LINES);
+    let mut lines = Vec::from_iter(lines.map(|line| without_middle(line, LINE_WIDTH)));
+    lines.push("its standard output ends with:".into());
+    lines.reverse();
+    format!("{error}\n  {}", indented(&lines.join("\n"), 4))
 }
 
 /// Indents all lines but the first, so that a text from a worker cannot pass for a message of this command.

@@ -58,12 +58,22 @@ pub(crate) struct Input {
     /// If it has these, they stand in place of the value.
     pub(crate) parts: Option<Vec<Part>>,
     pub(crate) batching: Batching,
+    /// The name of the directory for its result.
+    pub(crate) directory: Option<String>,
     /// Only the inputs of a job have this and the further fields.
     pub(crate) recipe: Option<Recipe>,
     /// The task that an earlier run has pushed for it.
     pub(crate) task: Option<Queued>,
     /// Outdated successes, which go once this input has succeeded.
     pub(crate) replaces: Vec<Queued>,
+}
+
+/// Where the result of a task goes on the disk.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Destination {
+    /// The input, if the task has files, because it may be a part of their names.
+    pub(crate) input: Field,
+    pub(crate) directory: Option<String>,
 }
 
 /// The end of one input.
@@ -112,8 +122,8 @@ pub(crate) enum Event {
 pub(crate) enum Effect {
     /// The driver gives the task its id, its place and its parent, and makes its input from the parts, if it has any.
     Push(TaskNumber, Box<Task>, Option<Layout<Part>>),
-    /// Waits for the end of a task, and reads its result. The field is its input, if it has files.
-    Collect(TaskNumber, Queued, Field),
+    /// Waits for the end of a task, and reads its result.
+    Collect(TaskNumber, Queued, Destination),
     Remove(TaskNumber, Queued, Removal),
     /// Removes a task unless a worker has it. An earlier [`Collect`](Self::Collect) of it gets no answer.
     Withdraw(TaskNumber, Queued),
@@ -145,6 +155,7 @@ impl From<Field> for Input {
             value,
             parts: None,
             batching: Batching::Series(0),
+            directory: None,
             recipe: None,
             task: None,
             replaces: Vec::new(),

@@ -22,7 +22,8 @@ use rand::rngs::StdRng;
 
 pub use events::Batching;
 pub(super) use events::{
-    Effect, Event, Input, Lifetime, Order, Output, Plan, Queued, Removal, Report, TaskNumber,
+    Destination, Effect, Event, Input, Lifetime, Order, Output, Plan, Queued, Removal, Report,
+    TaskNumber,
 };
 pub(super) use withdrawals::Whereabouts;
 
@@ -37,8 +38,9 @@ pub(super) const CHUNK: usize = 1024;
 const UNSENT_MAX: usize = 64 * CHUNK;
 /// A map reads no further input while it holds this many bytes of inputs and results.
 const HELD_BYTES_MAX: usize = 256 << 20;
-/// A job pushes, collects and removes this many tasks at a time.
+/// A job pushes, collects and removes this many tasks at a time. It also collects one for each slot, up to a limit.
 const AT_ONCE: usize = 64;
+const COLLECTED_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Submitter {
@@ -191,6 +193,17 @@ impl Submitter {
         self.has_submitted
     }
 
+    /// Returns the task of each input of a job that has just been submitted.
+    pub(super) fn tasks(&self) -> Vec<Option<Queued>> {
+        let mut tasks = vec![None; self.read as usize];
+        for sent in self.sent.values() {
+            if let Some((position, _)) = sent.inputs.first() {
+                tasks[*position as usize] = sent.queued.clone();
+            }
+        }
+        tasks
+    }
+
     pub(super) fn has_tasks(&self) -> bool {
         !self.sent.is_empty()
     }
@@ -263,24 +276,37 @@ impl Submitter {
     }
 
     fn collect(&mut self) {
-        let (end, reason) = match self.lifetime {
-            Lifetime::Owned { .. } => (u64::MAX, "it is in the queue"),
-            Lifetime::Job if !self.has_submitted => return,
-            Lifetime::Job => (self.passed + AT_ONCE as u64, "its turn is near"),
-        };
-        while let Some(first) = self.uncollected.first_entry()
-            && *first.key() < end
+        while let Some((&position, &number)) = self.uncollected.first_key_value()
+            && let Some(reason) = self.reason_to_collect(position)
         {
-            let number = first.remove();
+            self.uncollected.remove(&position);
             let sent = &self.sent[&number];
             let queued = sent.queued.clone().expect("its push has ended");
-            // Only the names of returned files need the input.
-            let input = match self.template.terms.form {
-                Form::Files => sent.inputs[0].1.value.clone(),
-                _ => false.into(),
+            let (_, first) = &sent.inputs[0];
+            let destination = Destination {
+                input: match self.template.terms.form {
+                    Form::Files => first.value.clone(),
+                    _ => false.into(),
+                },
+                directory: first.directory.clone(),
             };
-            self.emit(Effect::Collect(number, queued, input), reason);
+            self.emit(Effect::Collect(number, queued, destination), reason);
         }
+    }
+
+    /// A slow task of a job does not keep the later ones from being collected, as long as the memory holds their results.
+    fn reason_to_collect(&self, position: u64) -> Option<&'static str> {
+        if let Lifetime::Owned { .. } = self.lifetime {
+            return Some("it is in the queue");
+        }
+        if !self.has_submitted {
+            return None;
+        }
+        let collecting = self.sent.len() - self.uncollected.len() - self.load.removing;
+        let is_near = position < self.passed + AT_ONCE as u64;
+        let has_room = is_near || self.memory.bytes < HELD_BYTES_MAX;
+        (has_room && collecting < (AT_ONCE + self.slots).min(COLLECTED_MAX))
+            .then_some("its turn has come")
     }
 
     fn remove_outdated(&mut self) {

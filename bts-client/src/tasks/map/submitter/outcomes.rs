@@ -101,7 +101,7 @@ impl Submitter {
     }
 
     /// Gives an input of a batch a task that has failed once, as if it had been alone.
-    fn on_failed_input(&mut self, now: u64, input: Placed, batch: &Task, failed: Failure) {
+    fn on_failed_input(&mut self, now: u64, input: Placed, batch: &Task, mut failed: Failure) {
         let claim = Event::Claim(Claimant {
             worker: batch.history.worker.clone(),
             command: batch.history.command,
@@ -109,6 +109,7 @@ impl Submitter {
             ttl_ms: 0,
             is_ahead: false,
         });
+        let output = failed.output.take();
         let fail = Event::Fail(failed, String::new(), batch.history.limits);
         let mut single = self.task_for(&input);
         for event in [claim, fail] {
@@ -118,7 +119,8 @@ impl Submitter {
         }
         match single.failure_reason() {
             Some(reason) => {
-                let failed = Failed::with_errors(reason, single.history.errors);
+                let mut failed = Failed::with_errors(reason, single.history.errors);
+                failed.output = output.map(Box::new);
                 self.finish(input, failure(failed), None);
             }
             None => self.singles.push_back((input, single)),

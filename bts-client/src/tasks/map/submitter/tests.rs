@@ -216,6 +216,13 @@ fn submitter_of_a_job_removes_then_pushes_all_and_then_collects_the_first() {
     assert_eq!(settle(&mut submitter).len(), 99);
     assert!(submitter.has_submitted());
     assert_eq!(submitter.uncollected.len(), 100 - AT_ONCE);
+    assert_eq!(
+        submitter.tasks()[..2],
+        [Some(queued("reused")), Some(queued(2))]
+    );
+    // The first input need not have ended.
+    submitter.handle(0, Event::Collected(TaskNumber(2), lost()));
+    assert_eq!(told(&mut submitter), ["waits for task 65"]);
 }
 
 #[test]

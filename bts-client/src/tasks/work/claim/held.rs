@@ -1,5 +1,6 @@
 //! The steps that a worker applies to a task while it holds the claim.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +16,15 @@ use crate::error::Error;
 use crate::large::{self, Attached, transfer};
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, FailureReason, Holder, Parent, Renewal, Success, Task, batch,
+    Event, Failure, FailureKind, FailureReason, Holder, Parent, Renewal, Step, Success, Task,
+    batch, step,
 };
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
 use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
 use crate::tasks::work::context::Context;
 use crate::tasks::work::scheduler::{Mode, Worked};
+use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
 
 /// Number of renewals within the TTL of a claim.
@@ -150,14 +153,59 @@ impl Held {
         }
     }
 
-    async fn fail(&self, failure: Failure) -> Result<Worked, Error> {
+    async fn fail(
+        &self,
+        mut failure: Failure,
+        workspace: Option<Arc<Workspace>>,
+    ) -> Result<Worked, Error> {
+        let output = failure.output.take();
         let limits = self.worker.setup.limits;
-        self.apply(&Event::Fail(failure, self.execution.reported(), limits))
-            .await?;
+        let event = |failure| Event::Fail(failure, self.execution.reported(), limits);
+        let next = step(&self.claimed.task, &event(failure.clone()), 0, 0);
+        let is_last = matches!(next, Step::Next(task) if task.is_finished());
+        if is_last && !self.execution.is_checked {
+            match Box::pin(self.store_remains(output, workspace)).await {
+                Ok(stored) => failure.output = stored,
+                Err(error) => tracing::warn!(%error, "cannot keep the output of a failed task"),
+            }
+        }
+        self.apply(&event(failure)).await?;
         Ok(Worked {
             failed: 1,
             ..Worked::default()
         })
+    }
+
+    /// Uploads what a failed attempt has left. Returns it in the form of a result, unless there is nothing.
+    async fn store_remains(
+        &self,
+        mut output: Option<Field>,
+        workspace: Option<Arc<Workspace>>,
+    ) -> Result<Option<Field>, Error> {
+        let queue = self.worker.queue();
+        let mut files = BTreeMap::new();
+        if let Some(workspace) = workspace {
+            let size_limit = queue.space.size_limit();
+            files = queue
+                .on_disk(move |_| Ok(workspace.remains(size_limit)))
+                .await?;
+            if output.is_some() || !files.is_empty() {
+                let manifest = queue.manifest_of(&files, Vec::new());
+                output = Some(manifest.with_value(output.unwrap_or(false.into())));
+            }
+        }
+        let Some(output) = output else {
+            return Ok(None);
+        };
+        let delivery = Delivery {
+            output,
+            files: files.into_values().collect(),
+            answer: None,
+        };
+        let (output, files) = self.store(&delivery).await?;
+        self.add_files(&Vec::from_iter(files.iter().map(|file| file.root)))
+            .await?;
+        Ok(Some(output))
     }
 
     /// Leaves the task to other workers. The task of a trusting owner, who waits for it, fails if all workers have declined it.
@@ -193,15 +241,18 @@ impl Held {
             true => batch::pack(items),
             false => match items.swap_remove(0) {
                 Ok(output) => output,
-                Err(failure) => return self.fail(failure).await,
+                Err(failure) => return self.fail(failure, means.workspace).await,
             },
         };
+        let workspace = means.workspace.clone();
         let delivered = match self.delivery_of(output, means).await? {
             Ok(delivery) => self.deliver(delivery).await?,
             Err(why) => Err(why),
         };
         if let Err(why) = delivered {
-            return self.fail(Failure::new(FailureKind::Error, why)).await;
+            let mut failure = Failure::new(FailureKind::Error, why);
+            failure.output = self.execution.kept_output();
+            return self.fail(failure, workspace).await;
         }
         Ok(Worked {
             finished: done as u64,

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::large::reference::Reference;
-use crate::tasks::record::parcel::{Manifest, Parcel};
+use crate::tasks::record::parcel::{Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Parent, Task, batch};
 use crate::tasks::store::Stored;
 use crate::tasks::store::signal::Progress;
@@ -62,7 +62,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let task = &claimed.task;
     check_origin(worker, claimed).await?;
     check_files(worker, claimed).map_err(Obstacle::Declined)?;
-    check_command(worker, task).map_err(Obstacle::Declined)?;
+    check_command(worker, task).await?;
     if task.has_dependencies() {
         Box::pin(check_dependencies(worker, claimed)).await?;
     }
@@ -101,15 +101,10 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     })
 }
 
-/// A client that fills the directory of a task can often run code there. So the user of the worker must have allowed that.
 fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
     let queue = worker.queue();
     let submitter = claimed.submitter();
-    let is_named = queue
-        .trusted
-        .as_ref()
-        .is_some_and(|trusted| trusted.contains(&submitter));
-    let is_allowed = submitter == queue.me() || is_named || worker.settings.files_from_anybody;
+    let is_allowed = queue.accepts_files_of(submitter) || worker.settings.files_from_anybody;
     if is_allowed || claimed.task.terms.form != Form::Files {
         return Ok(());
     }
@@ -120,12 +115,23 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
 }
 
 /// A job stores a result as that of its own command.
-fn check_command(worker: &Context, task: &Task) -> Result<(), String> {
-    let wanted = task.terms.recipe.as_ref().and_then(|recipe| recipe.command);
-    if wanted.is_none() || wanted == worker.setup.command {
+async fn check_command(worker: &Context, task: &Task) -> Result<(), Obstacle> {
+    let (Some(recipe), Some(_)) = (&task.terms.recipe, &task.terms.group) else {
         return Ok(());
+    };
+    let own = match &worker.setup.command {
+        Some(command) => Some(command.current(worker.queue()).await?),
+        None => None,
+    };
+    if recipe.command.is_some() && recipe.command != own {
+        let why = "its job has another command or another version of the program: start the worker with the same one, or repeat the job with today's";
+        return Err(Obstacle::Declined(why.into()));
     }
-    Err("its job has another command or another version of the program: start the worker with the same one, or the job without any".into())
+    // The program has changed since the claim named it.
+    if task.history.command != own {
+        return Err(Obstacle::Event(Event::Release));
+    }
+    Ok(())
 }
 
 /// The local worker of a job runs only its inputs.
@@ -152,7 +158,8 @@ async fn workspace_for(
     manifest: Manifest,
 ) -> Result<Arc<Workspace>, Obstacle> {
     // A receipt must show all that the submitter has chosen.
-    let has_hidden_choice = manifest.files.values().any(|it| it.is_executable)
+    let has_attributes = |file: &Packed| file.is_executable || file.modified_ns.is_some();
+    let has_hidden_choice = manifest.files.values().any(has_attributes)
         || (manifest.files.is_empty() && manifest.returns.is_empty());
     if claimed.task.run_of().is_some() && has_hidden_choice {
         return Err(Obstacle::Declined("its list of files is malformed".into()));

@@ -1,0 +1,80 @@
+//! A temporary directory beside the user's files. A killed process leaves it behind, and the next one removes it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+/// Only its owner may read it. These functions block, and so does dropping it.
+#[derive(Debug)]
+pub(crate) struct ScratchDirectory {
+    directory: TempDir,
+    /// Shows that a process uses the directory. `None` if the system cannot lock directories.
+    _lock: Option<File>,
+}
+
+impl ScratchDirectory {
+    /// Creates a directory whose name begins with `prefix`, and removes the abandoned ones with such names.
+    pub(crate) fn create(parent: &Path, prefix: &str) -> io::Result<Self> {
+        remove_abandoned(parent, prefix);
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(prefix);
+        #[cfg(unix)]
+        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        let directory = builder.tempdir_in(parent)?;
+        Ok(Self {
+            _lock: try_lock(directory.path()),
+            directory,
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.directory.path()
+    }
+}
+
+/// Returns the directory that contains a file.
+pub(crate) fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| *parent != Path::new(""));
+    parent.unwrap_or(Path::new("."))
+}
+
+fn try_lock(directory: &Path) -> Option<File> {
+    let opened = File::open(directory).ok()?;
+    opened.try_lock().ok().map(|()| opened)
+}
+
+/// A process locks its directory before it writes there. So a directory with files but without a lock is abandoned.
+fn remove_abandoned(parent: &Path, prefix: &str) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with(prefix)
+            && fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some())
+            && let Some(_lock) = try_lock(&path)
+            && let Err(error) = fs::remove_dir_all(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "cannot remove {}, which a killed process has left", path.display());
+        }
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scratch_of_a_killed_process_is_removed_but_not_that_of_a_running_one() -> io::Result<()> {
+        let parent = tempfile::tempdir()?;
+        let new = || {
+            let scratch = ScratchDirectory::create(parent.path(), ".part-")?;
+            fs::write(scratch.path().join("data"), "").map(|()| scratch)
+        };
+        let running = new()?;
+        let abandoned = new()?.directory.keep();
+        let _next = new()?;
+        assert!(running.path().exists() && !abandoned.exists());
+        Ok(())
+    }
+}
