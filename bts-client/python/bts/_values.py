@@ -109,7 +109,7 @@ class Progress(NamedTuple):
 
 
 class JobPlan(NamedTuple):
-    """What a run of a job does with its inputs. Each input counts once."""
+    """What a run of a job does with its inputs. Each input counts in one field."""
 
     done: int
     """Their results are reused."""
@@ -125,6 +125,8 @@ class JobPlan(NamedTuple):
     """With the four before, these are the inputs that run, by their reasons."""
     skipped: int
     """They have no result, and do not run: they were cancelled or disputed, or only another host or client can push them."""
+    unused: int
+    """The results of inputs that this run lacks. They stay, and so do their files."""
 
 
 def plan_of(native: str) -> JobPlan:

@@ -47,7 +47,6 @@ impl Map {
             inputs: Some(sender).into(),
         })
     }
-
 }
 
 impl Job {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, Reuse, StateCounts, TaskInfo,
-    TaskState, Tasks,
+    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, Reuse, StateCounts,
+    TaskInfo, TaskState, Tasks,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -138,7 +138,13 @@ impl Queue {
     }
 
     /// The call returns a job that has not started. Without inputs, it only collects.
-    fn plan_job(&self, name: String, inputs: Option<Vec<Value>>, keep_done: bool, force: bool) -> PyResult<Call> {
+    fn plan_job(
+        &self,
+        name: String,
+        inputs: Option<Vec<Value>>,
+        keep_done: bool,
+        force: bool,
+    ) -> PyResult<Call> {
         let reuse = match (keep_done, force) {
             (false, false) => Reuse::UpToDate,
             (true, false) => Reuse::AllDone,

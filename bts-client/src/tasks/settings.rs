@@ -144,7 +144,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Lets the bytes of this file count as a part of the [command](Self::command). This call reads the file, and so blocks. Each run of
-    /// a job looks at it again, and so does a worker before each task of a job.
+    /// a job looks at it again, and so does a worker before and after each task of a job.
     #[must_use]
     pub fn program(mut self, file: impl Into<PathBuf>) -> Self {
         let text = self.command.map(|known| known.text.clone());

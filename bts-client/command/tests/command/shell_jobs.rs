@@ -27,7 +27,7 @@ JOB QUEUE BLOCKED SCHEDULED WAITING RUNNING DONE FAILED CANCELLED
 night q 0 0 0 0 3 1 0
 bts: job night has 5 inputs: 3 done, 1 new, 1 to run again after a failure
 bts: this job cannot notice that the program of its workers has changed; --force runs all inputs again
-bts: submitted; you may stop this command, and repeat it later, or collect with `bts tasks wait q --job night`
+bts: submitted; you may stop this command, and repeat it later, or collect with `bts tasks wait q --job alice/night`
 5
 4
 3
@@ -69,7 +69,7 @@ fn shell_job_is_planned_kept_and_forced() {
     let site = Site::start();
     let script = r#"job() { seq 2 | code bts tasks map q --job night --attempts 1 "$@" -- sh script {} 2> log | xargs; }
         echo 'echo $1 >> ran; cat today' > script; echo old > today; job -n; counts q; job; echo new > today
-        job; grep -c 'cannot notice that "script"' log; job --force --dry-run; job --force; job
+        job; grep -c 'cannot notice changes of "script"' log; job --force --dry-run; job --force; job
         rm today; job --force; counts q; echo again > today; job; counts q
         seq 3 | bts tasks map q --job night --keep-done -- echo other {} 2>&1 | grep -v submitted
         seq 3 | bts --json tasks map q --job night -n -- echo other {} 2> log | grep -o '"changed_command":2'"#;
@@ -121,6 +121,28 @@ fn shell_worker_notices_that_its_program_has_changed() {
         for version in one two; do write $version; echo a | bts tasks map q --job night -n -- ./program 2> errors; done"#;
     let printed = "two\njob night has 1 input: 1 to run again with another command\njob night has 1 input: 1 done\n";
     step(&site, script, printed);
+}
+
+#[test]
+fn shell_job_ends_and_stores_nothing_if_its_program_changes_while_it_runs() {
+    let site = Site::start();
+    let script = r#"printf '#!/bin/sh\n[ -e edited ] || { touch edited; echo >> program; }\necho done\n' > original; chmod +x original
+        job() { cp original program; echo a | code bts tasks map q --job night -- $PWD/program 2> log; }
+        job; grep -c 'changed during this run' log; has q $(bts --json tasks ls q --state waiting | grep -o 'night:[0-9a-f]*') 'attempts *0'
+        mkdir bin; cp original bin/tool; PATH=$PWD/bin:$PATH
+        for run in 1 2; do echo a | bts tasks map q --job day -- tool > out 2> log; done; grep -c 'cannot notice changes of .*bin/tool' log"#;
+    step(&site, script, "code 2\n1\n1\n");
+}
+
+#[test]
+fn shell_job_says_that_a_worker_has_another_command_although_it_makes_progress() {
+    let site = Site::start();
+    let script = r#"start work q -- echo old; seq 300 > in
+        bts tasks map q --job night -j 1 -- sleep 0.5 < in > printed 2> errors & map=$!
+        eventually 'grep "has declined.*another command" errors'; kill $map
+        start work other -j 1 -- sh -c 'echo $PWD'; mkdir laptop; cd laptop
+        seq 3 | bts tasks map other --job night -j 0 -- sh -c 'echo $PWD' 2> errors | grep -c laptop || :"#;
+    step(&site, script, "0\n");
 }
 
 #[test]

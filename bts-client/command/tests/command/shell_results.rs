@@ -31,7 +31,7 @@ fn shell_failure_keeps_its_output_and_files_and_runs_again_here() {
         job --results r; cat r/a/files/a.log; (cd r/failed/a; cat stdout stderr files/*; grep exit_code status.json)
         id=$(grep -o 'debug q [^ ]*' log | cut -d ' ' -f 3); echo changed > a
         code bts tasks debug q $id -- ./p {} 2> log; cat bts-task-*/a.log
-        code bob tasks debug q $id 2> log; grep -c -e '--from alice' log; bob tasks debug q $id --from alice 2> log; ls -d bts-task-* | wc -l
+        code bob tasks debug q $id 2> log; grep -c -e '--from alice' log; bob tasks debug q a --from alice 2> log; ls -d bts-task-* | wc -l
         echo good again > a; job --results r; ls r/failed
         echo a | bts tasks map slow --attempts 1 --time-limit 3 -- sh -c 'echo so far; sleep 100' 2>&1 | grep -c '^    so far'
         seq 300 | bts --json tasks map short --attempts 1 -- sh -c 'echo $0; [ $0 != 250 ]' {} 2> log | grep -o '"output":.*'
@@ -78,5 +78,22 @@ fn shell_matches_of_patterns_collide_with_nothing_and_follow_no_link() {
         &site,
         script,
         "code 1\n1\n1 2 equal\ncode 2\n1\ncode 1\ncode 1\n1 2\n",
+    );
+}
+
+#[test]
+fn shell_job_returns_its_products_and_removes_those_that_it_has_superseded() {
+    let site = Site::start();
+    let script = r#"job() { printf '%s\n' "$@" | bts tasks map q --job j --file {}.in --return '{}.*' -- sh -c 'xargs touch < $0.in' {} 2> log; }
+        echo a.1 a.2 a.3 > a.in; echo b.1 > b.in; job a b; echo mine > a.3; echo a.1 > a.in; job a; grep -c '1 earlier input' log
+        rm a.in; job a; ls ?.* | xargs
+        echo > c.in; echo c | bts tasks map q --attempts 1 --file {}.in --return '*.in' -- true 2>&1 | grep -c 'has not created'
+        mkdir -p tree/empty; touch tree/file; find() { echo x | bts tasks map q --job t --file tree --return o "$@" -- sh -c 'mkdir -p o/e; ls tree' 2> log | xargs; }
+        find; test -d o/e; rmdir tree/empty; find --results r; test -d r/x/files/o/e
+        mkdir d; for name in 1 2; do echo x | bts tasks map q --job u --file d --return 'd/*' -- touch d/$name 2> log; done; ls d"#;
+    step(
+        &site,
+        script,
+        "1\na.1 a.3 b.1 b.in\n1\nempty file\nfile\n1\n2\n",
     );
 }

@@ -60,7 +60,7 @@ odd 2
 bts: "30" failed: exit code 3: odd 2
 bts: 1 of 40 inputs failed
 {"task":"1","result":"1\n"}
-{"task":"0","error":"exit code 1","reason":"attempts"}
+{"task":"0","error":"exit code 1","reason":"attempts","output":"0\n"}
 code 1
 "#;
     step(&site, script, printed);
@@ -249,7 +249,7 @@ fn shell_worker_survives_its_programs() {
             noisy) yes | head -c 5000000 >&2; echo done;;
             daemon) exec 3<&0; setsid sh -c "touch left; exec yes >&2" & until [ -e left ]; do sleep 0.05; done; echo done;;
             killed) kill -9 $$;; esac' 2> /dev/null
-        code bts tasks wait odd deaf flood noisy daemon killed 2>&1"#;
+        code bts tasks wait odd deaf flood noisy daemon killed 2>&1 | grep -v '^ '"#;
     let printed = "odd: 3 tasks finished, 2 attempts failed
 done
 bts: task flood has failed: the result is larger than 200000 bytes: raise --size-limit

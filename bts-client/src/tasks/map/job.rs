@@ -27,12 +27,13 @@ use crate::failed::Failed;
 use crate::tasks::counts::{Census, OnOverflow};
 use crate::tasks::record::{FailureReason, Fingerprint, TaskState};
 use crate::tasks::settings::Tasks;
-use crate::tasks::store::{CONCURRENT, Queue, is_interrupted, job_list};
+use crate::tasks::store::{CONCURRENT, Command, Queue, is_interrupted, job_list};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
 /// A job spends at most about this part of its time on counting, however much junk there is.
 const COUNTING_DIVISOR: u32 = 10;
+const PROGRAM_CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// A run of a job that is planned, and has changed nothing yet. Drop it for a dry run. See [`Tasks::plan_job`].
 #[derive(Debug)]
@@ -144,6 +145,7 @@ impl<R> Job<R> {
     }
 
     /// Pushes the tasks that the job lacks, and returns the results. Waits through outages. After an error, repeat the whole run.
+    /// The map ends with [`Error::Invalid`] if the [program](Tasks::program) changes meanwhile.
     pub async fn start(mut self) -> Result<Map<R>, Error> {
         let Survey { tasks, name, .. } = &self.survey;
         let name = name.clone();
@@ -155,6 +157,10 @@ impl<R> Job<R> {
             form: tasks.queue.files.form(),
         };
         let queue = tasks.queue.clone();
+        let watching = until_changed(
+            queue.clone(),
+            tasks.command.clone().zip(self.planned.command),
+        );
         let mut tasks = tasks.clone();
         // The plan has judged the commands of an ordinary job.
         tasks.command.take_if(|_| tasks.check.is_none());
@@ -169,6 +175,7 @@ impl<R> Job<R> {
             tokio::select! {
                 biased;
                 ended = port.stop.or(running) => ended.map(drop),
+                error = watching => Err(error),
                 never = counting => match never {},
             }
         };
@@ -242,6 +249,25 @@ impl<R> Job<R> {
                 Err(error) if is_interrupted(&error) => {}
                 written => return written,
             }
+        }
+    }
+}
+
+/// Waits until a program no longer has the hash with which a run has begun. Workers would then decline its tasks forever.
+async fn until_changed(queue: Queue, command: Option<(Arc<Command>, u32)>) -> Error {
+    let Some((command, hash)) = command.filter(|(command, _)| command.program().is_some()) else {
+        return std::future::pending().await;
+    };
+    loop {
+        sleep(PROGRAM_CHECK_EVERY).await;
+        match command.current(&queue).await {
+            Ok(current) if current == hash => {}
+            Ok(_) => {
+                return Error::invalid("job")(
+                    "its program has changed during this run: repeat it".into(),
+                );
+            }
+            Err(error) => return error,
         }
     }
 }

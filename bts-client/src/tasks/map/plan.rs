@@ -26,7 +26,7 @@ pub enum Reuse {
     Nothing,
 }
 
-/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts once. It displays as a sentence for people.
+/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in one field. It displays as a sentence for people.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct JobPlan {
@@ -48,6 +48,8 @@ pub struct JobPlan {
     pub forced: u64,
     /// They have no result, and do not run: they were cancelled or disputed, or only another host or client can push them.
     pub skipped: u64,
+    /// The results of inputs that this run lacks. They stay, and so do their files.
+    pub unused: u64,
 }
 
 /// What this run knows.
@@ -115,6 +117,8 @@ pub(super) struct Planned {
     /// The number of successes that stay, but are no results of this run.
     pub(super) other_successes: u64,
     pub(super) summary: JobPlan,
+    /// See [`Run::command`].
+    pub(super) command: Option<u32>,
 }
 
 /// `inputs` are distinct, and have the form of [`Older::input`].
@@ -129,7 +133,10 @@ pub(super) fn plan(run: Run, inputs: &[String], older: Vec<Older>) -> Planned {
         planned.courses.push(course);
     }
     // The results of other inputs stay, so that a trial with a few inputs loses nothing.
+    let replaced = planned.other_successes;
     planned.set_aside(run, by_input.into_values().flatten());
+    planned.summary.unused = planned.other_successes - replaced;
+    planned.command = run.command;
     planned
 }
 
@@ -254,7 +261,9 @@ impl LocalFiles {
         let is_below =
             |name: &FileName, missing: &FileName| name.as_path().starts_with(missing.as_path());
         let is_named = |name: &FileName| {
+            // The task may have filled an empty directory.
             self.sent.contains_key(name)
+                || self.sent.keys().any(|sent| is_below(sent, name))
                 || self.missing.iter().any(|missing| is_below(name, missing))
         };
         let was_brought = |missing: &FileName| names().any(|name| is_below(name, missing));

@@ -18,6 +18,8 @@ use crate::tuple::Field;
 
 /// Maximum number of files that a task brings, and that it returns.
 pub(crate) const FILES_MAX: usize = 1000;
+/// An empty directory travels as a file with this hash, which no bytes have. So recipes and receipts cover it too.
+pub(crate) const EMPTY_DIRECTORY: [u8; 32] = [0; 32];
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Parcel {
@@ -80,6 +82,10 @@ impl Parcel {
 }
 
 impl Packed {
+    pub(crate) fn is_directory(&self) -> bool {
+        self.sha256 == EMPTY_DIRECTORY
+    }
+
     /// Returns what counts for a recipe. A changed time alone repeats nothing.
     pub(crate) fn version(&self) -> ([u8; 32], bool) {
         (self.sha256, self.is_executable)

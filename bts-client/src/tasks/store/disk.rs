@@ -1,6 +1,7 @@
 //! What tasks need to know of local files. These functions block.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -10,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use crate::error::Error;
 use crate::tasks::record::names::{FileName, FilePattern};
-use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed};
+use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Manifest, Packed};
 
 /// The symbolic links to directories that [`select`] follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub(crate) enum Follow {
     None,
 }
 
-/// Returns all that a pattern covers in a directory, except for directories. A link that is not followed counts as a file, so that
+/// Returns all that a pattern covers in a directory, except for directories that are not empty. A link that is not followed counts as a file, so that
 /// opening it can fail. Fails if a name is not allowed, or if there are too many.
 pub(crate) fn select(
     root: &Path,
@@ -33,7 +34,7 @@ pub(crate) fn select(
     let mut directories = vec![(String::new(), 0)];
     while let Some((directory, depth)) = directories.pop() {
         let part = parts.get(depth);
-        let children = match part.and_then(|part| part.literal()) {
+        let children: Vec<OsString> = match part.and_then(|part| part.literal()) {
             Some(literal) => vec![literal.into()],
             None => {
                 let entries = fs::read_dir(root.join(&directory))?;
@@ -41,6 +42,9 @@ pub(crate) fn select(
                 names.collect::<io::Result<_>>()?
             }
         };
+        if children.is_empty() && part.is_none() {
+            files.insert(FileName::try_from(directory.clone()).map_err(io::Error::other)?);
+        }
         for child in children {
             if part.is_some_and(|part| !part.matches(&child.to_string_lossy())) {
                 continue;
@@ -81,20 +85,19 @@ pub(crate) fn check_count(files: usize) -> io::Result<()> {
 /// Creates the directories that are to contain the returned files of a task. If that fails, the task will say why it cannot write.
 pub(crate) fn create_parents(root: &Path, manifest: &Manifest) {
     for parent in manifest.returns.iter().map(FilePattern::parent) {
-        if !manifest
-            .files
-            .keys()
-            .any(|name| parent.starts_with(name.as_path()))
-        {
+        let is_in_the_way = |(name, file): (&FileName, &Packed)| {
+            !file.is_directory() && parent.starts_with(name.as_path())
+        };
+        if !manifest.files.iter().any(is_in_the_way) {
             let _ = fs::create_dir_all(root.join(parent));
         }
     }
 }
 
-/// Fails unless this is a regular file, or a link to one.
+/// Fails unless this is a regular file, a link to one, or a directory.
 pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     match fs::metadata(path).map_err(Error::file("read", path))? {
-        metadata if metadata.is_file() => Ok(metadata),
+        metadata if metadata.is_file() || (metadata.is_dir() && !path.is_symlink()) => Ok(metadata),
         _ => Err(Error::file("send", path)(
             "it is no regular file; a link to a directory counts only if you name it",
         )),
@@ -102,7 +105,14 @@ pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
 }
 
 pub(crate) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
-    let mut reader = io::BufReader::with_capacity(64 << 10, File::open(path)?);
+    hash_of_opened(File::open(path)?)
+}
+
+pub(crate) fn hash_of_opened(file: File) -> io::Result<[u8; 32]> {
+    if file.metadata()?.is_dir() {
+        return Ok(EMPTY_DIRECTORY);
+    }
+    let mut reader = io::BufReader::with_capacity(64 << 10, file);
     let mut hash = Sha256::new();
     loop {
         let bytes = io::BufRead::fill_buf(&mut reader)?;
@@ -117,8 +127,10 @@ pub(crate) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
 
 /// Notes the executable bit and the time of a local file.
 pub(crate) fn read_attributes(packed: &mut Packed, metadata: &Metadata) {
-    packed.is_executable = is_executable(metadata);
-    packed.modified_ns = Some(modified_ns(metadata));
+    if metadata.is_file() {
+        packed.is_executable = is_executable(metadata);
+        packed.modified_ns = Some(modified_ns(metadata));
+    }
 }
 
 /// Gives a new file its executable bit and its time. Call this after the last write.

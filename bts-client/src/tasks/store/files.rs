@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::large::source::{Bytes, FileKey, Source};
 use crate::mutex::lock;
 use crate::tasks::record::names::{FileName, FilePattern};
-use crate::tasks::record::parcel::Packed;
+use crate::tasks::record::parcel::{EMPTY_DIRECTORY, Packed};
 use crate::tasks::record::{Fingerprint, Form, TextTemplate};
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
@@ -23,7 +23,7 @@ use crate::tuple::{Field, Tuple};
 /// The files that each task of a queue brings and returns. See [`Tasks::with_files`](crate::tasks::Tasks::with_files).
 ///
 /// A name is a relative path without `..`. The task's input, which must then be text or an integer, replaces its
-/// [placeholders](TextTemplate), such as `{}`. A directory stands for all files below it. A task has at most 1,000 files in each
+/// [placeholders](TextTemplate), such as `{}`. A directory travels with all that it contains. A task has at most 1,000 files in each
 /// direction. They keep their executable bits and their modification times, unless the task is checked.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
@@ -86,7 +86,7 @@ impl Files {
     }
 
     /// Lets each task return this file or directory. The name may have the wildcards `*`, `?` and `[...]`, but those in an input stand
-    /// for themselves. The directory that is to contain it exists when the task begins. An attempt fails unless it creates at least one
+    /// for themselves. A wildcard matches no file that the task has brought and not touched. The directory that is to contain it exists when the task begins. An attempt fails unless it creates at least one
     /// such file. Reading the result saves each file, whole or not at all.
     ///
     /// A push or a `map` fails before its first task if two of its tasks would return the same name. If wildcards let two tasks return
@@ -251,10 +251,12 @@ impl Files {
     pub(crate) fn hashes(&self, input: &Field) -> Result<[BTreeMap<FileName, [u8; 32]>; 2], Error> {
         let sent = self.sent.iter().map(|name| name_of(name, input));
         let sent = sent.map(|name| Ok(name?.into()));
-        let hashes = |patterns: Vec<FilePattern>| {
+        let hashes = |patterns: Vec<FilePattern>, brought: &BTreeMap<FileName, _>| {
             let mut hashes = BTreeMap::new();
             for pattern in patterns {
-                for name in self.select(&pattern)? {
+                let mut names = self.select(&pattern)?;
+                names.retain(|name| !pattern.has_wildcard() || !brought.contains_key(name));
+                for name in names {
                     let path = self.directory.join(name.as_path());
                     let hash = hash_of_file(&path).map_err(Error::file("read", &path))?;
                     hashes.insert(name, hash);
@@ -262,8 +264,9 @@ impl Files {
             }
             Ok::<_, Error>(hashes)
         };
-        let sent = hashes(sent.collect::<Result<_, Error>>()?)?;
-        Ok([sent, hashes(self.returns(input)?)?])
+        let sent = hashes(sent.collect::<Result<_, Error>>()?, &BTreeMap::new())?;
+        let returned = hashes(self.returns(input)?, &sent)?;
+        Ok([sent, returned])
     }
 
     /// Fails if a name is not allowed, or a file is missing: of those that all tasks bring, and of those for these inputs. Blocks.
@@ -322,7 +325,9 @@ impl Files {
         if files.is_empty() {
             let base = root.join(pattern.base());
             base.metadata().map_err(Error::file("read", &path))?;
-            return Err(Error::file("use", &path)(format!("{pattern} has no file")));
+            return Err(Error::file("use", &path)(format!(
+                "no file matches {pattern}"
+            )));
         }
         Ok(files)
     }
@@ -365,6 +370,12 @@ fn text_of(input: &Field) -> Result<String, String> {
 }
 
 impl Scanned {
+    pub(crate) fn empty_directory() -> Self {
+        let mut empty = Self::of(Bytes::Memory(Vec::new()), None).expect("memory can be read");
+        empty.packed.sha256 = EMPTY_DIRECTORY;
+        empty
+    }
+
     /// Hashes a file. With a key, the replicas get only ciphertext. Blocks.
     pub(crate) fn of(bytes: Bytes, key: Option<FileKey>) -> Result<Self, Error> {
         let mut hash = Sha256::new();

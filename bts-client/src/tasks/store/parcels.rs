@@ -182,6 +182,9 @@ impl Queue {
         metadata: &Metadata,
         is_shared: bool,
     ) -> Result<Scanned, Error> {
+        if metadata.is_dir() {
+            return Ok(Scanned::empty_directory());
+        }
         let path = self.files.directory.join(name.as_path());
         let cell = if is_shared {
             let stamp = (metadata.len(), modified_ns(metadata));

@@ -123,6 +123,20 @@ impl Arrivals {
         }
         known.sha256 == new.sha256
     }
+
+    /// Removes a file if BTS has saved it with this hash, it is unchanged since, and no result has claimed it. Blocks.
+    pub(super) fn remove_unclaimed(&self, path: &Path, sha256: Hash) -> io::Result<()> {
+        if self.0.contains_key(&destination(path)) {
+            return Ok(());
+        }
+        let key = resolved(path).to_string_lossy().into_owned();
+        let record = Record::lock(&host::state_dir().join("saved"), &key);
+        let is_own = record.as_ref().is_ok_and(|record| record.has(&key, sha256));
+        if is_own && occupant_of(path).is_ok_and(|occupant| occupant == Occupant::File(sha256)) {
+            fs::remove_file(path)?;
+        }
+        Ok(())
+    }
 }
 
 impl Returned {

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::disk::{update_attributes, write_attributes};
 use super::files::{Files, Saving};
-use super::queue::Queue;
+use super::queue::{Queue, Stored};
 use super::returned::{Arrival, Returned, Saved, destination, is_saved, why_beside};
 use crate::error::Error;
 use crate::failed::Failed;
@@ -27,7 +27,7 @@ pub(crate) struct Wanted {
     patterns: Vec<FilePattern>,
     /// The files that this client key has sent with the task.
     sent: BTreeMap<FileName, Packed>,
-    input: Option<Fingerprint>,
+    input: Option<Field>,
 }
 
 /// The value of an output whose files are saved.
@@ -113,7 +113,7 @@ impl Queue {
                 Saving::AsPushed | Saving::All => pushed,
             },
             sent: if is_own { sent } else { BTreeMap::new() },
-            input: Some(Fingerprint::of(&parcel.value)),
+            input: Some(parcel.value),
         }))
     }
 
@@ -152,6 +152,37 @@ impl Queue {
             tracing::warn!("cannot save the files of a failed task: {why}");
         }
         Ok(Some(value).filter(|value| *value != false.into()))
+    }
+
+    /// Removes the files of a success that a newer one has replaced, and that no result has returned again. Files of the user stay, and
+    /// so do those that either task has brought.
+    pub(crate) async fn remove_superseded(&self, older: &Stored) -> Result<(), Error> {
+        let task = &older.task;
+        if !self.files.may_collide() || task.terms.form != Form::Files {
+            return Ok(());
+        }
+        let wanted = self.wanted_files(&older.version, (Form::Files, &task.input));
+        let output = self.download(&task.output).await?;
+        let output = output.and_then(|output| Parcel::open(Form::Files, output));
+        let (Ok(wanted), Ok(output)) = (wanted.await?, output) else {
+            return Ok(());
+        };
+        let remove = move |files: &Files| {
+            let Some(Ok(today)) = wanted.input.map(|input| files.list(&input)) else {
+                return Ok(());
+            };
+            for (name, file) in output.manifest.iter().flat_map(|list| &list.files) {
+                let is_product = wanted.patterns.iter().any(|pattern| pattern.covers(name));
+                let is_sent = wanted.sent.contains_key(name) || today.files.contains_key(name);
+                if is_product && !is_sent {
+                    let path = files.directory.join(name.as_path());
+                    let removed = lock(&files.arrivals).remove_unclaimed(&path, file.sha256);
+                    removed.map_err(Error::file("remove", &path))?;
+                }
+            }
+            Ok(())
+        };
+        self.on_disk(remove).await
     }
 
     /// Writes the files that a task brings into the new directory of this handle. The inner error says why they cannot be read.
@@ -213,7 +244,7 @@ impl Queue {
             return Ok(Fate::Done);
         };
         let arrival = Arrival {
-            input: wanted.input,
+            input: wanted.input.as_ref().map(Fingerprint::of),
             sha256: packed.sha256,
             is_named: named == name.as_path() && self.files.saving == Saving::Named,
         };
@@ -279,6 +310,15 @@ impl Files {
         }
         let path = self.directory.join(name.as_path());
         let failed = Error::file("write", &path);
+        if packed.is_directory() {
+            if path.symlink_metadata().is_ok() && !path.is_dir() {
+                return Ok(Begun::Ended(Fate::Conflict(
+                    "the task has returned an empty directory".into(),
+                )));
+            }
+            std::fs::create_dir_all(&path).map_err(failed)?;
+            return Ok(Begun::Ended(Fate::Done));
+        }
         let is_taken = !lock(&self.arrivals).admit(destination(&path), arrival);
         if !is_taken && is_saved(&path, packed) {
             update_attributes(&path, packed).map_err(failed)?;

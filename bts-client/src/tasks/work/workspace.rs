@@ -23,7 +23,7 @@ use crate::tasks::record::names::{FileName, FilePattern};
 use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed, check_size};
 use crate::tasks::store::Queue;
 use crate::tasks::store::disk::{
-    Follow, check_count, create_parents, read_attributes, select, write_attributes,
+    Follow, check_count, create_parents, hash_of_opened, read_attributes, select, write_attributes,
 };
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::parcels::FILES_AT_ONCE;
@@ -108,6 +108,11 @@ impl Workspaces {
                 .await?;
             fetched.map_err(Error::file("fetch", name.as_path()))
         };
+        if packed.is_directory() {
+            let directory = path.clone();
+            let created = client.blocking(|| fs::create_dir_all(directory));
+            return created.await?.map_err(failed);
+        }
         let mut cached = None;
         if packed.is_shared {
             let cell = self.cell(manifest, &packed, queue.space.size_limit());
@@ -258,6 +263,10 @@ impl Workspace {
                     "the task cannot return {name}, which must be a regular file, not behind a symbolic link: {error}"
                 ),
             })?;
+            if metadata.is_dir() {
+                files.insert(name, Scanned::empty_directory());
+                continue;
+            }
             bytes = bytes.saturating_add(metadata.len());
             check_size(bytes, size_limit)?;
             let source = Bytes::Within(Arc::<Self>::clone(self), name.as_path().into());
@@ -278,7 +287,8 @@ impl Workspace {
         let names = patterns.flat_map(|pattern| self.select(pattern).unwrap_or_default());
         let mut bytes_left = REMAINS_BYTES_MAX.min(size_limit);
         let mut copy = |name: &FileName| {
-            let (file, metadata) = self.open_regular(name).ok()?;
+            let opened = self.open_regular(name).ok();
+            let (file, metadata) = opened.filter(|(_, metadata)| metadata.is_file())?;
             bytes_left = bytes_left.checked_sub(metadata.len())?;
             let mut bytes = Vec::new();
             file.take(metadata.len()).read_to_end(&mut bytes).ok()?;
@@ -292,13 +302,29 @@ impl Workspace {
     }
 
     fn select(&self, pattern: &FilePattern) -> io::Result<BTreeSet<FileName>> {
-        select(&self.path, pattern, Follow::None)
+        let mut names = select(&self.path, pattern, Follow::None)?;
+        names.retain(|name| !pattern.has_wildcard() || !self.is_untouched(name));
+        Ok(names)
+    }
+
+    /// Returns whether the task has brought a file, and has left it as it was.
+    fn is_untouched(&self, name: &FileName) -> bool {
+        let (Some(brought), Ok((file, metadata))) =
+            (self.manifest.files.get(name), self.open_regular(name))
+        else {
+            return false;
+        };
+        let mut present = *brought;
+        if brought.modified_ns.is_some() {
+            read_attributes(&mut present, &metadata);
+        }
+        present == *brought && hash_of_opened(file).is_ok_and(|hash| hash == brought.sha256)
     }
 
     fn open_regular(&self, name: &FileName) -> io::Result<(File, Metadata)> {
         let file = self.open(name.as_path())?;
         let metadata = file.metadata()?;
-        if !metadata.is_file() {
+        if !metadata.is_file() && !metadata.is_dir() {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         Ok((file, metadata))

@@ -85,7 +85,7 @@ pub(crate) enum Command {
     Wait(WaitOptions),
     /// Run a program for a task on this machine, as a worker would, to find out why it fails
     ///
-    /// Example: bts tasks debug ocr night:5c0ffee15dec0de5 -- ./ocr {}
+    /// Example: bts tasks debug ocr scans/a.tiff -- ./ocr {}
     ///
     /// A task with files gets a new directory below the current one, which stays. Nothing in the queue changes. The exit code is 1 if
     /// the program fails.
@@ -175,9 +175,9 @@ pub(crate) struct MapOptions {
     /// How long the results of the job stay after their latest use [default: 604800, a week]
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
-    /// Number of programs to run here at the same time [default: the number of processors]
+    /// Number of programs to run here at the same time. With 0, only other workers run them [default: the number of processors]
     #[arg(long, short = 'j', value_name = "NUMBER", requires = "program")]
-    pub(super) slots: Option<NonZeroUsize>,
+    pub(super) slots: Option<usize>,
     /// Inputs end with a NUL byte instead of a line feed, as `find -print0` writes them
     #[arg(long, short = '0')]
     pub(super) null: bool,
@@ -219,6 +219,7 @@ pub(crate) struct WaitOptions {
 #[derive(Debug, Args)]
 pub(crate) struct DebugOptions {
     pub(super) queue: String,
+    /// The id of the task, or the input of one that has failed
     pub(super) id: String,
     /// Accept the files of these clients too
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]

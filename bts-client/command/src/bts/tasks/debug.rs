@@ -1,6 +1,7 @@
 //! `bts tasks debug`: runs a task on this machine.
 
-use bts_client::{Client, Space};
+use bts_client::tasks::TaskState;
+use bts_client::{Client, Error, Space};
 use indicatif::ProgressBar;
 
 use super::Queue;
@@ -21,8 +22,8 @@ pub(super) async fn run(
     let program = program.transpose()?;
     let queue: Queue = space.tasks(&options.queue);
     let queue = queue.trusting(authors::resolve_all(client, &options.from)?);
-    let task = queue.task(&options.id).fetch(".").await?;
-    let id = &options.id;
+    let id = &id_of(&queue, &options.id).await?;
+    let task = queue.task(id).fetch(".").await?;
     match &task.directory {
         Some(directory) => {
             let name = directory.file_name().unwrap_or_default().display();
@@ -46,4 +47,18 @@ pub(super) async fn run(
         output.message(&format!("the program has failed: {}", describe(status, "")));
     }
     Ok(Exit::found(status.success()))
+}
+
+/// Returns the id of the task that has this id, or else of the latest failed one that has this input.
+async fn id_of(queue: &Queue, text: &str) -> Result<String, Error> {
+    let mut id = text.to_owned();
+    if let Err(Error::TaskGone { .. }) = queue.task(text).info().await {
+        let mut failed = queue.list(TaskState::Failed);
+        while let Some(task) = failed.next().await.transpose()? {
+            if task.input == Some(text.into()) {
+                id = task.id;
+            }
+        }
+    }
+    Ok(id)
 }

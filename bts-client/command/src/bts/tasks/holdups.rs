@@ -14,6 +14,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Explainer {
     still_since: Instant,
     next_at: Instant,
+    /// Progress delays the next question only until this time, because some workers may be declining all tasks.
+    latest_at: Instant,
     /// The causes that the user knows.
     said: Vec<Discriminant<Cause>>,
 }
@@ -24,13 +26,14 @@ impl Explainer {
         Self {
             still_since: now,
             next_at: now + QUIET_TIME,
+            latest_at: now + 2 * QUIET_TIME,
             said: Vec::new(),
         }
     }
 
     pub(super) fn note_progress(&mut self) {
         self.still_since = Instant::now();
-        self.next_at = self.still_since + QUIET_TIME;
+        self.next_at = self.latest_at.min(self.still_since + QUIET_TIME);
     }
 
     /// Returns the time until the next question.
@@ -42,7 +45,11 @@ impl Explainer {
     pub(super) fn news(&mut self, answer: Result<Vec<Holdup>, Error>) -> Vec<String> {
         let pause = self.still_since.elapsed() / PAUSE_DIVISOR;
         self.next_at = Instant::now() + pause.clamp(QUIET_TIME, PAUSE_MAX);
+        self.latest_at = Instant::now() + PAUSE_MAX;
         let mut holdups = answer.unwrap_or_default();
+        if self.still_since.elapsed() < QUIET_TIME {
+            holdups.retain(|holdup| matches!(holdup.cause, Cause::Declined { .. }));
+        }
         holdups.retain(|holdup| !self.said.contains(&discriminant(&holdup.cause)));
         self.said
             .extend(holdups.iter().map(|holdup| discriminant(&holdup.cause)));

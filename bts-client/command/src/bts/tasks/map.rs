@@ -70,7 +70,7 @@ pub(super) async fn run(
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
-        map = start(&queue, options, lines.boxed(), &reading, &bar, output) => map?,
+        map = start(&queue, options, (client, program.as_ref()), lines.boxed(), &reading, &bar, output) => map?,
         () = signals.next() => return Err(interrupted()),
     };
     let Some(map) = map else {
@@ -78,9 +78,10 @@ pub(super) async fn run(
     };
     let mut worker = queue.worker_for(&map);
     if let Some(slots) = options.slots {
-        worker = worker.slots(slots.get());
+        worker = worker.slots(slots);
     }
     let stopper = worker.stopper();
+    let program = program.filter(|_| options.slots != Some(0));
     let has_own_worker = program.is_some();
     let serve = |program: Program| worker.run_with(move |_| program.clone());
     let mut serving = pin!(OptionFuture::from(program.map(serve)));
@@ -113,6 +114,7 @@ pub(super) async fn run(
 
 /// `bts tasks wait --job`: prints what the latest `map` of a job would print.
 pub(super) async fn collect(
+    client: &Client,
     queue: &Queue,
     name: &str,
     options: &WaitOptions,
@@ -135,7 +137,9 @@ pub(super) async fn collect(
     bar.finish_and_clear();
     let directory = options.saving.results.as_deref();
     if let Some(id) = printer.map.task_id()
-        && name.contains('/')
+        && name
+            .split_once('/')
+            .is_some_and(|(submitter, _)| submitter != job::own_name(client))
         && options.returns.is_empty()
         && directory.is_none()
     {
@@ -151,6 +155,7 @@ pub(super) async fn collect(
 async fn start(
     queue: &Queue,
     options: &MapOptions,
+    (client, program): (&Client, Option<&Program>),
     lines: BoxStream<'static, Field>,
     reading: &Reading,
     bar: &ProgressBar,
@@ -161,7 +166,7 @@ async fn start(
     };
     let inputs: Vec<_> = lines.collect().await;
     reading.check()?;
-    let collecting = format!("`bts tasks wait {} --job {name}`", options.queue);
+    let collecting = job::collecting(options, &job::own_name(client), name);
     if inputs.is_empty() {
         let message = format!(
             "a job needs its inputs, but the standard input has none; {collecting} only collects"
@@ -183,7 +188,7 @@ async fn start(
     } else {
         say(&summary);
     }
-    for remark in job::remarks(options, plan) {
+    for remark in job::remarks(options, program, plan) {
         say(&remark);
     }
     if options.dry_run {

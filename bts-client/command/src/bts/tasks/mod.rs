@@ -53,7 +53,7 @@ pub(crate) async fn run(
             let queue = reading(&options.queue, options.checked || options.receipt.is_some());
             let queue = queue.with_files(files.clone());
             match &options.job {
-                Some(job) => map::collect(&queue, job, options, output).await,
+                Some(job) => map::collect(client, &queue, job, options, output).await,
                 None => results::wait(&queue, options, &files, output).await,
             }
         }
@@ -124,14 +124,14 @@ fn print_drops(queue: &QueueInfo, output: &Output) {
     }
 }
 
-/// Returns the queue with the command line of a program, unless there is none. A program such as `./convert` also counts with its bytes.
+/// Returns the queue with the command line of a program, unless there is none. A program that is named by a path also counts with its bytes.
 /// Others do not, because `gzip` differs between distributions.
 fn with_command(queue: Queue, words: &[OsString]) -> Queue {
     let Some(program) = words.first().map(Path::new) else {
         return queue;
     };
     let queue = queue.command(words.join("\0".as_ref()).into_encoded_bytes());
-    if program.is_relative() && program.components().count() > 1 {
+    if program.components().count() > 1 {
         return queue.program(program);
     }
     queue

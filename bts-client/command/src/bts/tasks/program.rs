@@ -40,7 +40,7 @@ const STOP_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Program {
     name: OsString,
     /// Where the program was found. A task with files must not replace it.
-    path: PathBuf,
+    pub(super) path: PathBuf,
     arguments: Vec<OsString>,
     templates: Vec<TextTemplate>,
     /// Whether no argument has a placeholder.

@@ -32,7 +32,7 @@ use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{Event, FailureReason, LOST_BEFORE_ALONE, TaskState};
 use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
 use held::{Held, State};
-use prepare::{Obstacle, Ready, is_wanted, prepare};
+use prepare::{Obstacle, Ready, has_program_changed, is_wanted, prepare};
 use take::{Take, Taken, take};
 
 struct ClaimDriver {
@@ -269,6 +269,16 @@ impl ClaimDriver {
         match ending? {
             None => held.apply(&Event::Remove).await,
             Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
+                held.apply(&Event::Release).await
+            }
+            // Nobody knows which version has made the outcome.
+            Some(Ending::Outcomes(_))
+                if has_program_changed(&held.worker, &held.claimed.task).await? =>
+            {
+                tracing::warn!(
+                    task = held.execution.task_id,
+                    "returning a task, because the program has changed while it ran"
+                );
                 held.apply(&Event::Release).await
             }
             Some(Ending::Outcomes(outcomes)) => {

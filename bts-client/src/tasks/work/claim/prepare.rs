@@ -9,7 +9,7 @@ use crate::access::now_ms;
 use crate::error::Error;
 use crate::large::reference::Reference;
 use crate::tasks::record::parcel::{Manifest, Packed, Parcel};
-use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Parent, Task, batch};
+use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
 use crate::tasks::store::Stored;
 use crate::tasks::store::signal::Progress;
 use crate::tasks::work::context::{Context, Scope, Wanted};
@@ -116,22 +116,27 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
 
 /// A job stores a result as that of its own command.
 async fn check_command(worker: &Context, task: &Task) -> Result<(), Obstacle> {
-    let (Some(recipe), Some(_)) = (&task.terms.recipe, &task.terms.group) else {
-        return Ok(());
-    };
-    let own = match &worker.setup.command {
-        Some(command) => Some(command.current(worker.queue()).await?),
-        None => None,
-    };
-    if recipe.command.is_some() && recipe.command != own {
+    let has_changed = has_program_changed(worker, task).await?;
+    let wanted = task.terms.recipe.as_ref().and_then(|recipe| recipe.command);
+    if has_changed {
+        return Err(Obstacle::Event(Event::Release));
+    }
+    if wanted.is_some() && wanted != task.history.command {
         let why = "its job has another command or another version of the program: start the worker with the same one, or repeat the job with today's";
         return Err(Obstacle::Declined(why.into()));
     }
-    // The program has changed since the claim named it.
-    if task.history.command != own {
-        return Err(Obstacle::Event(Event::Release));
-    }
     Ok(())
+}
+
+/// Returns whether this is the task of a job, and the worker's program is no longer the one that the claim names.
+pub(super) async fn has_program_changed(worker: &Context, task: &Task) -> Result<bool, Error> {
+    let is_of_job = matches!(task.terms.group, Some(Group::Job(_))) && task.run_of().is_none();
+    match &worker.setup.command {
+        Some(command) if is_of_job => {
+            Ok(Some(command.current(worker.queue()).await?) != task.history.command)
+        }
+        _ => Ok(false),
+    }
 }
 
 /// The local worker of a job runs only its inputs.
