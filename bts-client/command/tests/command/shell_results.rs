@@ -82,10 +82,10 @@ fn shell_matches_of_patterns_collide_with_nothing_and_follow_no_link() {
 }
 
 #[test]
-fn shell_job_returns_its_products_and_removes_those_that_it_has_superseded() {
+fn shell_job_returns_its_products_and_names_what_earlier_runs_have_left() {
     let site = Site::start();
     let script = r#"job() { printf '%s\n' "$@" | bts tasks map q --job j --file {}.in --return '{}.*' -- sh -c 'xargs touch < $0.in' {} 2> log; }
-        echo a.1 a.2 a.3 > a.in; echo b.1 > b.in; job a b; echo mine > a.3; echo a.1 > a.in; job a; grep -c '1 earlier input' log
+        echo a.1 a.2 a.3 > a.in; echo b.1 > b.in; job a b; code grep -q earlier log; echo a.1 > a.in; job a; grep -c '1 earlier input\|lie among.*files.*3' log
         rm a.in; job a; ls ?.* | xargs
         echo > c.in; echo c | bts tasks map q --attempts 1 --file {}.in --return '*.in' -- true 2>&1 | grep -c 'has not created'
         mkdir -p tree/empty; touch tree/file; find() { echo x | bts tasks map q --job t --file tree --return o "$@" -- sh -c 'mkdir -p o/e; ls tree' 2> log | xargs; }
@@ -94,6 +94,6 @@ fn shell_job_returns_its_products_and_removes_those_that_it_has_superseded() {
     step(
         &site,
         script,
-        "1\na.1 a.3 b.1 b.in\n1\nempty file\nfile\n1\n2\n",
+        "code 1\n2\na.1 a.2 a.3 b.1 b.in\n1\nempty file\nfile\n1\n2\n",
     );
 }

@@ -162,6 +162,7 @@ impl<R> Job<R> {
             tasks.command.clone().zip(self.planned.command),
         );
         let mut tasks = tasks.clone();
+        tasks.queue = queue.with_files(queue.files.for_new_run());
         // The plan has judged the commands of an ordinary job.
         tasks.command.take_if(|_| tasks.check.is_none());
         let mut driver = Driver::new(tasks, Lifetime::Job, Order::OfInputs, Arc::default());
@@ -171,7 +172,12 @@ impl<R> Job<R> {
         let others = self.planned.other_successes;
         let counting = keep_counting(queue.without_timeout(), name, others, Arc::clone(&news));
         let drive = async move |mut port: Port| {
-            let running = driver.run(stream::empty().boxed(), slots, port.outputs);
+            let running = async {
+                driver
+                    .run(stream::empty().boxed(), slots, port.outputs)
+                    .await?;
+                driver.tasks.queue.warn_of_leftovers().await
+            };
             tokio::select! {
                 biased;
                 ended = port.stop.or(running) => ended.map(drop),

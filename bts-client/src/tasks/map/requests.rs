@@ -132,11 +132,6 @@ pub(super) async fn remove(
     let Some(found) = found else {
         return Ok(());
     };
-    if let (Removal::Always, Found::Ordinary(older)) = (removal, &found)
-        && older.task.terms.recipe.is_some()
-    {
-        Box::pin(queue.remove_superseded(older)).await?;
-    }
     let qualifies = |state| match removal {
         Removal::Always => true,
         Removal::UnlessDone => state != TaskState::Done,

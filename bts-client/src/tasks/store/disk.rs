@@ -99,7 +99,7 @@ pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     match fs::metadata(path).map_err(Error::file("read", path))? {
         metadata if metadata.is_file() || (metadata.is_dir() && !path.is_symlink()) => Ok(metadata),
         _ => Err(Error::file("send", path)(
-            "it is no regular file; a link to a directory counts only if you name it",
+            "it is no regular file; a link to a directory counts only if you name it, and it has files",
         )),
     }
 }

@@ -222,6 +222,14 @@ impl Files {
         }
     }
 
+    /// Returns the same settings, without the names that earlier results have claimed.
+    pub(crate) fn for_new_run(&self) -> Self {
+        Self {
+            arrivals: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     /// Returns the settings for a reader that knows no inputs. Unless it names files, it saves those that its pushes have asked for.
     pub(crate) fn for_collecting(&self, is_own: bool) -> Result<Self, Error> {
         if !is_own && self.may_collide() && !self.has_fixed_returns() {

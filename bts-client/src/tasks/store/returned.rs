@@ -3,7 +3,7 @@
 //! [`decide`] is the whole rule. To know its own files later, BTS keeps a *record* of the path and the hash of each file that it has
 //! saved. The record is only ever a reason to replace a file. So if it is lost, or cannot be written, more files stay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, Write};
@@ -124,18 +124,23 @@ impl Arrivals {
         known.sha256 == new.sha256
     }
 
-    /// Removes a file if BTS has saved it with this hash, it is unchanged since, and no result has claimed it. Blocks.
-    pub(super) fn remove_unclaimed(&self, path: &Path, sha256: Hash) -> io::Result<()> {
-        if self.0.contains_key(&destination(path)) {
-            return Ok(());
-        }
-        let key = resolved(path).to_string_lossy().into_owned();
-        let record = Record::lock(&host::state_dir().join("saved"), &key);
-        let is_own = record.as_ref().is_ok_and(|record| record.has(&key, sha256));
-        if is_own && occupant_of(path).is_ok_and(|occupant| occupant == Occupant::File(sha256)) {
-            fs::remove_file(path)?;
-        }
-        Ok(())
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the files that BTS has saved and no result has claimed, in the directories in which workers have chosen names. Blocks.
+    pub(super) fn leftovers(&self) -> Vec<PathBuf> {
+        let chosen = self.0.iter().filter(|(_, arrival)| !arrival.is_named);
+        let directories = BTreeSet::from_iter(chosen.map(|(path, _)| directory_of(path)));
+        let entries = directories.into_iter().flat_map(fs::read_dir).flatten();
+        let is_recorded = |path: &PathBuf| {
+            let key = resolved(path).to_string_lossy().into_owned();
+            let record = Record::lock(&host::state_dir().join("saved"), &key);
+            record.is_ok_and(|record| record.lines.iter().any(|(known, _)| *known == key))
+        };
+        let paths = entries.flatten().map(|entry| entry.path());
+        let unclaimed = paths.filter(|path| !self.0.contains_key(&destination(path)));
+        unclaimed.filter(is_recorded).collect()
     }
 }
 

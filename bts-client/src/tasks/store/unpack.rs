@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::disk::{update_attributes, write_attributes};
 use super::files::{Files, Saving};
-use super::queue::{Queue, Stored};
+use super::queue::Queue;
 use super::returned::{Arrival, Returned, Saved, destination, is_saved, why_beside};
 use crate::error::Error;
 use crate::failed::Failed;
@@ -27,7 +27,7 @@ pub(crate) struct Wanted {
     patterns: Vec<FilePattern>,
     /// The files that this client key has sent with the task.
     sent: BTreeMap<FileName, Packed>,
-    input: Option<Field>,
+    input: Option<Fingerprint>,
 }
 
 /// The value of an output whose files are saved.
@@ -113,7 +113,7 @@ impl Queue {
                 Saving::AsPushed | Saving::All => pushed,
             },
             sent: if is_own { sent } else { BTreeMap::new() },
-            input: Some(parcel.value),
+            input: Some(Fingerprint::of(&parcel.value)),
         }))
     }
 
@@ -154,35 +154,22 @@ impl Queue {
         Ok(Some(value).filter(|value| *value != false.into()))
     }
 
-    /// Removes the files of a success that a newer one has replaced, and that no result has returned again. Files of the user stay, and
-    /// so do those that either task has brought.
-    pub(crate) async fn remove_superseded(&self, older: &Stored) -> Result<(), Error> {
-        let task = &older.task;
-        if !self.files.may_collide() || task.terms.form != Form::Files {
+    /// Warns of the files that earlier runs have left among those that wildcards or directories have returned. Removing them could
+    /// destroy the input or the output of something else.
+    pub(crate) async fn warn_of_leftovers(&self) -> Result<(), Error> {
+        if lock(&self.files.arrivals).is_empty() {
             return Ok(());
         }
-        let wanted = self.wanted_files(&older.version, (Form::Files, &task.input));
-        let output = self.download(&task.output).await?;
-        let output = output.and_then(|output| Parcel::open(Form::Files, output));
-        let (Ok(wanted), Ok(output)) = (wanted.await?, output) else {
-            return Ok(());
-        };
-        let remove = move |files: &Files| {
-            let Some(Ok(today)) = wanted.input.map(|input| files.list(&input)) else {
-                return Ok(());
-            };
-            for (name, file) in output.manifest.iter().flat_map(|list| &list.files) {
-                let is_product = wanted.patterns.iter().any(|pattern| pattern.covers(name));
-                let is_sent = wanted.sent.contains_key(name) || today.files.contains_key(name);
-                if is_product && !is_sent {
-                    let path = files.directory.join(name.as_path());
-                    let removed = lock(&files.arrivals).remove_unclaimed(&path, file.sha256);
-                    removed.map_err(Error::file("remove", &path))?;
-                }
-            }
-            Ok(())
-        };
-        self.on_disk(remove).await
+        let leftovers = self
+            .on_disk(|files| Ok(lock(&files.arrivals).leftovers()))
+            .await?;
+        if let Some(first) = leftovers.first() {
+            tracing::warn!(
+                files = leftovers.len(),
+                "files of earlier runs lie among the returned ones, for example {first:?}: remove them, or use --results, which replaces whole directories"
+            );
+        }
+        Ok(())
     }
 
     /// Writes the files that a task brings into the new directory of this handle. The inner error says why they cannot be read.
@@ -244,7 +231,7 @@ impl Queue {
             return Ok(Fate::Done);
         };
         let arrival = Arrival {
-            input: wanted.input.as_ref().map(Fingerprint::of),
+            input: wanted.input,
             sha256: packed.sha256,
             is_named: named == name.as_path() && self.files.saving == Saving::Named,
         };

@@ -29,7 +29,7 @@ pub(super) fn collecting(options: &MapOptions, submitter: &str, job: &str) -> St
     let queue = &options.queue;
     let submitter = (!job.contains('/')).then(|| format!("{submitter}/"));
     let results = options.saving.results.as_ref();
-    let results = results.map(|directory| format!(" --results {}", directory.display()));
+    let results = results.map(|directory| format!(" --results {directory:?}"));
     let (submitter, results) = (submitter.unwrap_or_default(), results.unwrap_or_default());
     format!("`bts tasks wait {queue} --job {submitter}{job}{results}`")
 }
