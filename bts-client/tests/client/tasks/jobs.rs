@@ -18,6 +18,12 @@ async fn remove_input(tasks: &Tasks<u32, u32>, input: u32) -> Tested {
     Ok(())
 }
 
+/// Returns the number of tasks. A count of the replicas could still include one that was just removed.
+async fn listed(tasks: &Tasks<u32, u32>) -> Result<usize, Error> {
+    let all = futures_util::stream::iter(TaskState::ALL).flat_map(|state| tasks.list(state));
+    Ok(all.try_collect::<Vec<_>>().await?.len())
+}
+
 /// Runs a job with a local worker, which multiplies by its version, and fails for 13. Returns the results and the inputs that have run.
 async fn run_job(
     tasks: &Tasks<u32, u32>,
@@ -79,7 +85,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
     assert_eq!(runs.load(Ordering::Relaxed), 19);
     assert_eq!(tasks.info().await?.jobs["night"].count(TaskState::Done), 20);
     assert_eq!(tasks.remove_job("night").await?, 20);
-    assert_eq!(total(&tasks).await, 0);
+    assert_eq!(listed(&tasks).await?, 0);
     Ok(())
 }
 
@@ -105,8 +111,8 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
         Some(Err(Error::InputFailed { .. }))
     ));
     assert_eq!(of_bob.remove_job("alice/night").await?, 1);
-    assert_eq!(tasks.info().await?.count(TaskState::Waiting), 2);
-    assert_eq!(total(&tasks).await, 2);
+    assert_eq!(tasks.list(TaskState::Waiting).count().await, 2);
+    assert_eq!(listed(&tasks).await?, 2);
     Ok(())
 }
 
@@ -114,7 +120,7 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
 async fn job_runs_only_what_is_out_of_date() -> Tested {
     let tasks = queue::<u32, u32>("job-inputs").await;
     // The version of the worker, the inputs, those that must run, and the number of tasks afterwards.
-    let runs: [(u32, &[u32], &[u32], u64); 6] = [
+    let runs: [(u32, &[u32], &[u32], usize); 6] = [
         (2, &[1, 2], &[1, 2], 2),
         (2, &[13, 2, 1, 2], &[2, 13], 4),
         (2, &[13], &[], 4),
@@ -127,7 +133,7 @@ async fn job_runs_only_what_is_out_of_date() -> Tested {
         let fresh = |input: &u32| Some(input * version).filter(|product| *product != 13);
         let expected = (inputs.iter().map(fresh).collect(), out_of_date.to_vec());
         assert_eq!(run_job(&tasks, version, inputs).await?, expected);
-        assert_eq!(total(&tasks).await, count, "{version} {inputs:?}");
+        assert_eq!(listed(&tasks).await?, count, "{version} {inputs:?}");
     }
     Ok(())
 }
