@@ -18,7 +18,7 @@ use super::logs::{self, LogPart};
 use super::record::TaskState;
 use super::store::disk::hash_of_file;
 use super::store::files::Files;
-use super::store::{Overwrite, Queue};
+use super::store::{Action, Overwrite, Queue};
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::large::reference::bytes_of;
@@ -53,15 +53,6 @@ enum Occupant {
     /// It has no file that the user has added or changed.
     Own,
     OfUser,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Action {
-    Nothing,
-    Create,
-    Replace,
-    /// The occupant stays, and the new directory needs another name.
-    Yield,
 }
 
 /// The directory of one result.

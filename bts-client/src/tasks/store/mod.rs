@@ -30,5 +30,5 @@ pub(crate) use queue::{
     Applied, CONCURRENT, OWNER, OWNER_FIELDS, Queue, Stored, check_owner, is_interrupted,
     is_temporary, next_step, patiently, recheck_after,
 };
-pub(crate) use returned::Overwrite;
+pub(crate) use returned::{Action, Overwrite};
 pub(crate) use trust::{Decided, Signed, hash_of_access, verify_access};

@@ -80,13 +80,14 @@ enum Occupant {
     Directory,
 }
 
+/// What to do with a new file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Action {
+pub(crate) enum Action {
     /// The occupant has the same bytes.
     Nothing,
     Create,
     Replace,
-    /// The occupant stays, and the new file needs another name.
+    /// The occupant stays, and the new one needs another name.
     Yield,
 }
 
