@@ -61,7 +61,7 @@ impl World {
             *peer = self.place_of(&own, *peer).unwrap_or(*peer);
         }
         if let replica::Input::Client(client, request) = &input {
-            self.note_absence_request(id, *client, request);
+            self.note_request(id, *client, request);
         }
         let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) else {
             return;
@@ -85,7 +85,7 @@ impl World {
     pub(super) fn carry_out(&mut self, id: ReplicaId, mut out: replica::Outputs) {
         if self.replicas.get(&id).is_some_and(|node| node.correct) {
             self.note_contents(id, &out.records);
-            self.check_absence_replies(id, &out);
+            self.check_outputs(id, &out);
         }
         let now_us = self.now_us();
         let Some(own) = self.configuration_of(Node::Replica(id)) else {

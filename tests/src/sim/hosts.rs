@@ -321,7 +321,11 @@ impl World {
                 node.host.archives.snapshot_of_log(options, &log)
             }
         };
-        node.host.archives.has_archive(snapshot).then_some(snapshot)
+        if !node.host.archives.has_archive(snapshot) {
+            return None;
+        }
+        self.check_snapshot(id, snapshot);
+        Some(snapshot)
     }
 
     fn start_replica(&mut self, id: ReplicaId) {
@@ -336,7 +340,6 @@ impl World {
             self.observer.coverage.mark("configuration skipped");
         }
         self.observer.clear_votes(id);
-        self.restart_absences(id, Lsn(0));
         let node = self.node(id);
         if node.host.liar.is_none() {
             let records = node.host.archives.initial_records(&next);

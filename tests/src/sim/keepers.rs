@@ -307,9 +307,13 @@ impl World {
         };
         let name = file.name();
         if !host.disk.holds(&name) && !host.unnoticed.contains(&name) {
-            self.violation(format!("{id} signs for the file {name}, which it lacks"));
+            self.violation(format!(
+                "{id} breaks the guard signed_file_is_durable: {name}"
+            ));
         } else if !self.has_logged(id, anchor) {
-            self.violation(format!("{id} signs for {anchor}, which is not durable"));
+            self.violation(format!(
+                "{id} breaks the guard signed_file_has_anchor: {anchor}"
+            ));
         }
     }
 

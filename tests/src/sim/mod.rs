@@ -7,7 +7,7 @@
 //! * [`network`], [`disk`], [`clock`]: the environment of the state machines.
 //! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
 //! * [`file_hosts`], [`file_disk`], [`files`]: the files of the replicas, and random runs with files.
-//! * [`observer`], [`coverage`]: check and count all messages.
+//! * [`observer`], [`coverage`]: check and count all messages. `guards` checks each step against the specification.
 
 pub mod batching_client;
 pub mod clock;
@@ -31,8 +31,6 @@ pub mod watch_check;
 pub mod workload;
 pub mod world;
 
-mod absence_check;
-mod absences;
 mod backups;
 mod change_check;
 mod change_state;
@@ -45,6 +43,7 @@ mod events;
 mod faults;
 mod fetches;
 mod first_start;
+mod guards;
 mod handshakes;
 mod host;
 mod hosts;

@@ -122,7 +122,6 @@ impl World {
         self.trace.line(now_us, || {
             format!("{id} restarts with {} records", records.len())
         });
-        let last = node.disk.position();
         let mut out = replica::Outputs::default();
         match Replica::restore(options, now, records, &mut out) {
             Ok(machine) => node.machine = Box::new(machine),
@@ -131,7 +130,7 @@ impl World {
                 return None;
             }
         }
-        self.restart_absences(id, last);
+        self.note_restart(id);
         Some(out)
     }
 
@@ -148,6 +147,7 @@ impl World {
         let witnesses = self.peers_with_longer_log(id, disk.position()).count();
         let is_noticed = is_whole || witnesses >= self.configuration.size().weak_quorum();
         self.crash_replica(id);
+        self.note_lost_log(id);
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
         };

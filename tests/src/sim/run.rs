@@ -7,7 +7,6 @@
 //! 3. *Final check*: all correct replicas must converge on the same entries. A client takes the remaining tuples, and the
 //!    history is checked.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -429,7 +428,7 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
         setup.add_operators();
     }
     let mut world = World::new(setup);
-    world.absences = Some(BTreeMap::new());
+    world.check_guards();
     let configuration = Arc::clone(&world.configuration);
     let adversaries = Adversaries::new(configuration).with_fields(params.workload.fields);
     for number in 0..params.setup.replicas {

@@ -18,7 +18,6 @@ use bts_core::supervisor::{Supervisor, WriteBatch};
 use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
-use super::absence_check::AbsenceHistory;
 use super::batching_client::BatchingClient;
 use super::change_state::Changes;
 use super::clock::Clock;
@@ -27,6 +26,7 @@ use super::cpu::Cpu;
 use super::disk::Disk;
 use super::events::{Event, EventQueue, Notice};
 use super::file_hosts::Keepers;
+use super::guards::Guards;
 use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
@@ -108,8 +108,8 @@ pub struct World {
     pub(super) contents: Contents,
     /// The watch of each client that has begun one.
     pub(super) watches: BTreeMap<usize, WatchCheck>,
-    /// Only random runs check each "still empty", because the work for this grows with the length of a run.
-    pub(super) absences: Option<BTreeMap<ReplicaId, AbsenceHistory>>,
+    /// `None` if the world does not check the guards of the specification.
+    pub(super) guards: Option<Guards>,
     pub(super) moment: u64,
     pub(super) rng: Rng,
     /// Connections that nobody could dial because of a cut.
@@ -146,7 +146,7 @@ impl World {
             invocations: Vec::new(),
             contents: Contents::new(*configuration.signing_context(), setup.skew_per_mille),
             watches: BTreeMap::new(),
-            absences: None,
+            guards: None,
             moment: 0,
             undialled: BTreeSet::new(),
             unserved: BTreeSet::new(),

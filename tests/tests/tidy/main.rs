@@ -5,6 +5,7 @@
 mod attacks;
 mod dependencies;
 mod documents;
+mod guards;
 mod imports;
 mod mutants;
 mod rules;

@@ -71,6 +71,7 @@ fn run_worlds(seed: u64, detail: Detail) -> Report {
 
 fn new_world(plan: &Plan) -> World {
     let mut world = World::new(plan.setup());
+    world.check_guards();
     let members = plan.size.0;
     (0..members).for_each(|number| world.add_replica(number));
     (members..members + plan.spares).for_each(|number| world.add_spare(number));
