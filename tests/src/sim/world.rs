@@ -26,7 +26,7 @@ use super::cpu::Cpu;
 use super::disk::Disk;
 use super::events::{Event, EventQueue, Notice};
 use super::file_hosts::Keepers;
-use super::guards::Guards;
+use super::guards::state::Guards;
 use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;

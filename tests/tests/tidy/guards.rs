@@ -34,7 +34,7 @@ const DURABILITY: &str = "message_is_durable";
 
 #[test]
 fn simulator_names_each_guard_of_a_replica() {
-    let simulator = simulator();
+    let simulator = code_in("tests/src/sim/");
     let unchecked: Vec<_> = guards()
         .into_iter()
         .filter(|(action, _)| !OTHER_ACTIONS.concat().contains(&action.as_str()))
@@ -47,7 +47,7 @@ fn simulator_names_each_guard_of_a_replica() {
 #[test]
 fn guards_of_the_simulator_are_in_the_specification() {
     let known: BTreeSet<_> = guards().into_iter().map(|(_, guard)| guard).collect();
-    let unknown: Vec<_> = simulator()
+    let unknown: Vec<_> = code_in("tests/src/sim/guards/")
         .split("require(")
         .skip(1)
         .filter_map(|call| call.trim_start().strip_prefix('"')?.split('"').next())
@@ -72,8 +72,8 @@ fn guards() -> Vec<(String, String)> {
     guards
 }
 
-fn simulator() -> String {
+fn code_in(directory: &str) -> String {
     let mut files = tree::files("rs");
-    files.retain(|file| file.path.starts_with("tests/src/sim/"));
+    files.retain(|file| file.path.starts_with(directory));
     files.into_iter().map(|file| file.text).collect()
 }

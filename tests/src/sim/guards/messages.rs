@@ -73,8 +73,8 @@ fn has_voted(view: &View, kind: VoteKind, statement: &Statement) -> bool {
     })
 }
 
-/// Checks `say_collected` and `say_entry_collected`. The collection of a swap has no record. So `collected_decision_is_not_kept`,
-/// `last_decision_is_not_kept` and `later_decisions_are_not_kept` hold if the replica may have collected these decisions.
+/// Checks `say_collected` and `say_entry_collected`. The collection of a swap has no record. So `collected_decision_is_not_kept`
+/// and `later_decisions_are_not_kept` hold if the replica may have collected these decisions.
 fn say_collected(view: &View, id: &VersionId, until: u64) -> Checked {
     // Only the end of an entry removes a version that no swap will ever reach.
     let is_removed = view.own.removed_at(&id.at(until.saturating_sub(1))) <= view.durable;

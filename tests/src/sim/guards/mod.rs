@@ -11,35 +11,20 @@ mod history;
 mod messages;
 mod records;
 mod snapshots;
+pub(super) mod state;
 mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bts_core::hash::FileId;
-use bts_core::ids::{ClientId, ReplicaId, TakeNumber};
+use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::ClientRequest;
 use bts_core::replica::Outputs;
 
 use super::world::World;
 use history::History;
+use state::Guards;
 use view::View;
-
-/// The state of the specification.
-#[derive(Debug, Default)]
-pub(super) struct Guards {
-    /// By the number of the generation with which the logs began.
-    generations: BTreeMap<u64, Generation>,
-    /// The highest watermark that each session has sent.
-    watermarks: BTreeMap<ClientId, TakeNumber>,
-}
-
-#[derive(Debug, Default)]
-struct Generation {
-    histories: BTreeMap<ReplicaId, History>,
-    /// The replicas that have lost records. They count as faulty.
-    distrusted: BTreeSet<ReplicaId>,
-}
 
 impl World {
     /// Checks the guards from now on. Only random runs do, because directed tests also have more than `f` faults.
