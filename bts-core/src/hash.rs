@@ -1,13 +1,35 @@
-//! SHA-256 with domain separation: a hash for one purpose cannot be used for another.
+//! BLAKE3 with domain separation: a hash for one purpose cannot be used for another. SHA-256 would take a fifth of a replica's time
+//! on processors without instructions for it.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
-/// A SHA-256 hash.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// A BLAKE3 hash.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
+
+/// The order of the bytes. The derived one calls `memcmp`, which is slow for the keys of a replica's many maps.
+impl Ord for Digest {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let halves = |digest: &Self| {
+            let (halves, _) = digest.0.as_chunks::<16>();
+            (
+                u128::from_be_bytes(halves[0]),
+                u128::from_be_bytes(halves[1]),
+            )
+        };
+        halves(self).cmp(&halves(other))
+    }
+}
+
+impl PartialOrd for Digest {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl Digest {
     /// Returns the second 8 bytes as a big-endian number.
@@ -103,20 +125,20 @@ pub enum Domain {
 
 /// A hash that is being computed. It covers the length of each part, so two different lists of parts have different hashes.
 #[derive(Clone, Debug)]
-pub struct Hasher(Sha256);
+pub struct Hasher(Box<blake3::Hasher>);
 
 impl Hasher {
     /// Starts a hash of this domain.
     pub fn new(domain: Domain) -> Self {
-        let mut inner = Sha256::new();
+        let mut inner = Box::<blake3::Hasher>::default();
         inner.update(b"BTS/1 ");
-        inner.update([domain as u8]);
+        inner.update(&[domain as u8]);
         Self(inner)
     }
 
     #[must_use]
     pub fn part(mut self, bytes: &[u8]) -> Self {
-        self.0.update((bytes.len() as u64).to_be_bytes());
+        self.0.update(&(bytes.len() as u64).to_be_bytes());
         self.0.update(bytes);
         self
     }
@@ -155,7 +177,7 @@ mod tests {
         let hex: String = digest.0.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(
             hex,
-            "d5669a6314408099f25e6d2709d7240d22c40a42961eae163d37ca3c89890930"
+            "01dfa43e9e89e5dadad93e3fbe2024277a1c7820bb9839c9c2cf9eb7c4c09aa6"
         );
     }
 }

@@ -1,5 +1,6 @@
 //! Four reconfigurers beside full disks, slow links and expensive snapshots: every stop ends, at a bounded cost.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ops::Range;
 
@@ -7,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::hash::FileId;
+use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{PublicKey, Session, SpaceName};
 use bts_core::reconfiguration::{
     Action, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, FileName, FileOp,
@@ -43,6 +44,8 @@ struct Cluster {
     /// The speed of each link.
     bytes_per_second: u64,
     sent_bytes: u64,
+    /// The files of which each replica has been sent a long part.
+    asked: BTreeSet<(usize, Digest)>,
     now: Time,
 }
 
@@ -84,6 +87,7 @@ impl Cluster {
             store_bytes: 1 << 30,
             bytes_per_second: u64::MAX,
             sent_bytes: 0,
+            asked: BTreeSet::new(),
             now: Time::ZERO,
         }
     }
@@ -214,6 +218,8 @@ impl Cluster {
                         continue;
                     }
                     self.sent_bytes += bytes;
+                    let asker_of_chunk = asker.filter(|_| bytes > 10_000);
+                    self.asked.extend(asker_of_chunk.map(|asker| (asker, file)));
                     at = at + Span::from_millis(1000 * bytes / self.bytes_per_second);
                     (asker, Input::Reply(me, part))
                 }
@@ -398,15 +404,11 @@ fn stop_r914_on_slow_links_continues_with_the_fetched_chunks() {
     cluster.bytes_per_second = 70_000;
     cluster.until_all_serve(0, 1);
     assert_eq!(cluster.reason_of(0), Some(Obstacle::OutOfTime));
-    let first = std::mem::take(&mut cluster.sent_bytes);
+    let mut fetched = std::mem::take(&mut cluster.asked);
+    fetched.retain(|(asker, chunk)| cluster.hosts[*asker].files.0.borrow().contains_key(chunk));
+    assert!(!fetched.is_empty(), "no chunk is kept");
     cluster.until_all_serve(1, 0);
-    // An attempt from scratch would send more than this. How much less it sends depends on where the hashes cut the chunks.
-    let all = 4 * 3 * 30 * 50_000;
-    assert!(
-        cluster.sent_bytes < all,
-        "{first} and {} bytes",
-        cluster.sent_bytes
-    );
+    assert!(fetched.is_disjoint(&cluster.asked));
 }
 
 #[test]

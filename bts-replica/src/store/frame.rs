@@ -17,8 +17,6 @@
 use std::io;
 use std::ops::Range;
 
-use sha2::{Digest as _, Sha256};
-
 use super::directory::OpenFile;
 use super::format::{FORMAT, FrameHash, Kind, SegmentId};
 
@@ -142,14 +140,14 @@ impl Binding {
     }
 }
 
-/// Returns the truncated SHA-256 hash of these parts.
+/// Returns the truncated BLAKE3 hash of these parts.
 pub(super) fn digest(parts: &[&[u8]]) -> [u8; 16] {
-    let mut hasher = Sha256::new();
-    parts.iter().for_each(|part| hasher.update(part));
-    let digest: [u8; 32] = hasher.finalize().into();
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(part);
+    }
     let mut head = [0; 16];
-    let bytes = head.iter_mut().zip(digest);
-    bytes.for_each(|(byte, hashed)| *byte = hashed);
+    hasher.finalize_xof().fill(&mut head);
     head
 }
 

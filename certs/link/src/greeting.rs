@@ -18,8 +18,8 @@ pub struct Versions {
 impl Versions {
     /// The versions of this program. A release keeps the newest version of its predecessor.
     pub const OURS: Self = Self {
-        oldest: 19,
-        newest: 19,
+        oldest: 20,
+        newest: 20,
     };
 
     /// Returns the greeting that names these versions.

@@ -45,8 +45,8 @@ const FIXED_BYTES: i64 = 72 << 10;
 const SMALL_BYTES: u64 = 1 << 10;
 /// Memory of an undecided take request, for each time that it counts. A recovery holds it once for each promise and proposal.
 const UNDECIDED_BYTES: u64 = 48 << 10;
-/// The allocations that all indexes together may add to a write: for decoding its fields, and for each index.
-const INDEXES_COST: u64 = 2 * HONEST_FIELDS as u64 + 3 * SHAPES_MAX as u64;
+/// The allocations that all indexes together may add to a write: for decoding its fields, and for each index with its hasher.
+const INDEXES_COST: u64 = 2 * HONEST_FIELDS as u64 + 4 * SHAPES_MAX as u64;
 /// The allocations by which two equal writes may differ, because nodes of maps split.
 const SPLITS_MAX: u64 = 2;
 
