@@ -20,6 +20,7 @@ pub mod key;
 pub mod limits;
 pub mod message;
 pub mod peer_wals;
+pub mod precheck;
 pub mod quorum;
 pub mod rank;
 pub mod reconfiguration;

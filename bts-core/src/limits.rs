@@ -18,6 +18,8 @@ pub const MERKLE_PATH_MAX: usize = 32;
 pub const CLIENT_FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum length of a frame between two replicas, in bytes.
 pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum number of votes that a correct replica sends under one signature.
+pub const VOTES_PER_BATCH_MAX: usize = 1024;
 
 /// Maximum number of versions in a reply to a read.
 pub const CANDIDATES_MAX: usize = 16;

@@ -165,6 +165,7 @@ impl WalVerdict {
             | Input::PeerConnected(..)
             | Input::PeerDisconnected(_)
             | Input::Peer(..)
+            | Input::Prechecked(_)
             | Input::ResumeTtls(_)
             | Input::Tick => self == Self::Accepted,
         }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::event_log::EventKind;
 use crate::handshake::{Admitted, HelloError, WalPositions};
 use crate::inbox::{CHUNK_BYTES, Chunk, Lane, Sender};
+use crate::precheck::Prechecker;
 use crate::session_registry::{HandshakeGuard, SessionGuard};
 use crate::shared::{Arrival, Connection, PositionsRequest, Shared};
 
@@ -102,7 +103,7 @@ async fn serve_client(
     };
     lane.send_now(Arrival::ClientOpened(client, connection));
     let decode = |frame: &[u8]| {
-        codec::decode_client(frame).map(|request| Arrival::Client(client, id, request))
+        codec::decode_client(frame).map(|request| Arrival::Client(client, id, request, None))
     };
     let who = (client.key, &*identity.to_string());
     read(shared, &mut reader, &lane, who, decode).await;
@@ -137,7 +138,7 @@ async fn serve_peer(
         is_up.notify_one();
     }
     let decode =
-        |frame: &[u8]| codec::decode_peer(frame).map(|message| Arrival::Peer(peer, message));
+        |frame: &[u8]| codec::decode_peer(frame).map(|message| Arrival::Peer(peer, message, None));
     let who = (PublicKey(identity.key), &*format!("peer {}", identity.name));
     read(shared, &mut reader, &lane, who, decode).await;
 }
@@ -178,12 +179,13 @@ async fn read(
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut chunk, mut frame_timer) = (Chunk::new(), FrameTimer::default());
     let mut long_frame = None;
+    let mut prechecker = Prechecker::new(shared);
     loop {
         let decoded = decode_arrived(reader, &decode, &mut chunk);
         frame_timer.on_frames(chunk.len());
         if chunk.len() > 0 {
             // The driver also gets the messages that preceded an invalid one.
-            lane.send(&mut chunk).await;
+            prechecker.send(lane, &mut chunk).await;
             long_frame = None;
         }
         match decoded {

@@ -38,6 +38,7 @@ mod memory;
 mod monitor;
 mod pauses;
 mod peers;
+mod precheck;
 mod reconfiguration;
 mod restore;
 mod run;
@@ -49,6 +50,7 @@ mod shared;
 mod state_machine;
 mod stopped_dir;
 mod store;
+mod threads;
 mod writer;
 
 pub use files::{lie_about_files, restore_file};

@@ -29,6 +29,7 @@ use crate::settings::{Durability, Settings};
 use crate::shared::Shared;
 use crate::state_machine::{MachineFactory, Start, StateMachine, options};
 use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, StoreError};
+use crate::threads::Threads;
 
 /// Maximum time for closing all connections.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,6 +42,15 @@ const CONDITION_INTERVAL: Duration = Duration::from_millis(250);
 /// each new configuration and after the disk was full. Pass [`crate::replica`], or another machine for tests. Call this function
 /// within a tokio runtime, preferably one with a single thread.
 pub async fn run<M: StateMachine>(
+    settings: Settings,
+    make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), RunError> {
+    run_on(Threads::default(), settings, make, shutdown).await
+}
+
+async fn run_on<M: StateMachine>(
+    threads: Threads,
     settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
     shutdown: impl Future<Output = ()>,
@@ -87,6 +97,7 @@ pub async fn run<M: StateMachine>(
         monitor,
         reconfiguration: endpoint.reconfiguration.clone(),
         tasks,
+        threads,
         paused_ttls: None,
     };
     process.tasks.spawn(endpoint.accept(listener));
@@ -169,6 +180,7 @@ struct Process {
     reconfiguration: Option<Handle>,
     /// The tasks that own sockets.
     tasks: JoinSet<()>,
+    threads: Threads,
     /// The timers of the replica that has stopped last.
     paused_ttls: Option<RemainingTtls>,
 }
@@ -264,9 +276,12 @@ impl Process {
         let opened = open_store(&mut settings, &history)?;
         let scrub = self.start_scrub(&opened)?;
         let incarnation = opened.incarnation;
-        let shared = Arc::new(Shared::new(settings, incarnation));
+        let mut shared = Shared::new(settings, incarnation);
+        shared.threads = self.threads.clone();
+        let shared = Arc::new(shared);
         log_identity(&shared, incarnation);
-        let options = options(&shared.settings);
+        let mut options = options(&shared.settings);
+        options.roots = shared.roots.clone();
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         driver.paused_ttls = self.paused_ttls.take();
@@ -292,8 +307,9 @@ impl Process {
             match instruction {
                 Ok(Some(Instruction::Continue(history, copy))) => {
                     driver.continue_in(&history.settings.cluster);
-                    send_records(driver.machine(), copy);
+                    // The connections may run meanwhile, and must already know the transition that they show to clients.
                     self.on_continued(*history);
+                    send_records(driver.machine(), copy);
                 }
                 Ok(Some(Instruction::Copy(copy))) => send_records(driver.machine(), Some(copy)),
                 Ok(Some(Instruction::Snapshot(copy))) if driver.is_damaged() => {
@@ -365,21 +381,28 @@ fn send_records(machine: &impl StateMachine, to: Option<oneshot::Sender<LiveReco
     }
 }
 
-/// Runs a replica in this process until SIGTERM or SIGINT. Creates the tokio runtime for it.
+/// Runs a replica in this process until SIGTERM or SIGINT. Creates the tokio runtime for it, and under load a second
+/// thread for the connections.
 pub fn serve<M: StateMachine>(
     settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
 ) -> Result<(), RunError> {
     #[cfg(unix)]
     allow_all_files();
-    tokio::runtime::Builder::new_current_thread()
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(RunError::Process)?
-        .block_on(async {
-            let signal = signal().map_err(RunError::Process)?;
-            run(settings, make, signal).await
-        })
+        .map_err(RunError::Process)?;
+    let threads = Threads::default();
+    let serving = async {
+        let signal = signal().map_err(RunError::Process)?;
+        run_on(threads.clone(), settings, make, signal).await
+    };
+    if std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1) {
+        threads.block_on(&runtime, serving)
+    } else {
+        runtime.block_on(serving)
+    }
 }
 
 /// Raises the limit on open files as far as the process may, because each connection through TCP needs one.

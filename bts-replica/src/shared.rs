@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
+use bts_core::precheck::Prechecked;
+use bts_core::verified::VerifiedRoots;
 use bts_link::cluster::Cluster;
 use bts_link::{Closer, FrameWriter, LinkError};
 use tokio::sync::{Notify, oneshot, watch};
@@ -18,6 +21,7 @@ use crate::handshake::{Handshake, WalPositions};
 use crate::inbox::Inbox;
 use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
+use crate::threads::{Slice, Threads};
 
 /// An event on a connection, for the driver.
 #[derive(Debug)]
@@ -25,7 +29,7 @@ pub(crate) enum Arrival {
     /// A client was admitted.
     ClientOpened(ClientId, Connection),
     /// A client sent a request on this connection.
-    Client(ClientId, ConnectionId, ClientRequest),
+    Client(ClientId, ConnectionId, ClientRequest, Option<Prechecked>),
     /// This connection of a client ended.
     ClientClosed(ClientId, ConnectionId),
     /// A peer admitted this replica, and accepted its write-ahead log. The number is that of the next decision that the peer
@@ -34,7 +38,7 @@ pub(crate) enum Arrival {
     /// This connection to a peer ended.
     PeerClosed(ReplicaId, ConnectionId),
     /// A peer sent a message, on the connection that the peer has dialed.
-    Peer(ReplicaId, PeerMessage),
+    Peer(ReplicaId, PeerMessage, Option<Prechecked>),
     /// A peer reported the state of its write-ahead log in a handshake. The driver checks that no records are missing.
     WalReported(ReplicaId, ReportedWal, oneshot::Sender<Result<(), WalLoss>>),
     /// A handshake needs the positions for its Hello.
@@ -79,12 +83,19 @@ pub(crate) struct Shared {
     /// Only the driver changes this, when a generation ends without a stop.
     pub(crate) handshake: watch::Sender<Handshake>,
     pub(crate) inbox: Inbox<Arrival>,
+    pub(crate) threads: Threads,
+    /// The time for prechecks.
+    pub(crate) slice: Slice,
+    /// The cache of the driver and of all prechecks.
+    pub(crate) roots: VerifiedRoots,
     pub(crate) event_log: EventLog,
     pub(crate) registry: SessionRegistry,
     /// For each peer: notified when the peer connects to this replica, because dialing it should then succeed.
     pub(crate) is_up: BTreeMap<ReplicaId, Notify>,
     /// Whether the peers accept the write-ahead log of this replica. Only the driver changes this.
     pub(crate) wal_verdict: watch::Sender<WalVerdict>,
+    /// Until when the replica ignores each peer that has sent a forgery.
+    muted: Mutex<BTreeMap<ReplicaId, tokio::time::Instant>>,
     connections: AtomicU64,
 }
 
@@ -115,6 +126,10 @@ impl Shared {
                 incarnation,
             )),
             inbox: Inbox::new(),
+            threads: Threads::default(),
+            slice: Slice::default(),
+            muted: Mutex::default(),
+            roots: VerifiedRoots::default(),
             event_log: EventLog::new(),
             registry: SessionRegistry::new(settings.connections),
             is_up: peers.map(|id| (id, Notify::new())).collect(),
@@ -138,6 +153,18 @@ impl Shared {
 
     pub(crate) fn wal_rejected(&self) -> String {
         wal_rejected(&self.name_of(self.id))
+    }
+
+    pub(crate) fn mute(&self, peer: ReplicaId, until: tokio::time::Instant) {
+        let mut muted = self.muted.lock().unwrap_or_else(PoisonError::into_inner);
+        muted.insert(peer, until);
+    }
+
+    pub(crate) fn is_muted(&self, peer: ReplicaId) -> bool {
+        let muted = self.muted.lock().unwrap_or_else(PoisonError::into_inner);
+        muted
+            .get(&peer)
+            .is_some_and(|until| tokio::time::Instant::now() < *until)
     }
 
     /// Returns a number for a new connection.

@@ -38,6 +38,7 @@ use crate::message::{
     AntiEntropyProgress, ClientBody, ClientRequest, FetchReply, FetchTarget, PeerMessage, Refused,
     ReplyBody, StatusReport, TakeMessage,
 };
+use crate::precheck::Prechecked;
 use crate::time::{Span, Time};
 use crate::{counters, key};
 
@@ -78,6 +79,8 @@ pub enum Input {
     PeerDisconnected(ReplicaId),
     /// A message that a peer sent on its own connection.
     Peer(ReplicaId, PeerMessage),
+    /// The signed part of the next message is valid. The replica need not verify it again.
+    Prechecked(Prechecked),
     /// All records up to this one are on disk.
     Synced(Lsn),
     /// [`Replica::deadline`] is reached. Timers run only with this input.
@@ -199,6 +202,7 @@ impl Replica {
                 self.repair.anti_entropy.interrupt(peer);
             }
             Input::Peer(from, message) => self.on_peer(from, message),
+            Input::Prechecked(prechecked) => return self.ctx.prechecks.set(prechecked),
             Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
             Input::Tick => self.on_tick(),
             Input::Behind(span) => self.ctx.backlog.set_behind(span),
@@ -528,7 +532,7 @@ impl Replica {
 impl Replica {
     /// Stores and acknowledges an entry.
     fn on_out(&mut self, from: ClientId, request: RequestId, entry: SignedBytes) {
-        let entry = match self.ctx.verifier.entry(entry) {
+        let entry = match self.ctx.prechecks.entry(&self.ctx.verifier, entry) {
             Ok(entry) => entry,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };

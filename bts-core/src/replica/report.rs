@@ -52,7 +52,7 @@ pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> Stat
         forged: of_replicas(&ctx.rejections.forged),
         equivocations: of_replicas(&ctx.rejections.equivocations),
         evidence: Vec::new(),
-        signatures_checked: ctx.verifier.checks(),
+        signatures_checked: ctx.verifier.checks() + ctx.prechecks.checks(),
         counters: counters.collect(),
         near_limits: near_limits(ctx, |_| true),
         problems: Vec::new(),

@@ -11,6 +11,7 @@ mod golden;
 mod keys;
 mod malformed;
 mod patches;
+mod prechecks;
 mod promises;
 mod reference;
 mod samples;

@@ -19,6 +19,7 @@ use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::keeper;
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
+use bts_core::precheck::Prechecked;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, RemainingTtls, Unreplayable};
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::{Span, Time};
@@ -70,8 +71,6 @@ pub(crate) struct Driver<M, F> {
     out: Outputs,
     clients: BTreeMap<ClientId, Connection>,
     peers: BTreeMap<ReplicaId, Connection>,
-    /// Until when the driver ignores each peer that has sent a forgery.
-    muted: BTreeMap<ReplicaId, Instant>,
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     observed: Observations,
@@ -111,7 +110,6 @@ where
             out,
             clients: BTreeMap::new(),
             peers: BTreeMap::new(),
-            muted: BTreeMap::new(),
             unchecked_bytes: 0,
             paused_ttls: None,
             files: None,
@@ -143,8 +141,8 @@ where
                 }
             };
             handled.and_then(|()| self.flush_outputs())?;
-            // The connections share this thread, so a busy driver must let them run. If the inbox is empty, the loop waits
-            // anyway, and yielding would only cost an additional poll of the network.
+            // The connections may share this thread, so a busy driver must let them run. If the inbox is empty, the
+            // loop waits anyway, and yielding would only cost an additional poll of the network.
             if !inbox.is_empty() {
                 tokio::task::yield_now().await;
             }
@@ -179,6 +177,7 @@ where
 
     /// Handles items from the inbox until `HANDLING_TIME_MAX` has passed, and charges the time of each input to its sender.
     fn on_arrivals(&mut self) {
+        self.shared.threads.on_waiting(self.shared.inbox.len());
         self.report_backlog();
         let began = (self.clock)();
         let mut now = began;
@@ -211,10 +210,10 @@ where
                 connection.closer.close(STOPPED);
             }
             Arrival::ClientOpened(client, connection) => self.on_client_opened(client, connection),
-            Arrival::Client(client, id, request) => {
+            Arrival::Client(client, id, request, prechecked) => {
                 if is_current(&self.clients, &client, id) {
                     self.observed.on_request(client, &request);
-                    self.handle(Input::Client(client, request));
+                    self.handle_prechecked(prechecked, Input::Client(client, request));
                 }
             }
             Arrival::ClientClosed(client, id) => {
@@ -230,11 +229,13 @@ where
                     self.drop_peer(peer);
                 }
             }
-            Arrival::Peer(peer, PeerMessage::Clock { now_ms }) => {
+            Arrival::Peer(peer, PeerMessage::Clock { now_ms }, _) => {
                 self.observed.on_clock(peer, now_ms)
             }
-            Arrival::Peer(peer, _) if self.is_muted(peer) => {}
-            Arrival::Peer(peer, message) => self.handle(Input::Peer(peer, message)),
+            Arrival::Peer(peer, ..) if self.shared.is_muted(peer) => {}
+            Arrival::Peer(peer, message, prechecked) => {
+                self.handle_prechecked(prechecked, Input::Peer(peer, message));
+            }
             Arrival::WalReported(peer, reported, answer) => {
                 // The connection may have ended.
                 let _ = answer.send(self.supervisor.check_peer(peer, reported));
@@ -334,6 +335,13 @@ where
         self.execute_actions();
     }
 
+    fn handle_prechecked(&mut self, prechecked: Option<Prechecked>, message: Input) {
+        if let Some(prechecked) = prechecked {
+            self.supervisor.on_input(Input::Prechecked(prechecked));
+        }
+        self.handle(message);
+    }
+
     fn execute_actions(&mut self) {
         while let Some(action) = self.supervisor.next_action() {
             match action {
@@ -428,11 +436,6 @@ where
         }
     }
 
-    fn is_muted(&self, peer: ReplicaId) -> bool {
-        let until = self.muted.get(&peer);
-        until.is_some_and(|until| Instant::now() < *until)
-    }
-
     fn on_event(&mut self, event: Event) {
         let event_log = &self.shared.event_log;
         match event {
@@ -440,7 +443,7 @@ where
                 let (key, who) = self.name(by);
                 event_log.record(EventKind::Forged, key, &who, &what);
                 if let Principal::Replica(peer) = by {
-                    self.muted.insert(peer, Instant::now() + MUTE_FOR);
+                    self.shared.mute(peer, Instant::now() + MUTE_FOR);
                 }
             }
             Event::AnchorChanged(entry, timeliness) => {

@@ -52,9 +52,17 @@ pub(crate) struct Lane<T> {
 /// Items of one connection that are queued together.
 #[derive(Debug)]
 pub(crate) struct Chunk<T> {
-    /// The items, each with its counted bytes.
-    items: Vec<(T, usize)>,
+    items: Vec<Item<T>>,
+    /// The counted bytes of the items, as they were added.
     bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Item<T> {
+    pub(crate) value: T,
+    pub(crate) frame_bytes: usize,
+    /// The memory for what is added to the value before it is queued.
+    pub(crate) added_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -71,6 +79,7 @@ struct Lanes<T> {
     /// Chooses among the lanes of each class.
     replicas: Schedule<Sender>,
     clients: Schedule<Sender>,
+    items: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,6 +106,7 @@ impl<T> Inbox<T> {
             classes: Schedule::new(),
             replicas: Schedule::new(),
             clients: Schedule::new(),
+            items: 0,
         };
         Self {
             shared: Arc::new(Shared {
@@ -155,6 +165,11 @@ impl<T> Inbox<T> {
             .map_or(Duration::ZERO, Instant::elapsed)
     }
 
+    /// Returns the number of items in all lanes.
+    pub(crate) fn len(&self) -> usize {
+        self.shared.lock().items
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.shared.lock().classes.is_empty()
     }
@@ -182,10 +197,26 @@ impl<T> Lane<T> {
         if chunk.items.is_empty() {
             return;
         }
-        let bytes = std::mem::take(&mut chunk.bytes);
+        let room = self.reserve(chunk).await;
+        self.push(room, chunk);
+    }
+
+    /// The first half of [`send`](Self::send): waits until the chunk fits. Its counted bytes must not change afterwards.
+    pub(crate) async fn reserve(&self, chunk: &mut Chunk<T>) -> OwnedSemaphorePermit {
+        let bytes = chunk.items.iter().map(Item::counted_bytes).sum();
+        self.acquire(&self.free_bytes, bytes).await
+    }
+
+    /// The second half of [`send`](Self::send).
+    pub(crate) fn push(&self, room: OwnedSemaphorePermit, chunk: &mut Chunk<T>) {
         // Each item releases its bytes when the driver takes it.
-        self.acquire(&self.free_bytes, bytes).await.forget();
-        self.shared.push(self.sender, chunk.items.drain(..));
+        room.forget();
+        chunk.bytes = 0;
+        let items = chunk.items.drain(..).map(|item| {
+            let bytes = item.counted_bytes();
+            (item.value, bytes)
+        });
+        self.shared.push(self.sender, items);
     }
 
     async fn acquire(&self, free_bytes: &Arc<Semaphore>, bytes: usize) -> OwnedSemaphorePermit {
@@ -210,10 +241,18 @@ impl<T> Chunk<T> {
     }
 
     /// Adds an item that was received as `bytes` bytes.
-    pub(crate) fn add(&mut self, item: T, bytes: usize) {
-        let bytes = bytes.max(ITEM_BYTES_MIN);
-        self.items.push((item, bytes));
-        self.bytes += bytes;
+    pub(crate) fn add(&mut self, value: T, bytes: usize) {
+        let item = Item {
+            value,
+            frame_bytes: bytes,
+            added_bytes: 0,
+        };
+        self.bytes += item.counted_bytes();
+        self.items.push(item);
+    }
+
+    pub(crate) fn items_mut(&mut self) -> impl Iterator<Item = &mut Item<T>> {
+        self.items.iter_mut()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -223,6 +262,12 @@ impl<T> Chunk<T> {
     /// Returns whether the chunk must be sent before more is added. So a chunk always fits into a lane.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= CHUNK_BYTES
+    }
+}
+
+impl<T> Item<T> {
+    fn counted_bytes(&self) -> usize {
+        (self.frame_bytes + self.added_bytes).max(ITEM_BYTES_MIN)
     }
 }
 
@@ -242,10 +287,11 @@ impl<T> Shared<T> {
         let Some(queue) = lanes.by_sender.get_mut(&sender) else {
             return;
         };
-        let now = Instant::now();
+        let (now, before) = (Instant::now(), queue.items.len());
         queue
             .items
             .extend(items.into_iter().map(|(item, bytes)| (item, bytes, now)));
+        lanes.items += queue.items.len() - before;
         lanes.classes.add(sender.class());
         lanes.schedule(sender).add(sender);
         drop(lanes);
@@ -265,6 +311,7 @@ impl<T> Lanes<T> {
         };
         let queue = self.by_sender.get_mut(&sender)?;
         let (item, bytes, _) = queue.items.pop_front()?;
+        self.items -= 1;
         queue.free_bytes.add_permits(bytes);
         if queue.items.is_empty() {
             self.schedule(sender).remove(sender);

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use bts_core::configuration::Configuration;
 use bts_core::counters;
 use bts_core::ids::{ClientId, Lsn, ReplicaId};
+use bts_core::precheck::{Prechecked, SignedPart};
 use bts_core::replica::{Outgoing, Record};
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::Time;
+use bts_core::verified::Verifier;
 use bts_core::{client, replica};
 
 use super::world::World;
@@ -63,11 +66,15 @@ impl World {
         if let replica::Input::Client(client, request) = &input {
             self.note_request(id, *client, request);
         }
+        let prechecked = self.precheck(id, &own, &input);
         let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) else {
             return;
         };
         let mut out = replica::Outputs::default();
         let (machine, now) = (&mut node.machine, node.timing.local(now_us));
+        if let Some(prechecked) = prechecked {
+            machine.handle(now, replica::Input::Prechecked(prechecked), &mut out);
+        }
         let handle = |input, out: &mut replica::Outputs| machine.handle(now, input, out);
         let input_us = node.cpu.as_mut().map_or(0, |cpu| cpu.cost_of(&input));
         let peers = own.keys().len() as u64 - 1;
@@ -79,6 +86,26 @@ impl World {
             self.violation(format!("{id} works too much: {excess}"));
         }
         self.carry_out(id, out);
+    }
+
+    /// In half of the random runs, verifies a message as the network thread of a correct replica does.
+    fn precheck(
+        &self,
+        id: ReplicaId,
+        own: &Arc<Configuration>,
+        input: &replica::Input,
+    ) -> Option<Prechecked> {
+        let prechecks = self.guards.is_some() && self.setup.seed.is_multiple_of(2);
+        if !prechecks || !self.replicas.get(&id)?.correct {
+            return None;
+        }
+        let part = match input {
+            replica::Input::Client(_, request) => SignedPart::of_request(&request.body),
+            replica::Input::Peer(from, message) => SignedPart::of_peer(*from, message),
+            _ => None,
+        }?;
+        let roots = self.setup.roots.clone();
+        Prechecked::new(&Verifier::sharing(Arc::clone(own), roots), part).ok()
     }
 
     /// Carries out the outputs of a replica.

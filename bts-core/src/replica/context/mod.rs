@@ -22,6 +22,7 @@ use super::quota::accounts::Accounts;
 use crate::configuration::Configuration;
 use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::message::{PeerMessage, ReplyBody};
+use crate::precheck::Prechecks;
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 use crate::verified::Verifier;
@@ -77,6 +78,7 @@ pub(super) struct Context {
     pub(super) kernel: Kernel,
     pub(super) accounts: Accounts,
     pub(super) verifier: Verifier,
+    pub(super) prechecks: Prechecks,
 
     pub(super) effects: Effects,
     pub(super) rejections: Rejections,
@@ -95,6 +97,7 @@ impl Context {
         Self {
             size: configuration.size(),
             verifier: Verifier::sharing(configuration, options.roots.clone()),
+            prechecks: Prechecks::default(),
             now: Time::ZERO,
             accounts,
             kernel,

@@ -36,7 +36,7 @@ pub(in crate::replica) fn verify(
     request: RequestId,
     message: TakeMessage,
 ) -> Option<(Verified<TakeRequest>, Option<HeldContent>)> {
-    let take = ctx.verifier.take(message.take);
+    let take = ctx.prechecks.take(&ctx.verifier, message.take);
     let take = take
         .map_err(|it| ctx.refuse_invalid(from, request, it))
         .ok()?;

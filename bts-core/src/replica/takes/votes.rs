@@ -9,7 +9,7 @@ use crate::consensus::certificate::{
 };
 use crate::content::{DecidedTake, TakeRequest};
 use crate::ids::{ReplicaId, VersionId};
-use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
+use crate::limits::{VOTED_INSTANCES_PER_REPLICA_MAX, VOTES_PER_BATCH_MAX};
 use crate::message::FetchTarget;
 use crate::replica::context::Context;
 use crate::replica::id_map::HashedId;
@@ -29,8 +29,6 @@ const GAP_FRACTION: u64 = 4;
 const GAP_OF_PEERS_MAX: Span = Span::from_millis(20);
 /// The replica skips a shorter gap between two batches, because timers are too coarse for it.
 const GAP_MIN: Span = Span::from_millis(1);
-/// Maximum number of votes with one signature.
-const BATCH_MAX: usize = 1024;
 /// If votes name an unknown take request, the replica waits this long for the client to send it. Then it asks its peers.
 const EXPECT_TAKE_WITHIN: Span = Span::from_millis(50);
 
@@ -78,7 +76,7 @@ impl Instances {
         let rest = self
             .unsent
             .votes
-            .split_off(self.unsent.votes.len().min(BATCH_MAX));
+            .split_off(self.unsent.votes.len().min(VOTES_PER_BATCH_MAX));
         let votes = std::mem::replace(&mut self.unsent.votes, rest);
         self.unsent.sent_at = ctx.now;
         let own = ctx.kernel.send_votes(votes);
@@ -116,7 +114,7 @@ impl Instances {
         from: ReplicaId,
         batch: VoteBatch,
     ) {
-        match ctx.verifier.votes(from, batch) {
+        match ctx.prechecks.votes(&ctx.verifier, from, batch) {
             Ok(votes) => self.count_votes(ctx, from, votes),
             Err(invalid) => ctx.report_invalid(Principal::Replica(from), invalid),
         }

@@ -66,7 +66,7 @@ async fn driver_r73_shares_its_time_among_client_keys() {
             body,
         };
         let lane = driver.shared.inbox.lane(Sender::Client(key));
-        (0..12).for_each(|_| lane.send_now(Arrival::Client(client, id, request.clone())));
+        (0..12).for_each(|_| lane.send_now(Arrival::Client(client, id, request.clone(), None)));
     }
     (0..6).for_each(|_| driver.on_arrivals());
     let trace = trace.lock().expect("not poisoned");

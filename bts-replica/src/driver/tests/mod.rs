@@ -23,7 +23,7 @@ async fn driver_reports_each_batch_once_after_its_sync() {
     let (mut driver, trace) = driver(StoreFault::Never);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     for _ in 0..3 {
-        lane.send_now(Arrival::Peer(PEER, message()));
+        lane.send_now(Arrival::Peer(PEER, message(), None));
     }
     let inputs = ["input", "input", "input"];
     let synced = ["write 3", "synced 3"];
@@ -38,7 +38,7 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
     let (mut driver, trace) = driver(StoreFault::Never);
     for peer in [PEER, EXPENSIVE] {
         let lane = driver.shared.inbox.lane(Sender::Replica(peer));
-        (0..5).for_each(|_| lane.send_now(Arrival::Peer(peer, message())));
+        (0..5).for_each(|_| lane.send_now(Arrival::Peer(peer, message(), None)));
     }
     // So the expensive sender begins.
     driver
@@ -73,12 +73,14 @@ async fn driver_ignores_a_peer_for_a_while_after_a_forgery() {
         by: Principal::Replica(EXPENSIVE),
         what: bts_core::invalid::InvalidMessage::WrongInstance,
     });
-    let send = |driver: &mut Driver<_, _>, peer| driver.on_arrival(Arrival::Peer(peer, message()));
-    let muted_until = driver.muted.get_mut(&EXPENSIVE).expect("it is muted");
-    *muted_until += Duration::from_secs(3600);
+    let send =
+        |driver: &mut Driver<_, _>, peer| driver.on_arrival(Arrival::Peer(peer, message(), None));
+    assert!(driver.shared.is_muted(EXPENSIVE));
+    let far_away = Instant::now() + Duration::from_secs(3600);
+    driver.shared.mute(EXPENSIVE, far_away);
     send(&mut driver, EXPENSIVE);
     send(&mut driver, PEER);
-    driver.muted.insert(EXPENSIVE, Instant::now());
+    driver.shared.mute(EXPENSIVE, Instant::now());
     send(&mut driver, EXPENSIVE);
     let trace = trace.lock().expect("nobody panicked");
     assert!(trace.ends_with(&["input".into(), "expensive input".into()]));
@@ -102,7 +104,7 @@ async fn driver_r73_pauses_after_a_tick_for_as_long_as_it_took() {
 async fn driver_stops_without_acknowledging_if_the_store_fails() {
     let (mut driver, trace) = driver(StoreFault::Write);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.send_now(Arrival::Peer(PEER, message()));
+    lane.send_now(Arrival::Peer(PEER, message(), None));
     let error = driver.run().await.expect_err("the store is broken");
     assert!(error.to_string().contains("broken"), "{error}");
     assert_eq!(*trace.lock().expect("nobody panicked"), ["input"]);
@@ -114,10 +116,10 @@ async fn driver_stops_without_acknowledging_if_the_store_fails() {
 async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     let (mut driver, trace) = driver(StoreFault::Full);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.send_now(Arrival::Peer(PEER, message()));
+    lane.send_now(Arrival::Peer(PEER, message(), None));
     let work = async {
         wait_for_length(&trace, 5).await;
-        lane.send_now(Arrival::Peer(PEER, message()));
+        lane.send_now(Arrival::Peer(PEER, message(), None));
         wait_for_length(&trace, 8).await;
     };
     run_until(&mut driver, work).await;
@@ -140,7 +142,7 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
 async fn driver_frees_disk_space_when_the_store_uses_its_headroom() {
     let (mut driver, trace) = driver(StoreFault::Low);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.send_now(Arrival::Peer(PEER, message()));
+    lane.send_now(Arrival::Peer(PEER, message(), None));
     run_until(&mut driver, wait_for_length(&trace, 6)).await;
     let expected = ["input", "write 1", "synced 1", "low", "write 0", "normal"];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
@@ -158,7 +160,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     let reported = async {
         while trace.lock().expect("nobody panicked").is_empty() {
-            lane.send_now(Arrival::Peer(PEER, message()));
+            lane.send_now(Arrival::Peer(PEER, message(), None));
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -67,6 +67,7 @@ impl StateMachine for Echo {
             Input::PeerDisconnected(peer) => format!("-peer {peer}"),
             Input::Peer(peer, _) => format!("peer {peer}"),
             Input::Synced(_)
+            | Input::Prechecked(_)
             | Input::Tick
             | Input::Disk(_)
             | Input::Capacity { .. }

@@ -38,8 +38,8 @@ pub(crate) struct PresentContent {
 #[derive(Debug)]
 pub(super) enum Packed {
     Entry(PackedEntry),
-    /// The replacement of this swap, with the session that wrote version 0.
-    Replacement(Arc<CreatorSession>, Arc<DecidedTake>),
+    /// The replacement of this swap, with the session that wrote version 0. Most lookups need only the number of the version.
+    Replacement(Arc<CreatorSession>, Arc<DecidedTake>, u64),
 }
 
 /// A packed entry that is not inserted yet. During a replay, several threads pack entries in parallel.
@@ -85,7 +85,7 @@ impl PresentContent {
     pub(crate) fn content(&self) -> HeldContent {
         match &self.packed {
             Packed::Entry(entry) => HeldContent::from_entry(entry.unpack()),
-            Packed::Replacement(_, swap) => swap.replacement().expect("a swap"),
+            Packed::Replacement(_, swap, _) => swap.replacement().expect("a swap"),
         }
     }
 
@@ -100,14 +100,14 @@ impl PresentContent {
     pub(crate) fn id(&self) -> VersionId {
         match &self.packed {
             Packed::Entry(entry) => entry.id(),
-            Packed::Replacement(_, swap) => swap.id().next(),
+            Packed::Replacement(_, swap, _) => swap.id().next(),
         }
     }
 
     pub(crate) fn hash(&self) -> ContentHash {
         match &self.packed {
             Packed::Entry(entry) => entry.hash(),
-            Packed::Replacement(_, swap) => ContentHash(swap.hash().0),
+            Packed::Replacement(_, swap, _) => ContentHash(swap.hash().0),
         }
     }
 
@@ -116,12 +116,12 @@ impl PresentContent {
     pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().creator,
-            Packed::Replacement(_, swap) => swap.take().client,
+            Packed::Replacement(_, swap, _) => swap.take().client,
         }
     }
 
     pub(crate) fn is_deleted_key(&self) -> bool {
-        matches!(&self.packed, Packed::Replacement(_, swap) if swap.take().deletes_key())
+        matches!(&self.packed, Packed::Replacement(_, swap, _) if swap.take().deletes_key())
     }
 
     pub(crate) fn is_replacement(&self) -> bool {
@@ -132,14 +132,14 @@ impl PresentContent {
     pub(super) fn session_and_seq(&self) -> (&Arc<CreatorSession>, Seq) {
         match &self.packed {
             Packed::Entry(entry) => (entry.session(), entry.seq()),
-            Packed::Replacement(session, swap) => (session, swap.id().seq()),
+            Packed::Replacement(session, swap, _) => (session, swap.id().seq()),
         }
     }
 
     pub(super) fn version(&self) -> u64 {
         match &self.packed {
             Packed::Entry(_) => 0,
-            Packed::Replacement(_, swap) => swap.id().version().saturating_add(1),
+            Packed::Replacement(.., version) => *version,
         }
     }
 
@@ -159,7 +159,7 @@ impl PresentContent {
                 let (tuple, attributes) = entry.body();
                 Cow::Owned(NewTuple { tuple, attributes })
             }
-            Packed::Replacement(_, swap) => {
+            Packed::Replacement(_, swap, _) => {
                 Cow::Borrowed(swap.take().replacement.as_ref().expect("a swap"))
             }
         }
@@ -169,7 +169,7 @@ impl PresentContent {
     pub(crate) fn bytes(&self) -> usize {
         match &self.packed {
             Packed::Entry(entry) => entry.bytes(),
-            Packed::Replacement(_, swap) => codec::encoded_len(&swap.take().replacement),
+            Packed::Replacement(_, swap, _) => codec::encoded_len(&swap.take().replacement),
         }
     }
 
@@ -200,7 +200,7 @@ impl IdKey for PresentContent {
     fn id_parts(&self) -> IdParts<'_> {
         match &self.packed {
             Packed::Entry(entry) => entry.id_parts(),
-            Packed::Replacement(session, swap) => IdParts {
+            Packed::Replacement(session, swap, _) => IdParts {
                 version: self.version(),
                 ..session.id_parts(swap.id().seq())
             },

@@ -104,7 +104,8 @@ impl Present {
             ContentProof::Replacement(swap) => {
                 let position = rank::position(id, Attributes::rank_of(content.attributes.as_ref()));
                 let charge = charge_of(&content.tuple, content.attributes.as_ref());
-                let packed = Packed::Replacement(self.session_of(id), Arc::clone(swap));
+                let packed =
+                    Packed::Replacement(self.session_of(id), Arc::clone(swap), id.version());
                 ((position.head(), position.after_head()), charge, packed)
             }
         };
