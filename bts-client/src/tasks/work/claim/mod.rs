@@ -336,7 +336,7 @@ impl ClaimDriver {
             };
             return Ok(None);
         }
-        if let (Ran::Failure, Ending::Outcomes(outcomes)) = (ran, &mut ending)
+        if let (Ran::Failure | Ran::SmallSuccess, Ending::Outcomes(outcomes)) = (ran, &mut ending)
             && let Order::Forgive = self.orders.next().await
         {
             outcomes.truncate(

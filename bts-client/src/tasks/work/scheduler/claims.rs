@@ -11,6 +11,8 @@ const DECLINED_PAUSE: Duration = Duration::from_secs(1);
 /// as the attempt took, within these limits.
 const DOUBT_MIN: Duration = Duration::from_millis(100);
 const DOUBT_MAX: Duration = Duration::from_secs(1);
+/// Results of short tasks wait for each other for this long. Alone, a result costs the replicas several times as much.
+const GATHER_RESULTS: Duration = Duration::from_millis(50);
 
 impl Scheduler {
     pub(super) fn on_won(&mut self, id: ClaimId, won: Won) {
@@ -54,6 +56,10 @@ impl Scheduler {
             self.pace.note_success(self.now, took);
         } else {
             self.pace.reset();
+        }
+        if ran == Ran::SmallSuccess {
+            let until = self.now + GATHER_RESULTS;
+            return self.set_stage(id, Stage::Succeeded { until });
         }
         if ran != Ran::Failure {
             return self.set_stage(id, Stage::Recording);
@@ -180,6 +186,29 @@ impl Scheduler {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Records the waiting results together, so that they share a signature, packets and disk syncs.
+    pub(super) fn record_successes(&mut self) {
+        let deadlines = self.claims.values().filter_map(|claim| match claim.stage {
+            Stage::Succeeded { until } => Some(until),
+            _ => None,
+        });
+        let Some(until) = deadlines.min() else {
+            return;
+        };
+        let has_next_task = self.count(|stage| matches!(stage, Stage::Won { .. })) > 0;
+        let reason = if self.ahead() == 0 || !has_next_task {
+            "no short task waits for a slot"
+        } else if self.is_due_or_wake_at(until) {
+            "it has waited long enough for further results"
+        } else {
+            return;
+        };
+        for id in self.ids(|stage| matches!(stage, Stage::Succeeded { .. })) {
+            self.set_stage(id, Stage::Recording);
+            self.emit(Effect::Record(id), reason);
         }
     }
 

@@ -100,7 +100,7 @@ pub(crate) enum Effect {
     Start(ClaimId, SlotId),
     /// Returns a task that has not started.
     Release(ClaimId),
-    /// Records the outcomes of a task that has failures.
+    /// Records the outcomes of a task that has failures, or only small successes.
     Record(ClaimId),
     /// Records only the successes before the first failure.
     Forgive(ClaimId),
@@ -170,7 +170,7 @@ pub(crate) struct Won {
 /// How the inputs of a task have fared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ran {
-    /// All have succeeded, and the tuple holds all their data.
+    /// All have succeeded, and the tuple holds all their data. The claim waits for [`Effect::Record`].
     SmallSuccess,
     /// One has failed. The claim waits for [`Effect::Record`] or [`Effect::Forgive`].
     Failure,
@@ -235,7 +235,7 @@ impl fmt::Display for Effect {
             Self::Prepare(_) => "prepares a task",
             Self::Start(..) => "starts a task",
             Self::Release(_) => "returns a task",
-            Self::Record(_) => "records the failure of a task",
+            Self::Record(_) => "records the outcome of a task",
             Self::Forgive(_) => "does not count the failure of a task",
             Self::Refuse(_) => "passes an error to its program",
             Self::Enter(Mode::Working) => "works",

@@ -110,6 +110,10 @@ enum Stage {
     Failed {
         until: Time,
     },
+    /// Waits at most until this time for the results of further short tasks.
+    Succeeded {
+        until: Time,
+    },
     Recording,
     Releasing,
     /// Has ended, but holds up further claims until the worker has counted what it costs.
@@ -189,6 +193,7 @@ impl Scheduler {
     pub(crate) fn plan(&mut self, now: Time) -> Plan {
         self.now = now;
         self.assign_slots();
+        self.record_successes();
         self.review_claims();
         self.plan.waits_because = self.search().err();
         if let Some(request) = self.room.next_request() {
@@ -296,11 +301,14 @@ impl Stage {
     fn is_at_risk(self) -> bool {
         matches!(
             self,
-            Self::Running { .. } | Self::Failed { .. } | Self::Recording
+            Self::Running { .. } | Self::Failed { .. } | Self::Succeeded { .. } | Self::Recording
         )
     }
 
     fn is_unrecorded(self) -> bool {
-        matches!(self, Self::Failed { .. } | Self::Recording | Self::Counting)
+        matches!(
+            self,
+            Self::Failed { .. } | Self::Succeeded { .. } | Self::Recording | Self::Counting
+        )
     }
 }
