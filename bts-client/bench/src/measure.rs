@@ -23,10 +23,7 @@ pub(crate) struct Figures {
     pub(crate) latencies: Histogram,
     /// Number of operations of the slowest worker, divided by the mean. `None` if workers do not compete.
     pub(crate) slowest_share: Option<f64>,
-    /// CPU time of all replicas, if known.
-    pub(crate) replicas_cpu: Option<Duration>,
-    /// CPU time of this process, if known.
-    pub(crate) clients_cpu: Option<Duration>,
+    pub(crate) cpu: Cpu,
 }
 
 impl Figures {
@@ -71,9 +68,9 @@ pub(crate) async fn measure(
     let working = start(workload, options, &workers);
     tokio::time::sleep_until(clock.from.into()).await;
     let began = Instant::now();
-    let before = Cpu::now(environment);
+    let cpu = CpuClock::start(environment.pids());
     let ended = clock.over().await;
-    let spent = Cpu::now(environment).since(before);
+    let cpu = cpu.stop();
     let (latencies, slowest_share) = finish(working).await?;
     workload.clean(&workers[0]).await?;
     environment.check()?;
@@ -86,8 +83,7 @@ pub(crate) async fn measure(
         elapsed: ended.saturating_duration_since(began),
         latencies,
         slowest_share: slowest_share.filter(|_| workload.do_workers_compete()),
-        replicas_cpu: spent.replicas,
-        clients_cpu: spent.clients,
+        cpu,
     })
 }
 
@@ -104,9 +100,9 @@ async fn measure_backlog(
     let clock = || Clock::new(Duration::ZERO, Duration::ZERO);
     let all = environment.workers(clients, clock).await?;
     let began = Instant::now();
-    let before = Cpu::now(environment);
+    let cpu = CpuClock::start(environment.pids());
     let latencies = backlog::run(&all[0], &all[1..], load.in_flight, tasks).await?;
-    let spent = Cpu::now(environment).since(before);
+    let cpu = cpu.stop();
     environment.check()?;
     Ok(Figures {
         workload: Workload::Backlog,
@@ -114,33 +110,48 @@ async fn measure_backlog(
         elapsed: began.elapsed(),
         latencies,
         slowest_share: None,
-        replicas_cpu: spent.replicas,
-        clients_cpu: spent.clients,
+        cpu,
     })
 }
 
-/// CPU times, as far as they are known.
-#[derive(Clone, Copy)]
-struct Cpu {
+/// The CPU times of a measurement, as far as they are known.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cpu {
+    /// Of all replicas together.
+    pub(crate) replicas: Option<Duration>,
+    /// Of the busiest thread of one replica, which is its deciding loop unless another stage takes longer. More cores do not help with it.
+    pub(crate) serial: Option<Duration>,
+    /// Of this process.
+    pub(crate) clients: Option<Duration>,
+}
+
+/// The CPU times at the start of a measurement.
+struct CpuClock {
+    pids: Vec<u32>,
     replicas: Option<Duration>,
+    threads: usage::CpuOfThreads,
     clients: Option<Duration>,
 }
 
-impl Cpu {
-    fn now(environment: &Environment) -> Self {
+impl CpuClock {
+    fn start(pids: Vec<u32>) -> Self {
         Self {
-            replicas: usage::cpu_of_all(&environment.pids()),
+            replicas: usage::cpu_of_all(&pids),
+            threads: usage::cpu_of_threads(&pids),
             clients: usage::cpu_of_this(),
+            pids,
         }
     }
 
-    fn since(self, before: Self) -> Self {
+    fn stop(self) -> Cpu {
+        let now = Self::start(self.pids);
         let spent = |before: Option<Duration>, after: Option<Duration>| {
             Some(after?.saturating_sub(before?))
         };
-        Self {
-            replicas: spent(before.replicas, self.replicas),
-            clients: spent(before.clients, self.clients),
+        Cpu {
+            replicas: spent(self.replicas, now.replicas),
+            serial: usage::cpu_of_busiest_thread(&self.threads, &now.threads),
+            clients: spent(self.clients, now.clients),
         }
     }
 }

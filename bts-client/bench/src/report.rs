@@ -30,10 +30,13 @@ const COLUMNS: &[Column] = &[
     ("p99", "us", 8, |it| whole(it.us(990)?)),
     ("p99.9", "us", 8, |it| whole(it.us(999)?)),
     ("replicas", "CPU us/op", 10, |it| {
-        whole(it.us_per_op(it.replicas_cpu)?)
+        whole(it.us_per_op(it.cpu.replicas)?)
+    }),
+    ("serial", "CPU us/op", 10, |figures| {
+        whole(figures.us_per_op(figures.cpu.serial)?)
     }),
     ("clients", "CPU us/op", 10, |it| {
-        whole(it.us_per_op(it.clients_cpu)?)
+        whole(it.us_per_op(it.cpu.clients)?)
     }),
 ];
 
@@ -114,8 +117,8 @@ impl<'a> Report<'a> {
     }
 
     fn figures_as_json(figures: &Figures) -> Value {
-        let replicas = figures.us_per_op(figures.replicas_cpu);
-        let clients = figures.us_per_op(figures.clients_cpu);
+        let replicas = figures.us_per_op(figures.cpu.replicas);
+        let clients = figures.us_per_op(figures.cpu.clients);
         json!({
             "name": figures.workload.name(),
             "clients": figures.load.clients,
@@ -128,6 +131,7 @@ impl<'a> Report<'a> {
             "p999_us": figures.us(999),
             "cpu_us_per_op": replicas.zip(clients).map(|(replicas, clients)| replicas + clients),
             "replicas_cpu_us_per_op": replicas,
+            "serial_cpu_us_per_op": figures.us_per_op(figures.cpu.serial),
             "clients_cpu_us_per_op": clients,
             "slowest_worker_share": figures.slowest_share,
         })

@@ -1,10 +1,14 @@
 //! CPU time and memory of processes, known on Linux only.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::time::Duration;
 
 /// The unit of CPU times in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
+
+pub(crate) type CpuOfThreads = BTreeMap<(u32, OsString), Duration>;
 
 /// The memory usage of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +32,39 @@ pub(crate) fn cpu_of_all(pids: &[u32]) -> Option<Duration> {
     let all: Option<Vec<Duration>> = pids.iter().map(|pid| cpu_of(*pid)).collect();
     all.filter(|all| !all.is_empty())
         .map(|all| all.into_iter().sum())
+}
+
+/// Returns the CPU time of each running thread of these processes, by the ids of the process and the thread.
+pub(crate) fn cpu_of_threads(pids: &[u32]) -> CpuOfThreads {
+    let mut all = BTreeMap::new();
+    for pid in pids {
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten();
+        for thread in threads.flatten() {
+            let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            all.extend(of_stat(&stat).map(|cpu| ((*pid, thread.file_name()), cpu)));
+        }
+    }
+    all
+}
+
+/// Returns the CPU time that the busiest thread of a process has used between two instants, as the mean of the processes.
+pub(crate) fn cpu_of_busiest_thread(
+    before: &CpuOfThreads,
+    after: &CpuOfThreads,
+) -> Option<Duration> {
+    let mut busiest = BTreeMap::<u32, Duration>::new();
+    for (thread @ (pid, _), cpu) in after {
+        let spent = cpu.saturating_sub(before.get(thread).copied().unwrap_or_default());
+        let most = busiest.entry(*pid).or_default();
+        *most = spent.max(*most);
+    }
+    let processes = u32::try_from(busiest.len()).ok()?;
+    busiest
+        .into_values()
+        .sum::<Duration>()
+        .checked_div(processes)
 }
 
 pub(crate) fn cpu_of_this() -> Option<Duration> {
@@ -74,6 +111,23 @@ mod tests {
         let memory = of_status("VmHWM:\t 20 kB\nVmRSS:\t   12 kB\n").expect("a status");
         assert_eq!((memory.resident_kib, memory.peak_kib), (12, 20));
         assert_eq!(of_status("Name:\ta\n"), None);
+    }
+
+    #[test]
+    fn usage_finds_the_busiest_thread_of_each_process() {
+        let threads = |all: &[(u32, &str, u64)]| -> CpuOfThreads {
+            let thread = |&(pid, id, seconds): &(u32, &str, u64)| {
+                ((pid, id.into()), Duration::from_secs(seconds))
+            };
+            all.iter().map(thread).collect()
+        };
+        let before = threads(&[(1, "1", 90), (1, "3", 0), (2, "2", 5)]);
+        let after = threads(&[(1, "1", 91), (1, "3", 4), (2, "2", 6), (2, "new", 2)]);
+        assert_eq!(
+            cpu_of_busiest_thread(&before, &after),
+            Some(Duration::from_secs(3))
+        );
+        assert_eq!(cpu_of_busiest_thread(&before, &threads(&[])), None);
     }
 
     #[cfg(target_os = "linux")]
