@@ -256,7 +256,9 @@ async fn partial_uploads_burden_only_their_author() -> Outcome {
 
 #[tokio::test]
 async fn file_of_an_interrupted_writer_resumes_or_goes() -> Outcome {
-    let cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
+    // Progress is that of a quorum. With four replicas, a slow one could be in the first quorum of the second writer.
+    cluster.kill(&[3]);
     let path = cluster.deployment().path().join("scan");
     fs::write(&path, random(30_000_000))?;
     // Returns the progress that the writer has seen. It is interrupted at this many bytes.
@@ -280,6 +282,7 @@ async fn file_of_an_interrupted_writer_resumes_or_goes() -> Outcome {
     tokio::time::sleep(Duration::from_secs(3)).await;
     let second = write(Duration::from_secs(4), 1).await;
     assert!(second.first() >= first.last(), "{first:?} {second:?}");
+    cluster.restart(3);
     until_empty(&cluster).await;
     let space = cluster.space(2, "files").await;
     assert_eq!(space.count(template!["scan", _]).await?, 0);
