@@ -11,10 +11,9 @@ import hyperqueue
 from hyperqueue.cluster import WorkerConfig
 
 from markdown_table import number, table
-from processes import PROGRAMS, Processes, free_ports
+from processes import PROGRAMS, Processes, start_bts
 
 SLOTS = 2
-REPLICAS = 4
 
 
 def run(commands, rounds):
@@ -45,12 +44,7 @@ def run_filter(inputs, *command):
 
 def run_bts(inputs, *options):
     with Processes() as servers:
-        cluster = servers.directory / "cluster"
-        addresses = ",".join(f"127.0.0.1:{port}" for port in free_ports(REPLICAS))
-        members = ["--replicas", REPLICAS, "--clients", "user", "--addresses", addresses]
-        servers.output(PROGRAMS / "bts-certs", "cluster", cluster, *members)
-        for index in range(REPLICAS):
-            servers.start(PROGRAMS / "bts-replica", "--config", cluster / f"replica-{index}.toml")
+        cluster = start_bts(servers, ["user"])
         bts = [PROGRAMS / "bts", "--config", cluster / "user.toml"]
         servers.output(*bts, "out", '("the replicas are ready")')
         return run_filter(inputs, *bts, "tasks", "map", "echoes", f"-j{SLOTS}", *options, "--", "echo", "{}")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ.get("BTS_PROGRAMS", ROOT / "target/release"))
+REPLICAS = 4
 
 
 class Processes:
@@ -49,6 +50,17 @@ class Processes:
     def cpu_seconds(self):
         """Return the user and system time of all started processes. Fail if one has ended."""
         return sum(cpu_seconds(process) for process in self._started)
+
+
+def start_bts(servers, clients):
+    """Start the replicas of a new cluster. Return its directory, which has NAME.toml for each client."""
+    directory = servers.directory / "cluster"
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(REPLICAS)]
+    options = ["--replicas", REPLICAS, "--clients", ",".join(clients), "--addresses", ",".join(addresses)]
+    servers.output(PROGRAMS / "bts-certs", "cluster", directory, *options)
+    for index in range(REPLICAS):
+        servers.start(PROGRAMS / "bts-replica", "--config", directory / f"replica-{index}.toml")
+    return directory
 
 
 def free_ports(count):

@@ -4,10 +4,8 @@ import asyncio
 
 import bts.aio
 
-from processes import PROGRAMS, free_ports
+from processes import start_bts
 from workloads import CLIENTS, SLOTS, check, for_each, in_background
-
-REPLICAS = 4
 
 
 class Bts:
@@ -15,13 +13,8 @@ class Bts:
 
     def __init__(self, servers):
         self.servers = servers
-        self._directory = servers.directory / "cluster"
         self._names = [f"client-{index}" for index in range(2 * CLIENTS)]
-        addresses = [f"127.0.0.1:{port}" for port in free_ports(REPLICAS)]
-        options = ["--replicas", REPLICAS, "--clients", ",".join(self._names), "--addresses", ",".join(addresses)]
-        servers.output(PROGRAMS / "bts-certs", "cluster", self._directory, *options)
-        for index in range(REPLICAS):
-            servers.start(PROGRAMS / "bts-replica", "--config", self._directory / f"replica-{index}.toml")
+        self._directory = start_bts(servers, self._names)
 
     async def connect(self, cleanup):
         spaces = []
