@@ -5,7 +5,8 @@
 //! * [`view`]: what the replicas of a generation have done together.
 //! * [`records`], [`messages`], [`snapshots`]: the guards.
 //!
-//! They use no logic of bts-core, not even its quorum sizes, so that they do not share its defects.
+//! They compute the state and the quorum sizes themselves, so that they do not share these defects of bts-core. They trust its
+//! hashes, signatures, templates, policy and generations.
 
 mod history;
 mod messages;
