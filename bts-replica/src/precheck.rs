@@ -1,8 +1,8 @@
 //! Verifies the signatures of a connection's messages on the thread of the network, so that the driver need not.
 //!
 //! Only the inbox shares time fairly among senders. So no message waits for the precheck of another one: all prechecks together get a
-//! short [`Slice`](crate::threads::Slice) of each round of the thread, and further messages go to the driver unchecked. A flood can thus use up the prechecks,
-//! but then the replica works as it does on one thread.
+//! short [`Slice`](crate::threads::Slice) of each round of the thread, and further messages go to the driver unchecked. A flood can
+//! thus use up the prechecks, but then the replica works as it does on one thread.
 
 use std::sync::Arc;
 
