@@ -24,11 +24,7 @@ pub(super) fn admit_out(
     let content = HeldContent::from_entry(entry);
     let id = &content.id;
     if is_forbidden(ctx, &content) {
-        let mut why = format!("no right to insert into space {}", id.space());
-        if Attributes::expires(content.attributes.as_ref()) {
-            why += ", or no right to take, which a TTL needs";
-        }
-        return Err(Refused::Forbidden(why));
+        return Err(refusal_of(ctx, &content));
     }
     if ctx.state().lacks(id, &content.hash) {
         if let Some(refused) = ctx.check_entry_fits(&content) {
@@ -54,11 +50,8 @@ pub(super) fn admit_write_back(
         .map_err(|it| ctx.refuse_invalid(from, request, it))
         .ok()?;
     if is_forbidden(ctx, &held) {
-        let why = format!(
-            "its creator has no right to insert into space {}",
-            id.space()
-        );
-        ctx.refuse(from, request, Refused::Forbidden(why));
+        let refusal = refusal_of(ctx, &held);
+        ctx.refuse(from, request, refusal);
         return None;
     }
     Some(held)
@@ -104,10 +97,30 @@ pub(super) fn report_second_content(ctx: &mut Context, content: &HeldContent) {
     }
 }
 
-/// Returns whether the policy forbids the replica to store an entry. Entries that the replica already holds or has removed are
-/// never forbidden, because an earlier policy may have allowed them. Nor are replacements, which are decided.
+/// Returns whether the replica must not store an entry, because the policy forbids it, or because it is old. Entries that the
+/// replica already holds or has removed are never forbidden, because an earlier generation may have allowed them. Nor are
+/// replacements, which are decided.
 pub(super) fn is_forbidden(ctx: &Context, content: &HeldContent) -> bool {
-    let policy = ctx.options.configuration.policy();
-    matches!(&content.proof, ContentProof::Entry(entry) if !policy.allows_entry(entry))
-        && ctx.state().lacks(&content.id, &content.hash)
+    let ContentProof::Entry(entry) = &content.proof else {
+        return false;
+    };
+    let is_allowed = ctx.options.configuration.policy().allows_entry(entry);
+    (!is_allowed || is_old(ctx, &content.id)) && ctx.state().lacks(&content.id, &content.hash)
+}
+
+fn is_old(ctx: &Context, id: &VersionId) -> bool {
+    ctx.options.configuration.generation().is_old_tuple(id)
+}
+
+/// Returns the refusal of a content that [is forbidden](is_forbidden).
+fn refusal_of(ctx: &Context, content: &HeldContent) -> Refused {
+    let id = &content.id;
+    if is_old(ctx, id) {
+        return Refused::Forbidden(format!("entry {id} is too old for a further tuple"));
+    }
+    let mut why = format!("no right to insert into space {}", id.space());
+    if Attributes::expires(content.attributes.as_ref()) {
+        why += ", or no right to take, which a TTL needs";
+    }
+    Refused::Forbidden(why)
 }

@@ -182,6 +182,22 @@ fn generation_r98_only_recent_messages_are_accepted() {
     assert_eq!(world.state(&client, 0, &present), State::Decided);
 }
 
+/// The next merge could drop such a content although a client has read it, because an old entry needs `f+1` snapshots.
+#[test]
+fn generation_r98_old_entry_gets_no_further_content() {
+    let (mut world, client) = World::with_client(&ALL);
+    let present = world.out(&client, 1, task(1), &ALL);
+    let signed = client.entry(1, task(2));
+    let second = world.target(signed.clone());
+    world.renew();
+    let client = world.renew();
+    world.send_copies(3, 0, [signed.clone()]);
+    world.ask(&client, 0, second.write_back());
+    world.ask_out(&client, signed);
+    assert_eq!(world.records(0).len(), 1);
+    assert_eq!(world.state(&client, 0, &present), State::Present);
+}
+
 /// The decision of a swap would make its replacement present again, so the tombstone outlasts the entry's own age.
 #[test]
 fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
