@@ -194,7 +194,11 @@ class Supervisor:
             if len(received) == 1:
                 _log.warning("stopping when the running tasks have finished. A second signal returns them to the queue")
 
-        numbers = [signal.SIGINT, signal.SIGTERM] if threading.current_thread() is threading.main_thread() else []
+        # Some batch systems end an allocation with these. The program or `nohup` may have other plans for them.
+        others = [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU]
+        numbers = [signal.SIGINT, signal.SIGTERM, *(number for number in others if signal.getsignal(number) is signal.SIG_DFL)]
+        if threading.current_thread() is not threading.main_thread():
+            numbers = []
         previous = {number: signal.signal(number, stop) for number in numbers}
         try:
             yield

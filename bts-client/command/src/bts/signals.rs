@@ -1,32 +1,71 @@
-//! Ctrl-C and SIGTERM.
+//! The signals that ask the command to end.
+
+#[cfg(unix)]
+use std::{future::poll_fn, task::Poll};
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Receives each Ctrl-C and SIGTERM from its creation on. These signals then no longer end the process.
+/// Receives each of some signals from its creation on. These signals then no longer end the process.
 pub(crate) struct Signals {
-    /// `None` if the operating system has refused the handlers.
+    /// Empty if the operating system has refused the handlers.
     #[cfg(unix)]
-    both: Option<(Signal, Signal)>,
+    handlers: Vec<Signal>,
 }
 
 impl Signals {
+    /// Listens for Ctrl-C and SIGTERM.
     pub(crate) fn listen() -> Self {
         Self {
             #[cfg(unix)]
-            both: (signal(SignalKind::interrupt()).ok()).zip(signal(SignalKind::terminate()).ok()),
+            handlers: [SignalKind::interrupt(), SignalKind::terminate()]
+                .into_iter()
+                .filter_map(|kind| signal(kind).ok())
+                .collect(),
         }
+    }
+
+    /// Also listens for the other signals with which batch systems end an allocation, unless the process ignores them, as under `nohup`.
+    #[cfg_attr(not(unix), expect(unused_mut))]
+    pub(crate) fn listen_as_worker() -> Self {
+        let mut signals = Self::listen();
+        #[cfg(unix)]
+        {
+            use rustix::process::Signal as Number;
+            let ignored = ignored_signals().unwrap_or(u64::MAX);
+            for number in [Number::HUP, Number::USR1, Number::USR2, Number::XCPU] {
+                if ignored & (1 << (number.as_raw() - 1)) == 0 {
+                    let kind = SignalKind::from_raw(number.as_raw());
+                    signals.handlers.extend(signal(kind).ok());
+                }
+            }
+        }
+        signals
     }
 
     /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
         #[cfg(unix)]
-        if let Some((interrupts, terminations)) = &mut self.both {
-            tokio::select! {
-                _ = interrupts.recv() => return,
-                _ = terminations.recv() => return,
-            }
+        if !self.handlers.is_empty() {
+            let receiving = poll_fn(|context| {
+                let mut handlers = self.handlers.iter_mut();
+                if handlers.any(|handler| handler.poll_recv(context).is_ready()) {
+                    return Poll::Ready(());
+                }
+                Poll::Pending
+            });
+            return receiving.await;
         }
         let _ = tokio::signal::ctrl_c().await;
     }
+}
+
+/// Returns the mask of the signals that this process ignores. Only Linux tells this without unsafe code.
+#[cfg(unix)]
+fn ignored_signals() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status
+        .lines()
+        .find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
 }

@@ -44,7 +44,7 @@ pub(super) async fn run(
     options: &WorkOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let mut signals = Signals::listen();
+    let mut signals = Signals::listen_as_worker();
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     queue = super::with_command(queue, &options.program);
     let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
