@@ -20,6 +20,7 @@ log: contextvars.ContextVar[Callable[[str], None]] = contextvars.ContextVar("log
 _NAMES = "stdout", "stderr"
 # The descriptors that the worker reads.
 _captured: list[int] = []
+_flush_c_streams: Callable[[None], object] | None = None
 _lock, _users = threading.Lock(), 0
 os.register_at_fork(after_in_child=lambda: globals().update(_lock=threading.Lock()))
 
@@ -30,6 +31,11 @@ def capture(pipes: Iterable[Connection]) -> None:
         with pipe:
             os.dup2(pipe.fileno(), descriptor)
         _captured.append(descriptor)
+    global _flush_c_streams
+    with contextlib.suppress(ImportError, OSError, AttributeError):
+        import ctypes  # Some builds of Python lack it.
+
+        _flush_c_streams = ctypes.CDLL(None).fflush
     # Others follow the log while the task runs.
     with contextlib.suppress(AttributeError, OSError, ValueError):
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
@@ -62,6 +68,8 @@ def flush() -> None:
             stream.flush()
         except (AttributeError, OSError, ValueError):
             pass
+    if _flush_c_streams:
+        _flush_c_streams(None)
 
 
 class _Tee:

@@ -31,7 +31,9 @@ WORKER = """
             print("from print")
             logging.warning("from logging")
             subprocess.run("echo from a program >/dev/stderr", shell=True)
-            return os.write(1, b"from C, without a line feed")
+            libc = ctypes.CDLL(None)
+            libc.fdopen.restype = ctypes.c_void_p
+            return libc.fputs(b"from C, without a line feed", ctypes.c_void_p(libc.fdopen(1, b"w")))
         if what == "abort":
             os.write(2, b"last words")
             os.abort()
@@ -184,7 +186,11 @@ def test_first_signal_lets_the_task_finish(push, start, tmp_path):
 
 @pytest.mark.parametrize(
     "what, signals, grace, printed",
-    [("hang", [signal.SIGTERM], 0, "0 0 0"), ("hang async", [signal.SIGTERM, signal.SIGINT], 1000, "KeyboardInterrupt()")],
+    [
+        ("hang", [signal.SIGTERM], 0, "0 0 0"),
+        ("hang", [signal.SIGUSR2], 0, "0 0 0"),
+        ("hang async", [signal.SIGTERM, signal.SIGINT], 1000, "KeyboardInterrupt()"),
+    ],
 )
 def test_stopped_worker_returns_its_task_without_an_attempt(what, signals, grace, printed, push, start):
     handle, worker = push(what), start(grace=grace)

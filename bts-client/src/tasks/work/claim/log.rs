@@ -5,6 +5,7 @@ use std::time::Duration;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::{ContentHash, VersionId};
 use futures_util::future::try_join_all;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::held::Held;
@@ -27,16 +28,16 @@ struct Published {
     page: (u64, usize),
 }
 
-/// Publishes the log until the execution is stopped, and then its end. Notes what the log costs the worker.
-pub(super) async fn publish(held: &Held) {
+/// Publishes the log until the channel `end` closes, and then its end. Notes what the log costs the worker.
+pub(super) async fn publish(held: &Held, end: watch::Receiver<()>) {
     let mut entries = Vec::new();
     let overdue = async {
-        held.execution.stopped().await;
+        let _ = end.clone().changed().await;
         sleep(FINISH_TIME).await;
     };
     let published = tokio::select! {
         biased;
-        published = keep_publishing(held, &mut entries) => published,
+        published = keep_publishing(held, &mut entries, end.clone()) => published,
         () = overdue => Ok(()),
     };
     if let Err(error) = published {
@@ -49,14 +50,16 @@ pub(super) async fn publish(held: &Held) {
     held.add_extra_bytes(costs.sum()).await;
 }
 
-async fn keep_publishing(held: &Held, entries: &mut Vec<Option<Published>>) -> Result<(), Error> {
+async fn keep_publishing(
+    held: &Held,
+    entries: &mut Vec<Option<Published>>,
+    mut end: watch::Receiver<()>,
+) -> Result<(), Error> {
     // Its owner removes such a task as soon as it has ended.
     let is_owned = matches!(held.claimed.task.terms.parent, Some(Parent::Owner(_)));
     let mut length = 0;
     loop {
-        let is_last = timeout(PUBLISH_EVERY, held.execution.stopped())
-            .await
-            .is_ok();
+        let is_last = timeout(PUBLISH_EVERY, end.changed()).await.is_ok();
         let logged = held.execution.logged().length;
         if logged > length && !(is_last && is_owned) {
             match Box::pin(publish_pages(held, entries)).await {

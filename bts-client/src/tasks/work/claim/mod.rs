@@ -20,7 +20,7 @@ use bts_core::codec::encoded_len;
 use bts_core::message::FoundVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::{Ending, Place};
 use super::context::{Context, Token};
@@ -34,6 +34,9 @@ use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
 use held::{Held, State};
 use prepare::{Obstacle, Ready, has_program_changed, is_wanted, prepare};
 use take::{Take, Taken, take};
+
+/// How long the log stays open for a task that cleans up after its time limit.
+const LAST_OUTPUT_TIME: Duration = Duration::from_secs(2);
 
 struct ClaimDriver {
     id: ClaimId,
@@ -260,12 +263,18 @@ impl ClaimDriver {
         self.recorded = Some(offered.recorded);
         // If the slot is gone, this drops the offer.
         let _ = slot.offer.send(Ok(offer));
+        let (logging, log_end) = watch::channel(());
         let running = async {
-            let left = self.until_left(held, offered.dropped).await;
+            let mut dropped = offered.dropped;
+            let left = self.until_left(held, &mut dropped).await;
             let ending = held.execution.finish();
+            if let Ok(Left::TimeLimit) = left {
+                let _ = timeout(LAST_OUTPUT_TIME, dropped).await;
+            }
+            drop(logging);
             self.settle(held, left?, ending).await
         };
-        let (ending, ()) = tokio::join!(biased; running, log::publish(held));
+        let (ending, ()) = tokio::join!(biased; running, log::publish(held, log_end));
         match ending? {
             None => held.apply(&Event::Remove).await,
             Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
@@ -299,7 +308,7 @@ impl ClaimDriver {
     async fn until_left(
         &mut self,
         held: &Held,
-        dropped: oneshot::Receiver<()>,
+        dropped: &mut oneshot::Receiver<()>,
     ) -> Result<Left, Error> {
         tokio::select! {
             biased;
