@@ -84,8 +84,8 @@ pub(crate) struct Shared {
     pub(crate) next_place: AtomicU64,
     /// What this client could not read, each with its size limit and the state of its keyring at that time.
     pub(crate) unreadable: Memo<(Suspect, Limit, Option<[u8; 32]>), ()>,
-    /// For the hash of each topic of a warning about tasks, the greatest number that the user has been told.
-    pub(crate) warned: Memo<[u8; 32], u64>,
+    /// For each space and topic of a warning, the greatest number that the user has been told.
+    pub(crate) warned: Memo<(SpaceName, &'static str), u64>,
     /// The hashes of the signatures of tasks that this client has made or verified, each with what it signs.
     pub(crate) signatures: Arc<Memo<[u8; 32], ()>>,
     pub(crate) transfers: Transfers,

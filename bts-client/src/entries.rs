@@ -476,6 +476,18 @@ impl Entries {
         }
     }
 
+    /// Returns whether this number exceeds all that the client has reported about a topic in this space, and notes it. So a program
+    /// that polls does not repeat its warnings.
+    pub(crate) fn is_news(&self, topic: &'static str, number: u64) -> bool {
+        let client = &self.shared;
+        let key = (self.name.clone(), topic);
+        let is_news = client.check_process().is_ok() && client.warned.get(&key) < Some(number);
+        if is_news {
+            client.warned.set(key, number);
+        }
+        is_news
+    }
+
     /// Returns the call whose effect the writes of this handle are. Anchors are no effect, because they disappear without their tuple.
     fn accountable_call(&self) -> CallState {
         match self.name.holds_files() {

@@ -21,6 +21,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::access::{Access, WriteOptions};
 use crate::calls::{self, CallState};
+use crate::clock::uptime;
 use crate::entries::{Entries, placeholder};
 use crate::error::Error;
 use crate::host;
@@ -116,7 +117,12 @@ pub(crate) async fn upload_source(
         let left = |timeout| CallState::current().left_of(timeout);
         let left = entries.timeout.duration().map_or(Duration::MAX, left);
         match uploaded {
-            Err(Error::NoRoomForFile(_)) if waited < ROOM_WAIT && left > 3 * ROOM_PAUSE => {}
+            Err(error @ Error::NoRoomForFile(_)) if waited < ROOM_WAIT && left > 3 * ROOM_PAUSE => {
+                let period = uptime().as_secs() / ROOM_WAIT.as_secs();
+                if waited >= ROOM_PAUSE && entries.is_news("no room for a file", period) {
+                    tracing::warn!("{error}; waiting for room");
+                }
+            }
             other => {
                 first.iter_mut().for_each(|it| **it = other.is_ok());
                 return other;

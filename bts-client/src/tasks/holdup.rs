@@ -19,6 +19,8 @@ use crate::error::Error;
 
 /// Number of waiting tasks that stand for all.
 const EXAMINED: usize = 64;
+/// Number of dependencies that a reader follows from a blocked task.
+const CHAIN_MAX: usize = 8;
 
 /// Why a task does not run. It displays as one sentence for people. Workers and submitters have written what it says, unverified.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,7 +151,7 @@ async fn explain(queue: &Queue, tasks: &[Stored]) -> Result<Vec<Holdup>, Error> 
     }
     let workers = presence::list(&queue.space, Some(&queue.name)).await?;
     let mut holdups = Vec::<Holdup>::new();
-    for stored in tasks {
+    for stored in tasks.iter().chain(&end_of_chain(queue, &tasks[0]).await?) {
         let is_new = |cause: &Cause| {
             holdups
                 .iter()
@@ -168,6 +170,22 @@ async fn explain(queue: &Queue, tasks: &[Stored]) -> Result<Vec<Holdup>, Error> 
         });
     }
     Ok(holdups)
+}
+
+/// Follows the dependencies of a blocked task, and returns the task at the end of the chain.
+async fn end_of_chain(queue: &Queue, blocked: &Stored) -> Result<Option<Stored>, Error> {
+    let mut last: Option<Stored> = None;
+    for _ in 0..CHAIN_MAX {
+        let dependant = last.as_ref().unwrap_or(blocked);
+        let Some(id) = unfinished_dependencies(&dependant.task).pop() else {
+            break;
+        };
+        let Some(dependency) = Box::pin(queue.find(&id)).await? else {
+            break;
+        };
+        last = Some(dependency);
+    }
+    Ok(last)
 }
 
 fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Cause> {

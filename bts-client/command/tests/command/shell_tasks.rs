@@ -89,7 +89,8 @@ fn shell_says_why_nothing_moves() {
         step(&site, &script, "");
     }
     let script = r#"echo x | push order --id a --delay 1000; echo y | push order --id b --after a
-        start work order -- cat; start wait order b; eventually 'grep "task b waits for task a" log'"#;
+        start work order -- cat; start wait order b; eventually 'grep "task b waits for task a" log'
+        eventually 'grep "task a is due in" log'"#;
     step(&site, script, "");
 }
 

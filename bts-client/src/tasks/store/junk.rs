@@ -9,13 +9,10 @@ use std::fmt::Display;
 use std::future::ready;
 use std::pin::pin;
 
-use bts_core::codec;
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::Template;
 use futures_util::{Stream, TryStreamExt};
-use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use crate::calls;
 use crate::entries::Entries;
@@ -67,7 +64,7 @@ impl Skipped {
 
 impl Drop for Skipped {
     fn drop(&mut self) {
-        if self.number > 0 && is_news(&self.entries, &"junk", self.number) {
+        if self.number > 0 && self.entries.is_news("junk", self.number) {
             let example = self.example.as_ref().map(|text| format!(", {text}"));
             tracing::warn!(
                 skipped = self.number,
@@ -134,16 +131,4 @@ pub(crate) async fn count(
         *groups.entry(values).or_default() += 1;
     }
     Ok(groups.into_iter().collect())
-}
-
-/// Returns whether this number exceeds all that the client has reported about a topic in this space, and notes it. So a program that
-/// polls does not repeat its warnings.
-fn is_news(entries: &Entries, topic: &impl Serialize, number: u64) -> bool {
-    let client = &entries.shared;
-    let key = Sha256::digest(codec::encode(&(&entries.name, topic))).into();
-    let is_news = client.check_process().is_ok() && client.warned.get(&key) < Some(number);
-    if is_news {
-        client.warned.set(key, number);
-    }
-    is_news
 }

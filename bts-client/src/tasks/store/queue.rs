@@ -412,11 +412,7 @@ pub(crate) fn is_interrupted(error: &Error) -> bool {
 
 /// Returns whether an operation has had no effect for a reason that passes, so that a client without a timeout repeats it.
 pub(crate) fn is_temporary(error: &Error) -> bool {
-    if let Error::NoRoomForFile(_) = error.reason() {
-        tracing::warn!("{}; waiting for room", error.reason());
-        return true;
-    }
-    is_interrupted(error)
+    matches!(error.reason(), Error::NoRoomForFile(_)) || is_interrupted(error)
 }
 
 /// Repeats an operation for as long as its errors are [temporary](is_temporary). Repeating it must do no harm.
