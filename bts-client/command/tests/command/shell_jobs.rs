@@ -190,6 +190,35 @@ fn shell_program_that_fails_while_its_worker_stops_uses_no_attempt() {
 }
 
 #[test]
+fn shell_worker_stops_on_the_signals_of_batch_systems_unless_it_ignores_them() {
+    let site = Site::start();
+    let script = r#"echo x | push q --id a --attempts 1
+        for signal in USR1 USR2 XCPU; do
+            rm -f began; start work q --grace 0 -- sh -c 'touch began; exec sleep 100'
+            eventually 'test -e began'; kill -$signal $w; wait $w
+        done
+        rm began; nohup bts tasks work q --until-empty -- sh -c 'touch began; until [ -e go ]; do sleep 0.1; done' > out 2> log & w=$!
+        eventually 'test -e began'; kill -HUP $w; sleep 1; touch go; wait $w; code grep stopping log; counts q"#;
+    step(&site, script, "code 1\nq 0 0 0 0 1 0 0 0\n");
+}
+
+#[test]
+fn shell_log_has_what_a_program_prints_after_its_time_limit() {
+    let site = Site::start();
+    let script = r#"echo x | push q --id a --attempts 1 --time-limit 3
+        work q -- sh -c 'trap "sleep 0.2; echo cleaned up >&2; exit" TERM; sleep 100 & wait' > out 2> log; bts tasks logs q a"#;
+    step(&site, script, "cleaned up\n");
+}
+
+#[test]
+fn shell_job_says_that_it_waits_for_room_for_its_files() {
+    let site = Site::with_processes(1, "", "[limits]\nfile_bytes_per_client = 1000000");
+    let script = r#"for name in a b; do head -c 700000 /dev/urandom > $name; echo $name; done > in
+        input=in; start map q --job j --file {} -- true; eventually 'grep "waiting for room" log'; kill -0 $w"#;
+    step(&site, script, "");
+}
+
+#[test]
 fn shell_worker_goes_on_while_nobody_reads_its_errors() {
     let site = Site::start();
     let script = r#"mkfifo pipe; exec 3<> pipe; touch log; echo 'yes >&2 & sleep 1; touch full; wait' | push q --id loud

@@ -28,7 +28,7 @@ fn shell_failure_keeps_its_output_and_files_and_runs_again_here() {
     let script = r#"printf '#!/bin/sh\ncat $1; echo why >&2; cp $1 $1.log; grep -q good $1 && exit; truncate -s 17M $1.pdf; exit 3\n' > p; chmod +x p
         job() { echo a | code bts tasks map q --job j --attempts 1 --file {} --return '{}.*' "$@" -- ./p {} 2> log; }
         echo good > a; job --results r; echo bad > a; job; test ! -e a.log; grep -A 1 'output ends with' log
-        job --results r; cat r/a/files/a.log; (cd r/failed/a; cat stdout stderr files/*; grep exit_code status.json)
+        job --results r; cat r/a/files/a.log; (cd r/failed/a; cat stdout stderr files/*; grep exit_code status.json; grep -q 'omitted.*a.pdf' status.json)
         id=$(grep -o 'debug q [^ ]*' log | cut -d ' ' -f 3); echo changed > a
         code bts tasks debug q $id -- ./p {} 2> log; cat bts-task-*/a.log
         code bob tasks debug q $id 2> log; grep -c -e '--from alice' log; bob tasks debug q a --from alice 2> log; ls -d bts-task-* | wc -l
@@ -79,6 +79,14 @@ fn shell_matches_of_patterns_collide_with_nothing_and_follow_no_link() {
         script,
         "code 1\n1\n1 2 equal\ncode 2\n1\ncode 1\ncode 1\n1 2\n",
     );
+}
+
+#[test]
+fn shell_file_in_the_way_of_a_returned_directory_fails_only_its_input() {
+    let site = Site::start();
+    let script = r#"echo mine > a.o; printf 'a\nb\n' | code bts tasks map q --return {}.o -- sh -c 'mkdir $0.o; echo new > $0.o/x' {} 2> log
+        grep -c 'remove it, or use --results' log; cat a.o b.o/x"#;
+    step(&site, script, "code 1\n1\nmine\nnew\n");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Saves the files of a result.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -287,12 +287,16 @@ impl Files {
     ) -> Result<Begun, Error> {
         // A worker must not reach other directories through the user's links.
         let is_obstacle = |directory: &FileName| {
-            let metadata = self.directory.join(directory.as_path()).symlink_metadata();
-            let is_chosen_by_worker = !named.starts_with(directory.as_path());
-            is_chosen_by_worker && metadata.is_ok_and(|metadata| !metadata.is_dir())
+            let path = self.directory.join(directory.as_path());
+            let may_be_link = named.starts_with(directory.as_path());
+            let is_in_the_way =
+                |metadata: Metadata| !metadata.is_dir() && !(may_be_link && path.is_dir());
+            path.symlink_metadata().is_ok_and(is_in_the_way)
         };
         if let Some(obstacle) = name.directories().find(is_obstacle) {
-            let why = format!("{obstacle} is a file or a symbolic link here: use --results");
+            let why = format!(
+                "{obstacle} is a file or a symbolic link here: remove it, or use --results"
+            );
             return Ok(Begun::Ended(Fate::Conflict(why)));
         }
         let path = self.directory.join(name.as_path());

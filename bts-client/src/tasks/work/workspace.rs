@@ -67,6 +67,26 @@ pub(super) struct Workspace {
     root: Arc<Root>,
 }
 
+/// The files that a failed attempt has made.
+#[derive(Debug, Default)]
+pub(super) struct Remains {
+    pub(super) files: BTreeMap<FileName, Scanned>,
+    /// Those that exceed a limit, or are no regular files.
+    pub(super) omitted: Vec<FileName>,
+}
+
+impl Remains {
+    /// Returns a line that tells the user of the omitted files, if there are any.
+    pub(super) fn remark(&self) -> Option<String> {
+        let first = self.omitted.first()?;
+        Some(format!(
+            "[{} of its files omitted, such as {first}: a failed task keeps up to {} MiB of regular files]",
+            self.omitted.len(),
+            REMAINS_BYTES_MAX >> 20
+        ))
+    }
+}
+
 impl Workspaces {
     /// Returns a fresh directory with these files. Fails with [`Error::File`] if they cannot be fetched or written.
     pub(super) async fn create(
@@ -282,7 +302,7 @@ impl Workspace {
 
     /// Returns those files to return that a failed attempt has made, as far as they fit. It copies them, because a program that was
     /// stopped may still write.
-    pub(super) fn remains(&self, size_limit: u64) -> BTreeMap<FileName, Scanned> {
+    pub(super) fn remains(&self, size_limit: u64) -> Remains {
         let patterns = self.manifest.returns.iter();
         let names = patterns.flat_map(|pattern| self.select(pattern).unwrap_or_default());
         let mut bytes_left = REMAINS_BYTES_MAX.min(size_limit);
@@ -296,9 +316,16 @@ impl Workspace {
             read_attributes(&mut scanned.packed, &metadata);
             Some(scanned)
         };
-        let names = BTreeSet::from_iter(names).into_iter().take(FILES_MAX);
-        let files = names.filter_map(|name| copy(&name).map(|file| (name, file)));
-        files.collect()
+        let mut remains = Remains::default();
+        for name in BTreeSet::from_iter(names) {
+            let has_room = remains.files.len() < FILES_MAX;
+            if has_room && let Some(file) = copy(&name) {
+                remains.files.insert(name, file);
+            } else if !self.path.join(name.as_path()).is_dir() {
+                remains.omitted.push(name);
+            }
+        }
+        remains
     }
 
     fn select(&self, pattern: &FilePattern) -> io::Result<BTreeSet<FileName>> {

@@ -164,7 +164,7 @@ impl Held {
         let next = step(&self.claimed.task, &event(failure.clone()), 0, 0);
         let is_last = matches!(next, Step::Next(task) if task.is_finished());
         if is_last && !self.execution.is_checked {
-            match Box::pin(self.store_remains(output, workspace)).await {
+            match Box::pin(self.store_remains(output, workspace, &mut failure.error)).await {
                 Ok(stored) => failure.output = stored,
                 Err(error) => tracing::warn!(%error, "cannot keep the output of a failed task"),
             }
@@ -176,19 +176,25 @@ impl Held {
         })
     }
 
-    /// Uploads what a failed attempt has left. Returns it in the form of a result, unless there is nothing.
+    /// Uploads what a failed attempt has left. Returns it in the form of a result, unless there is nothing. Appends to the
+    /// error if it omits files.
     async fn store_remains(
         &self,
         mut output: Option<Field>,
         workspace: Option<Arc<Workspace>>,
+        error: &mut String,
     ) -> Result<Option<Field>, Error> {
         let queue = self.worker.queue();
         let mut files = BTreeMap::new();
         if let Some(workspace) = workspace {
             let size_limit = queue.space.size_limit();
-            files = queue
+            let remains = queue
                 .on_disk(move |_| Ok(workspace.remains(size_limit)))
                 .await?;
+            if let Some(remark) = remains.remark() {
+                *error = format!("{}\n{remark}", error.trim_end());
+            }
+            files = remains.files;
             if output.is_some() || !files.is_empty() {
                 let manifest = queue.manifest_of(&files, Vec::new());
                 output = Some(manifest.with_value(output.unwrap_or(false.into())));
