@@ -30,6 +30,8 @@ pub(crate) const FIELDS: usize = 3;
 const JSON_BYTES_MAX: usize = 4096;
 /// How often a busy worker updates its numbers.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
+/// After a write, changed numbers wait for this many times its duration. So workers leave busy replicas to their tasks.
+const UPDATE_PAUSE_FACTOR: u32 = 20;
 /// Number of times that an idle worker renews its tuple within the TTL, at least.
 const RENEWALS: u64 = 3;
 /// The tuple of a dead worker stays for this many TTLs of its claims, and at least for [`TTL_MIN`]. Renewals are all that an idle worker
@@ -132,6 +134,20 @@ struct Written {
     info: WorkerInfo,
     /// Counts the periods of renewal since 1970.
     period: u64,
+    /// The earliest time for a write that only changes the numbers.
+    next_update: Instant,
+}
+
+impl Written {
+    fn needs_write(&self, info: &WorkerInfo, period: u64, now: Instant) -> bool {
+        let with_old_numbers = WorkerInfo {
+            finished: self.info.finished,
+            failed: self.info.failed,
+            ..info.clone()
+        };
+        let is_update_due = now >= self.next_update && *info != self.info;
+        period != self.period || with_old_numbers != self.info || is_update_due
+    }
 }
 
 /// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when `alive` or the client closes.
@@ -146,8 +162,8 @@ pub(crate) async fn maintain(
     let mut closing = entries.shared.closing.subscribe();
     let mut written: Option<Written> = None;
     while let Some(info) = describe() {
-        let is_current = |it: &Written| it.info == info && it.period == period_now(ttl);
-        if !written.as_ref().is_some_and(is_current) {
+        let is_due = |last: &Written| last.needs_write(&info, period_now(ttl), Instant::now());
+        if written.as_ref().is_none_or(is_due) {
             // The tuple expires if a quota or an outage holds up the write.
             let gave_up = async {
                 let _ = alive.changed().await;
@@ -194,6 +210,7 @@ async fn write(
         ..WriteOptions::default()
     };
     let period = period_now(ttl);
+    let began = Instant::now();
     let fields = [WORKER, &info.queue, &json(&info)].map(Field::from);
     let content = options.apply(Tuple(fields.into()));
     let written = match earlier {
@@ -209,6 +226,7 @@ async fn write(
             hash,
             info,
             period,
+            next_update: Instant::now() + UPDATE_PAUSE_FACTOR * began.elapsed(),
         })),
         Ok(None) | Err(Error::Forgotten) => Ok(None),
         Err(error) => Err(error),
@@ -218,6 +236,32 @@ async fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_numbers_wait_for_busy_replicas() {
+        let json = r#"{"queue": "q", "name": "w", "host": "h", "slots": 1, "finished": 0, "failed": 0, "is_failing": false, "full_for": []}"#;
+        let mut info: WorkerInfo = serde_json::from_str(json).expect("it is valid");
+        let now = Instant::now();
+        let later = now + Duration::from_secs(4);
+        let last = Written {
+            version: bts_core::key::id(
+                &bts_core::ids::SpaceName::new("s").expect("a name"),
+                "any",
+                0,
+            ),
+            hash: ContentHash(bts_core::hash::Digest([0; 32])),
+            info: info.clone(),
+            period: 1,
+            next_update: later,
+        };
+        assert!(!last.needs_write(&info, 1, later));
+        assert!(last.needs_write(&info, 2, now), "it must be renewed");
+        info.finished += 1;
+        assert!(!last.needs_write(&info, 1, now));
+        assert!(last.needs_write(&info, 1, later));
+        info.is_failing = true;
+        assert!(last.needs_write(&info, 1, now));
+    }
 
     #[test]
     fn after_an_outage_other_workers_have_one_ttl_to_return() {
