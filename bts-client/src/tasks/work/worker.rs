@@ -22,7 +22,7 @@ const RESULTS_MAX: u64 = 100_000;
 ///
 /// It takes tasks by priority, and then roughly the oldest first. It waits for a cluster that is not up yet, and through outages.
 ///
-/// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 200 ms
+/// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 500 ms
 ///   or two round trips.
 /// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
 /// - It removes tuples that look like waiting tasks, but that no client has [submitted](crate::tasks#submitters).

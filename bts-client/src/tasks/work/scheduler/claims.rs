@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::events::{ClaimId, Effect, End, Mode, Ran, SlotId, Time, Won};
+use super::pace::BATCH_TIME;
 use super::{Scheduler, Stage};
 
 /// How long a worker pauses when only declined tasks are left.
@@ -10,9 +11,7 @@ const DECLINED_PAUSE: Duration = Duration::from_secs(1);
 /// A batch system signals a program and its worker in any order. So a worker records a failure only after it has lived on for as long
 /// as the attempt took, within these limits.
 const DOUBT_MIN: Duration = Duration::from_millis(100);
-const DOUBT_MAX: Duration = Duration::from_secs(1);
-/// Results of short tasks wait for each other for this long. Alone, a result costs the replicas several times as much.
-const GATHER_RESULTS: Duration = Duration::from_millis(50);
+const DOUBT_MAX: Duration = Duration::from_secs(5);
 
 impl Scheduler {
     pub(super) fn on_won(&mut self, id: ClaimId, won: Won) {
@@ -58,7 +57,7 @@ impl Scheduler {
             self.pace.reset();
         }
         if ran == Ran::SmallSuccess {
-            let until = self.now + GATHER_RESULTS;
+            let until = self.now + BATCH_TIME;
             return self.set_stage(id, Stage::Succeeded { until });
         }
         if ran != Ran::Failure {

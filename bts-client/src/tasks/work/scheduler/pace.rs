@@ -1,7 +1,7 @@
 //! How many tasks a worker claims *ahead*, besides one for each free slot.
 //!
 //! While its tasks are *short*, it claims as many as its slots have lately needed for two round trips, which is the time to search and to
-//! claim. Each short task raises this number by at most one, so it doubles with each batch, like the window of TCP in slow start.
+//! claim, but at least for [`BATCH_TIME`]. Each short task raises this number by at most one, so it doubles with each batch, like the window of TCP in slow start.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,8 +14,10 @@ use super::events::Time;
 const LEAD_ROUND_TRIPS: u32 = 2;
 /// A task is short if it takes less than the time to get new tasks, or than this.
 const SHORT_MIN: Duration = Duration::from_millis(50);
+/// Claims and results of short tasks travel in batches that cover this time. Alone, each costs the replicas several times as much.
+pub(super) const BATCH_TIME: Duration = Duration::from_millis(200);
 /// A claim waits for a slot for the time to get new tasks, or for this time.
-const PATIENCE_MIN: Duration = Duration::from_millis(200);
+const PATIENCE_MIN: Duration = Duration::from_millis(500);
 /// Short tasks no longer count when none has finished for this many times that wait.
 const STALE_FACTOR: u32 = 2;
 /// A claim that takes longer has met an outage, which says nothing about the next one.
@@ -84,7 +86,7 @@ impl Pace {
         }
         self.short_tasks.push_back(took);
         while self.short_tasks.len() > RESERVED_AT_ONCE_MAX
-            || self.short_tasks.iter().sum::<Duration>() > lead * self.slots
+            || self.short_tasks.iter().sum::<Duration>() > lead.max(BATCH_TIME) * self.slots
         {
             self.short_tasks.pop_front();
         }
@@ -111,10 +113,10 @@ mod tests {
         };
         assert_eq!(after(0, 3, 1), 3);
         assert_eq!(after(0, 100, 1), 64);
-        assert_eq!(after(0, 100, 10), 10, "two slots need these for 50 ms");
+        assert_eq!(after(0, 100, 10), 40, "two slots need these for 200 ms");
         assert_eq!(after(0, 1, 50), 0, "the task was long");
         assert_eq!(after(0, 3, 1), 3);
-        assert_eq!(after(400, 0, 1), 0, "nothing has finished lately");
-        assert_eq!(after(400, 1, 1), 1);
+        assert_eq!(after(1000, 0, 1), 0, "nothing has finished lately");
+        assert_eq!(after(1000, 1, 1), 1);
     }
 }

@@ -169,15 +169,14 @@ fn scheduler_claims_ahead_after_a_short_task_and_returns_what_gets_no_slot() {
     );
     assert_eq!(worker.on(Event::Won(SECOND, Won::default())), []);
     assert_eq!(
-        worker.wakes_after(200 * MS),
+        worker.wakes_after(500 * MS),
         [Effect::Release(SECOND), reserve(1)]
     );
-    assert_eq!(worker.wakes_after(200 * MS), [Effect::CancelSearch]);
+    assert_eq!(worker.wakes_after(500 * MS), [Effect::CancelSearch]);
 }
 
 #[test]
 fn scheduler_gathers_results_only_while_short_tasks_wait() {
-    let mut worker = Worker::new(settings());
     let records = |effects: Vec<Effect>| -> Vec<u64> {
         let recorded = effects.into_iter().filter_map(|effect| match effect {
             Effect::Record(ClaimId(number)) => Some(number),
@@ -185,26 +184,35 @@ fn scheduler_gathers_results_only_while_short_tasks_wait() {
         });
         recorded.collect()
     };
-    for _ in 0..5 {
-        worker.scheduler.pace.note_success(worker.now, MS);
-    }
-    worker.on(reserved(6));
-    for number in 0..6 {
-        worker.on(Event::Won(ClaimId(number), Won::default()));
-    }
     let run = |worker: &mut Worker, number| {
         worker.on(Event::Prepared(ClaimId(number)));
         let mut effects = worker.on(Event::Ran(ClaimId(number), Ran::SmallSuccess));
         effects.extend(worker.free_slot());
         records(effects)
     };
-    assert_eq!(run(&mut worker, 0), [0; 0]);
-    worker.after(20 * MS);
-    assert_eq!(run(&mut worker, 1), [0; 0]);
-    assert_eq!(records(worker.wakes_after(30 * MS)), [0, 1]);
-
-    let rest = (2..6).flat_map(|number| run(&mut worker, number));
-    assert_eq!(Vec::from_iter(rest), [2, 3, 4, 5], "none waits at the end");
+    for is_next_long in [false, true] {
+        let mut worker = Worker::new(settings());
+        for _ in 0..5 {
+            worker.scheduler.pace.note_success(worker.now, MS);
+        }
+        worker.on(reserved(6));
+        for number in 0..6 {
+            worker.on(Event::Won(ClaimId(number), Won::default()));
+        }
+        assert_eq!(run(&mut worker, 0), [0; 0]);
+        worker.after(20 * MS);
+        assert_eq!(run(&mut worker, 1), [0; 0]);
+        if is_next_long {
+            assert_eq!(records(worker.wakes_after(180 * MS)), [0, 1]);
+        } else {
+            let all = (2..6).flat_map(|number| run(&mut worker, number));
+            assert_eq!(
+                Vec::from_iter(all),
+                [0, 1, 2, 3, 4, 5],
+                "none waits at the end"
+            );
+        }
+    }
 }
 
 #[test]
@@ -269,7 +277,7 @@ fn scheduler_counts_a_failure_only_if_the_worker_lives_on() {
         worker.start();
         worker.after(60_000 * MS);
         assert_eq!(worker.on(Event::Ran(FIRST, Ran::Failure)), []);
-        assert_eq!(worker.after(999 * MS), []);
+        assert_eq!(worker.after(4_999 * MS), []);
         if is_stopped {
             assert_eq!(
                 worker.on(Event::Stop),
