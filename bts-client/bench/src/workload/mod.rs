@@ -123,6 +123,7 @@ impl Workload {
     }
 
     /// Prepares the space. Replicas build an index when they first see a kind of template, and this must not be measured.
+    /// Neither must the race of all workers to write a lock that nobody has used yet.
     pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), BenchError> {
         match self {
             Self::Hot => Ok(worker.out(Tag::Hot, 0).await?),
@@ -132,9 +133,8 @@ impl Workload {
             Self::Inp | Self::HandOff | Self::Swap | Self::Queue | Self::Queues => {
                 Ok(worker.space.rdp(&any_of(Tag::Live, 0)).await.map(drop)?)
             }
-            Self::Out | Self::Tasks | Self::Backlog | Self::Counter | Self::Log | Self::Mutex => {
-                Ok(())
-            }
+            Self::Mutex => Ok(worker.space.mutex(KEY).lock().await?.release().await?),
+            Self::Out | Self::Tasks | Self::Backlog | Self::Counter | Self::Log => Ok(()),
         }
     }
 

@@ -171,6 +171,8 @@ async fn more_names_than_a_count_may_have_stop_no_job_and_no_listing() -> Tested
         let name = format!("{number:03}").repeat(20_000);
         with(task.clone(), vec![(GROUP, name.into())])
     };
+    // A count may still include a tuple that another client has just taken.
+    until_count(&tasks, TaskState::Waiting, |count| count == 0).await;
     bob.out(named(0)).await?;
     assert_eq!(alice.queues().await?, []);
     bob.out_all((1..290).map(named)).await?;
