@@ -145,11 +145,12 @@ impl Entries {
                 Some(is_sealed) => is_sealed,
                 None => Box::pin(self.is_sealed()).await? || known.get_or_set(space, false),
             };
-        match is_sealed {
-            true => Err(Error::Sealed {
+        if is_sealed {
+            Err(Error::Sealed {
                 space: self.name.base().into(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 
@@ -490,9 +491,10 @@ impl Entries {
 
     /// Returns the call whose effect the writes of this handle are. Anchors are no effect, because they disappear without their tuple.
     fn accountable_call(&self) -> CallState {
-        match self.name.holds_files() {
-            true => CallState::begin(),
-            false => CallState::current(),
+        if self.name.holds_files() {
+            CallState::begin()
+        } else {
+            CallState::current()
         }
     }
 

@@ -116,9 +116,10 @@ impl VerifiedEvidence {
             )
         });
         let verified: Vec<_> = verified.collect::<Result<_, _>>()?;
-        match verified.is_empty() {
-            true => Err(EvidenceError::Empty),
-            false => Ok(verified),
+        if verified.is_empty() {
+            Err(EvidenceError::Empty)
+        } else {
+            Ok(verified)
         }
     }
 

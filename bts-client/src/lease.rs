@@ -158,9 +158,10 @@ impl Lease {
                 sent_at: uptime(),
                 closing,
             };
-            match held.write_next().await? {
-                true => held.into_lease(timeout).await,
-                false => Ok(None),
+            if held.write_next().await? {
+                held.into_lease(timeout).await
+            } else {
+                Ok(None)
             }
         };
         entries.write_in_background(acquire).await
@@ -212,10 +213,11 @@ impl Held {
         };
         let keeping = self.keep(until_sender, release_receiver, released_sender);
         lease.shared.spawn(lease.work.clone().scope(keeping))?;
-        match lease.is_held() {
-            true => Ok(Some(lease)),
+        if lease.is_held() {
+            Ok(Some(lease))
+        } else {
             // The cluster is too slow for this TTL, so another attempt would not help.
-            false => Err(Error::LeaseLost),
+            Err(Error::LeaseLost)
         }
     }
 

@@ -86,9 +86,10 @@ impl Policy {
         attributes: Option<&Attributes>,
         to_take: bool,
     ) -> bool {
-        match to_take {
-            true => self.may_take(client, space, attributes),
-            false => self.may_read(client, space, attributes),
+        if to_take {
+            self.may_take(client, space, attributes)
+        } else {
+            self.may_read(client, space, attributes)
         }
     }
 }

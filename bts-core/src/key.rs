@@ -123,9 +123,10 @@ pub(crate) fn check_owner(
     tuple: &Tuple,
 ) -> Result<(), Malformed> {
     let is_foreign = |first: &Field| matches!(first, Field::Text(name) if name.starts_with(OWNED) && !name.starts_with(&owned(author, "")));
-    match space.holds_keys() && tuple.fields().first().is_some_and(is_foreign) {
-        true => Err(Malformed::ForeignName),
-        false => Ok(()),
+    if space.holds_keys() && tuple.fields().first().is_some_and(is_foreign) {
+        Err(Malformed::ForeignName)
+    } else {
+        Ok(())
     }
 }
 

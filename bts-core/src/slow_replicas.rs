@@ -68,9 +68,10 @@ mod tests {
     fn is_slow_after(votes: impl IntoIterator<Item = bool>) -> bool {
         let mut all = SlowReplicas::default();
         for in_time in votes {
-            match in_time {
-                true => all.on_time(PEER, Time::ZERO, Time::ZERO),
-                false => all.on_late(PEER, Time::ZERO, Time::ZERO),
+            if in_time {
+                all.on_time(PEER, Time::ZERO, Time::ZERO)
+            } else {
+                all.on_late(PEER, Time::ZERO, Time::ZERO)
             }
         }
         all.is_slow(PEER, Time::ZERO)

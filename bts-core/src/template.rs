@@ -129,9 +129,10 @@ impl Template {
             let pattern = self.patterns.get(usize::from(*position));
             matches!(pattern, Some(Pattern::Any | Pattern::Typed(_)))
         };
-        match by.is_sorted_by(|one, next| one < next) && by.iter().all(is_wildcard) {
-            true => Ok(()),
-            false => Err(Malformed::BadGrouping),
+        if by.is_sorted_by(|one, next| one < next) && by.iter().all(is_wildcard) {
+            Ok(())
+        } else {
+            Err(Malformed::BadGrouping)
         }
     }
 }

@@ -78,13 +78,15 @@ fn describe(
     kinds: [u64; NAMES.len()],
     replayed: Option<Replica>,
 ) -> String {
-    let closed = match *found == StateAtOpen::Clean {
-        true => "closed cleanly",
-        false => "not closed cleanly: records that were not synced may be lost",
+    let closed = if *found == StateAtOpen::Clean {
+        "closed cleanly"
+    } else {
+        "not closed cleanly: records that were not synced may be lost"
     };
-    let used = match store.is_accepted() {
-        true => "accepted by the peers",
-        false => "not yet accepted by the peers",
+    let used = if store.is_accepted() {
+        "accepted by the peers"
+    } else {
+        "not yet accepted by the peers"
     };
     let (incarnation, peers) = (store.incarnation(), store.peers().len());
     let Totals {

@@ -26,9 +26,10 @@ pub(crate) fn condition(
         let host = monitor.host.borrow();
         (host.sizes, host.capacity, host.lacks_room_for_change)
     };
-    let fraction = match monitor.is_a_client_near_its_quota() {
-        true => QUOTA_FRACTION_NEAR_LIMIT,
-        false => QUOTA_FRACTION,
+    let fraction = if monitor.is_a_client_near_its_quota() {
+        QUOTA_FRACTION_NEAR_LIMIT
+    } else {
+        QUOTA_FRACTION
     };
     let is_due = sizes.zip(capacity).is_some_and(|(sizes, capacity)| {
         let amortized = sizes.used.max(FORGETTABLE_BYTES_MIN);

@@ -215,16 +215,12 @@ impl Process {
     ) -> Result<(), RunError> {
         let mut serves = instructions.receiver.is_none();
         loop {
-            let (instruction, stopped) = match serves {
-                true => {
-                    let (instruction, stopped) =
-                        self.run_replica(&mut make, &mut instructions).await?;
-                    (instruction, Some(stopped))
-                }
-                false => {
-                    self.enter(Phase::Waiting);
-                    (instructions.next().await?, None)
-                }
+            let (instruction, stopped) = if serves {
+                let (instruction, stopped) = self.run_replica(&mut make, &mut instructions).await?;
+                (instruction, Some(stopped))
+            } else {
+                self.enter(Phase::Waiting);
+                (instructions.next().await?, None)
             };
             serves = match instruction {
                 None => return Ok(()),

@@ -316,12 +316,13 @@ impl SettingsFile {
             return Ok(());
         };
         let last = configuration.size().replicas() - 1;
-        let fact = match usize::from(*index.get_ref()) > last {
-            true => format!("the cluster has the indexes 0 to {last}"),
-            false => format!(
+        let fact = if usize::from(*index.get_ref()) > last {
+            format!("the cluster has the indexes 0 to {last}")
+        } else {
+            format!(
                 "the public key of the certificate is that of the replica with the index {}",
                 id.0
-            ),
+            )
         };
         let reason = format!("the index is {}, but {fact}", index.get_ref());
         Err(file.wrong(index.span(), reason))

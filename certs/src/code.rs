@@ -96,9 +96,10 @@ impl FromStr for JoinCode {
         let key = PublicKey(*bytes.first_chunk().ok_or(JoinCodeError::Damaged)?);
         let code = Self::new(role, name, key)?;
         // Formatting computes the checksum again, so this comparison verifies it.
-        match code.to_string() == text {
-            true => Ok(code),
-            false => Err(JoinCodeError::Damaged),
+        if code.to_string() == text {
+            Ok(code)
+        } else {
+            Err(JoinCodeError::Damaged)
         }
     }
 }

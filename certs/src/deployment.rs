@@ -102,9 +102,10 @@ fn free_addresses(count: usize) -> io::Result<Vec<String>> {
             addresses.push(address);
         }
     }
-    match addresses.len() == count {
-        true => Ok(addresses),
-        false => Err(io::ErrorKind::AddrInUse.into()),
+    if addresses.len() == count {
+        Ok(addresses)
+    } else {
+        Err(io::ErrorKind::AddrInUse.into())
     }
 }
 

@@ -61,11 +61,12 @@ impl Member {
     pub fn create(dir: &Path, name: &str, role: JoinRole) -> Result<Self, JoinError> {
         let stem = role.kind().name();
         let file = key_path(dir, stem);
-        let key = match file.exists() {
-            false => PrivateKey::generate(),
-            true => PrivateKey::from_pem(&read(file.clone())?).ok_or(LoadError::NoKey {
+        let key = if file.exists() {
+            PrivateKey::from_pem(&read(file.clone())?).ok_or(LoadError::NoKey {
                 file: file.display().to_string(),
-            })?,
+            })?
+        } else {
+            PrivateKey::generate()
         };
         let member = Self {
             dir: dir.into(),
@@ -202,9 +203,10 @@ impl Member {
         let JoinRole::Replica(address) = &self.code.role else {
             return settings::client(self.stem());
         };
-        let data_dir = match self.dir == xdg::settings_dir() {
-            true => xdg::data_dir().join("replica"),
-            false => "replica.data".into(),
+        let data_dir = if self.dir == xdg::settings_dir() {
+            xdg::data_dir().join("replica")
+        } else {
+            "replica.data".into()
         };
         settings::replica(
             self.stem(),

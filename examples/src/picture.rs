@@ -109,9 +109,10 @@ impl Picture {
     /// Shows the picture in the terminal, in place of what this function has shown before.
     pub fn show(&mut self) -> io::Result<()> {
         let rows = HEIGHT / (2 * CELL);
-        let mut text = match self.is_shown {
-            true => format!("\x1b[{rows}A"),
-            false => String::new(),
+        let mut text = if self.is_shown {
+            format!("\x1b[{rows}A")
+        } else {
+            String::new()
         };
         for row in 0..rows {
             for column in 0..WIDTH / CELL {

@@ -57,9 +57,12 @@ impl Bench {
     /// Returns the workloads to measure. `out` comes before `inp`, which takes the tuples that `out` has written.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
-        let is_wanted = |one: &Workload| match self.workloads.is_empty() {
-            true => self.all || one.is_default(),
-            false => self.workloads.contains(one),
+        let is_wanted = |one: &Workload| {
+            if self.workloads.is_empty() {
+                self.all || one.is_default()
+            } else {
+                self.workloads.contains(one)
+            }
         };
         all.filter(is_wanted).collect()
     }

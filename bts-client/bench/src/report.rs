@@ -54,9 +54,10 @@ impl<'a> Report<'a> {
 
     /// Describes the cluster and the options.
     pub(crate) fn describe_setup(&self) -> String {
-        let cluster = match self.options.cluster {
-            true => "running cluster".to_owned(),
-            false => format!("temporary cluster on this machine, with {} CPUs", cpus()),
+        let cluster = if self.options.cluster {
+            "running cluster".to_owned()
+        } else {
+            format!("temporary cluster on this machine, with {} CPUs", cpus())
         };
         let (n, f) = (self.size.replicas(), self.size.faults());
         let Bench {

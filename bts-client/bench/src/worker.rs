@@ -125,9 +125,10 @@ impl Worker {
 
     pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
         // Other workers may have to write a tuple first.
-        match self.common.has_timeout {
-            true => self.space.take(template).await,
-            false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await,
+        if self.common.has_timeout {
+            self.space.take(template).await
+        } else {
+            self.space.with_timeout(TAKE_TIMEOUT).take(template).await
         }
     }
 

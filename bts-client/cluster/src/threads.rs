@@ -196,9 +196,12 @@ impl Running {
 
 /// Returns a function that turns the last `faulty` replicas into liars.
 fn last_ones_lie(replicas: u32, faulty: u32) -> impl Fn(u32, Replica) -> Machine + Clone {
-    move |index, replica| match index + faulty >= replicas {
-        true => Box::new(Liar::new(replica)),
-        false => Box::new(replica),
+    move |index, replica| {
+        if index + faulty >= replicas {
+            Box::new(Liar::new(replica))
+        } else {
+            Box::new(replica)
+        }
     }
 }
 

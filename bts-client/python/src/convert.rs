@@ -155,12 +155,13 @@ fn seconds(
     range: RangeInclusive<f64>,
 ) -> PyResult<Duration> {
     let seconds: f64 = object.extract()?;
-    match range.contains(&seconds) {
-        true => Ok(Duration::from_secs_f64(seconds)),
-        false => Err(PyValueError::new_err(format!(
+    if range.contains(&seconds) {
+        Ok(Duration::from_secs_f64(seconds))
+    } else {
+        Err(PyValueError::new_err(format!(
             "{name} must be between {} and {} seconds, not {seconds}",
             range.start(),
             range.end()
-        ))),
+        )))
     }
 }

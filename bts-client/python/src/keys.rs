@@ -153,9 +153,10 @@ impl Keys {
     fn try_lock(&self, name: &str, shared: bool, ttl: LeaseTtl) -> Call {
         let lock = self.space.with_lease_ttl(ttl.0).rw_lock(name);
         self.lease_if_free(async move {
-            match shared {
-                true => lock.try_read().await,
-                false => lock.try_write().await,
+            if shared {
+                lock.try_read().await
+            } else {
+                lock.try_write().await
             }
         })
     }

@@ -57,9 +57,10 @@ pub(crate) fn connect(
 ) -> PyResult<Call> {
     crate::events::follow_logger(py)?;
     Ok(runtime.call(async move {
-        let client = match waits {
-            true => bts_client::Client::connect(Config::load(config)?).await?,
-            false => bts_client::Client::start(Config::load(config)?)?,
+        let client = if waits {
+            bts_client::Client::connect(Config::load(config)?).await?
+        } else {
+            bts_client::Client::start(Config::load(config)?)?
         };
         Ok(Client { runtime, client })
     }))
@@ -183,9 +184,10 @@ impl Space {
         let last = conditions.len().saturating_sub(1);
         let query = template(conditions);
         call!(self, |client, space| {
-            let found = match takes {
-                true => space.take_stream(query, last, true).await?,
-                false => space.read_stream(query, last, true).await?,
+            let found = if takes {
+                space.take_stream(query, last, true).await?
+            } else {
+                space.read_stream(query, last, true).await?
             };
             let found = found.expect("the call has waited for a match");
             let fields = Vec::from_iter(found.tuple.0[..last].iter().cloned().map(Value));
@@ -197,9 +199,10 @@ impl Space {
 
     fn read(&self, conditions: Vec<Condition>, wait: bool) -> Call {
         let query = template(conditions).with_author();
-        call!(self, |client, space| match wait {
-            true => Some(client.found(space.rd(query).await?)),
-            false => space.rdp(query).await?.map(|it| client.found(it)),
+        call!(self, |client, space| if wait {
+            Some(client.found(space.rd(query).await?))
+        } else {
+            space.rdp(query).await?.map(|it| client.found(it))
         })
     }
 

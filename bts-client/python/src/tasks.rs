@@ -225,9 +225,10 @@ impl Queue {
             }
         };
         call!(self, |queue| {
-            let results = match follow {
-                true => queue.tasks.follow().await?,
-                false => queue.tasks.results(),
+            let results = if follow {
+                queue.tasks.follow().await?
+            } else {
+                queue.tasks.results()
             };
             queue.client.runtime.stream(results.map_ok(show))
         })

@@ -457,9 +457,10 @@ impl Operator {
     fn check_is_operator(&self) -> Result<(), AdminError> {
         let me = PublicKey(self.identity.identity().key);
         let policy = self.cluster.configuration().policy();
-        match policy.operators.contains(&me) {
-            true => Ok(()),
-            false => Err(InvalidChange::NotAnOperator(me).into()),
+        if policy.operators.contains(&me) {
+            Ok(())
+        } else {
+            Err(InvalidChange::NotAnOperator(me).into())
         }
     }
 

@@ -193,9 +193,10 @@ impl Source {
         match download.with_part(&bytes) {
             DownloadProgress::Incomplete(rest) => {
                 self.download = Some(rest);
-                match self.has_failed {
-                    true => Arrived::Nothing,
-                    false => Arrived::Part,
+                if self.has_failed {
+                    Arrived::Nothing
+                } else {
+                    Arrived::Part
                 }
             }
             DownloadProgress::Complete(bytes) => Arrived::File(file, bytes),

@@ -97,9 +97,10 @@ impl Commands {
     /// Fails in a process that was forked after the client had been created.
     pub(crate) fn check_process(&self) -> Result<(), Forked> {
         let created_by = self.created_by;
-        match created_by == std::process::id() {
-            true => Ok(()),
-            false => Err(Forked { created_by }),
+        if created_by == std::process::id() {
+            Ok(())
+        } else {
+            Err(Forked { created_by })
         }
     }
 

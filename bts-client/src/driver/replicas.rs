@@ -96,9 +96,10 @@ impl ConnectionTable {
         let Some(link) = links.get_mut(usize::from(replica.0)) else {
             return false;
         };
-        link.refusals = match state.is_refusal() {
-            true => link.refusals.saturating_add(1),
-            false => 0,
+        link.refusals = if state.is_refusal() {
+            link.refusals.saturating_add(1)
+        } else {
+            0
         };
         let has_changed = std::mem::replace(&mut link.state, state.clone()) != state;
         if has_changed && state == LinkState::Connected {

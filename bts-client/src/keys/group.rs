@@ -122,9 +122,12 @@ impl KeyGroup {
         let start = |work: CallState, queue| shared.spawn(work.scope(combine(queue))).map(drop);
         let time_out = |work| async move { shared.time_out(self.entries.timeout, &work).await };
         let written = calls::run(queues.write(name, value, start, time_out)).await;
-        written.map_err(|error| match self.is_contended() {
-            true => self.after_competing(error),
-            false => error,
+        written.map_err(|error| {
+            if self.is_contended() {
+                self.after_competing(error)
+            } else {
+                error
+            }
         })
     }
 

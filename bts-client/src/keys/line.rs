@@ -91,9 +91,10 @@ impl KeyGroup {
 
     /// Returns the version of the first key that a writer should try to replace.
     pub(super) async fn version_to_replace(&self, place: Place) -> Result<KeyVersion, Error> {
-        match self.is_contended() {
-            true => self.await_turn(place).await,
-            false => self.entries.get(self.id(0)).await,
+        if self.is_contended() {
+            self.await_turn(place).await
+        } else {
+            self.entries.get(self.id(0)).await
         }
     }
 

@@ -222,13 +222,13 @@ impl Keyring {
         author: PublicKey,
     ) -> Result<Tuple, String> {
         let state = lock(&self.state).clone();
-        state
-            .cipher(space)
-            .open(stored, author)
-            .ok_or_else(|| match state.is_member {
-                true => "this author has not sealed it with the space's sealing key".into(),
-                false => "this client is no longer a member of the sealed space".into(),
-            })
+        state.cipher(space).open(stored, author).ok_or_else(|| {
+            if state.is_member {
+                "this author has not sealed it with the space's sealing key".into()
+            } else {
+                "this client is no longer a member of the sealed space".into()
+            }
+        })
     }
 
     fn state_as_member(&self) -> Result<State, SealingKeyError> {
@@ -273,9 +273,10 @@ impl Keyring {
     fn verify(&self, state: &State, value: &[u8]) -> Option<KeyringRecord> {
         let (encoded, signature) = value.split_last_chunk()?;
         let record: KeyringRecord = codec::decode_payload(encoded).ok()?;
-        let may_sign = match state.members.is_empty() {
-            true => record.signer == self.founder,
-            false => state.members.contains(&record.signer),
+        let may_sign = if state.members.is_empty() {
+            record.signer == self.founder
+        } else {
+            state.members.contains(&record.signer)
         };
         if !may_sign
             || record.previous != state.last_hash

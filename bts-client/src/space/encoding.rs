@@ -169,9 +169,10 @@ impl<M: Mode> Space<M> {
             Timeout::ExceptWaiting(_) | Timeout::Never => return Ok(()),
         };
         let name = format!("the matching tuples in {}", self.name());
-        match began.elapsed() < after {
-            true => Ok(()),
-            false => Err(Error::Contended { name, after }),
+        if began.elapsed() < after {
+            Ok(())
+        } else {
+            Err(Error::Contended { name, after })
         }
     }
 
@@ -414,12 +415,13 @@ impl<M: Mode> Space<M> {
             });
         }
         // Replicas cannot match hidden fields or large values, so the client does.
-        match template.matches(&tuple) {
-            true => Ok(Decoded::Tuple(tuple)),
-            false => Err(Error::BadValue {
+        if template.matches(&tuple) {
+            Ok(Decoded::Tuple(tuple))
+        } else {
+            Err(Error::BadValue {
                 name: "a hidden or large field".into(),
                 reason: "it does not match the template, which replicas cannot check: use a wildcard for this field".into(),
-            }),
+            })
         }
     }
 }

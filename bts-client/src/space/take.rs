@@ -127,9 +127,12 @@ impl<M: Mode> Space<M> {
         let callback = |failure: CallbackFailure| {
             let encoding = self.encoding.clone();
             TakeCallback::Check(Box::new(move |found| {
-                let check = || match encoding.leaves_unchanged(&found.tuple) {
-                    true => read_tuple::<Q>(&found.tuple, found.author()).map(|_| Some(())),
-                    false => Ok(None),
+                let check = || {
+                    if encoding.leaves_unchanged(&found.tuple) {
+                        read_tuple::<Q>(&found.tuple, found.author()).map(|_| Some(()))
+                    } else {
+                        Ok(None)
+                    }
                 };
                 failure.catch(check).is_some()
             }))

@@ -84,9 +84,10 @@ where
     pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, Error> {
         let queue = for_waiting(&self.queue);
         let ordinary = async {
-            match self.is_only_checked {
-                true => Ok(stream::empty().boxed()),
-                false => follow_ordinary(&queue).await,
+            if self.is_only_checked {
+                Ok(stream::empty().boxed())
+            } else {
+                follow_ordinary(&queue).await
             }
         };
         let (ordinary, checked) = tokio::try_join!(ordinary, follow_checked(&queue))?;

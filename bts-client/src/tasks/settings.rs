@@ -232,9 +232,10 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns a handle for the task with this id, without checking that it exists.
     pub fn task(&self, id: impl Into<String>) -> Handle<R> {
-        let target = match self.is_only_checked {
-            true => Target::AnyChecked,
-            false => Target::Any,
+        let target = if self.is_only_checked {
+            Target::AnyChecked
+        } else {
+            Target::Any
         };
         Handle::new(&self.queue, id.into(), target)
     }

@@ -22,9 +22,10 @@ pub fn escape_json(json: &str) -> String {
 fn escape_with(text: &str, escaped: impl Fn(char) -> String) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
-        match c.is_control() || is_format(c) {
-            true => shown.push_str(&escaped(c)),
-            false => shown.push(c),
+        if c.is_control() || is_format(c) {
+            shown.push_str(&escaped(c))
+        } else {
+            shown.push(c)
         }
     }
     shown

@@ -260,11 +260,12 @@ impl<'de> Deserializer<'de> for FieldReader {
             return self.refuse("float (f32)");
         };
         let wide = f64::from(float);
-        match wide.is_nan() || f64::from(wide as f32) == wide {
-            true => visitor.visit_f32(wide as f32),
-            false => Err(de::Error::custom(format!(
+        if wide.is_nan() || f64::from(wide as f32) == wide {
+            visitor.visit_f32(wide as f32)
+        } else {
+            Err(de::Error::custom(format!(
                 "an f32 cannot hold {wide:?} exactly: use f64"
-            ))),
+            )))
         }
     }
 

@@ -46,10 +46,7 @@ impl Serializer for Check {
 
     methods! {
         serialize_none(), serialize_unit(), serialize_unit_struct(&'static str)
-        => (), |this| match this.is_in_some {
-            true => Err(Error::custom("JSON cannot tell `Some(None)` or `Some(())` from `None`: use an enum")),
-            false => Ok(()),
-        }
+        => (), |this| if this.is_in_some { Err(Error::custom("JSON cannot tell `Some(None)` or `Some(())` from `None`: use an enum")) } else { Ok(()) }
     }
 
     methods! {
@@ -65,11 +62,12 @@ impl Serializer for Check {
     }
 
     fn serialize_f64(self, value: f64) -> Result<()> {
-        match value.is_finite() {
-            true => Ok(()),
-            false => Err(Error::custom(format!(
+        if value.is_finite() {
+            Ok(())
+        } else {
+            Err(Error::custom(format!(
                 "JSON has no number {value}: use an `Option` or text"
-            ))),
+            )))
         }
     }
 

@@ -208,9 +208,10 @@ impl Client {
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let (time, op_id) = self.timers.first()?;
         let wake = self.running.get(op_id).and_then(|running| running.wake);
-        let reason = match wake.is_some_and(|wake| wake <= *time) {
-            true => "an operation continues",
-            false => "a request is repeated",
+        let reason = if wake.is_some_and(|wake| wake <= *time) {
+            "an operation continues"
+        } else {
+            "a request is repeated"
         };
         Some((*time, reason))
     }

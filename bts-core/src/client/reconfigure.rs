@@ -38,9 +38,10 @@ impl Client {
                 if operation.abandon_if_old(step) {
                     return Some(Outcome::Refused(Refused::TooOld));
                 }
-                match is_light {
-                    true => operation.resume(step),
-                    false => operation.restart(step),
+                if is_light {
+                    operation.resume(step)
+                } else {
+                    operation.restart(step)
                 }
                 None
             });

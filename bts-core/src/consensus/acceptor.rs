@@ -153,9 +153,10 @@ impl Acceptor {
 
     /// Checks whether the acceptor may give a commit vote in this ballot.
     pub fn may_commit(&self, ballot: Ballot) -> Result<(), Refusal> {
-        match self.promised > ballot {
-            true => Err(Refusal::Promised(self.promised)),
-            false => Ok(()),
+        if self.promised > ballot {
+            Err(Refusal::Promised(self.promised))
+        } else {
+            Ok(())
         }
     }
 

@@ -34,9 +34,10 @@ impl Statement {
             VoteKind::Prepare => self.ballot > Ballot::ZERO,
             VoteKind::Commit => true,
         };
-        match fits_ballot {
-            true => Ok(()),
-            false => Err(Malformed::BadVote),
+        if fits_ballot {
+            Ok(())
+        } else {
+            Err(Malformed::BadVote)
         }
     }
 
@@ -214,9 +215,10 @@ impl QuorumCertificate {
             VoteKind::Prepare => false,
             VoteKind::Commit => self.votes.len() >= size.quorum(),
         };
-        match decides {
-            true => CertificateKind::Decision,
-            false => CertificateKind::Prepared,
+        if decides {
+            CertificateKind::Decision
+        } else {
+            CertificateKind::Prepared
         }
     }
 }
@@ -367,9 +369,10 @@ impl Verifier {
         let path = certificate.inherited.as_deref().unwrap_or_default();
         let has_our_root = self.is_inherited(&certificate.payload, path)?;
         let has_form = certificate.votes.is_empty() && certificate.kind == VoteKind::Commit;
-        match has_our_root && has_form {
-            true => Ok(self.valid(certificate, statement)),
-            false => Err(InvalidMessage::NotInherited),
+        if has_our_root && has_form {
+            Ok(self.valid(certificate, statement))
+        } else {
+            Err(InvalidMessage::NotInherited)
         }
     }
 
@@ -424,8 +427,9 @@ impl Verifier {
 fn decode_canonical(payload: &[u8]) -> Result<Statement, InvalidMessage> {
     let statement: Statement =
         codec::decode_payload(payload).map_err(InvalidMessage::Undecodable)?;
-    match codec::encode(&statement) == payload {
-        true => Ok(statement),
-        false => Err(InvalidMessage::Undecodable(DecodeError::NotCanonical)),
+    if codec::encode(&statement) == payload {
+        Ok(statement)
+    } else {
+        Err(InvalidMessage::Undecodable(DecodeError::NotCanonical))
     }
 }

@@ -42,9 +42,10 @@ impl PromisePayload {
     }
 
     fn well_formed(&self) -> Result<(), Malformed> {
-        match self.ballot > Ballot::ZERO && self.takes.len() <= TAKES_PER_PROMISE_MAX {
-            true => Ok(()),
-            false => Err(Malformed::BadPromise),
+        if self.ballot > Ballot::ZERO && self.takes.len() <= TAKES_PER_PROMISE_MAX {
+            Ok(())
+        } else {
+            Err(Malformed::BadPromise)
         }
     }
 }
@@ -165,9 +166,10 @@ impl Verifier {
         if valid.kind() == VoteKind::Commit {
             return Err(InvalidMessage::NotPrepared);
         }
-        match valid.statement().id == *id {
-            true => Ok(valid),
-            false => Err(InvalidMessage::WrongInstance),
+        if valid.statement().id == *id {
+            Ok(valid)
+        } else {
+            Err(InvalidMessage::WrongInstance)
         }
     }
 }
@@ -181,8 +183,9 @@ fn prepared_certificate_below(
         return Ok(None);
     };
     let prepared = verifier.prepared_certificate(certificate.clone(), &promise.id)?;
-    match prepared.statement().ballot < promise.ballot {
-        true => Ok(Some(prepared)),
-        false => Err(InvalidMessage::WrongInstance),
+    if prepared.statement().ballot < promise.ballot {
+        Ok(Some(prepared))
+    } else {
+        Err(InvalidMessage::WrongInstance)
     }
 }

@@ -30,13 +30,14 @@ pub use held::{ContentFields, ContentProof, HeldContent};
 impl Attributes {
     fn check(&self) -> Result<(), Malformed> {
         let lists = [&self.read, &self.take];
-        match lists
+        if lists
             .into_iter()
             .flatten()
             .all(|keys| keys.len() <= ACCESS_KEYS_MAX)
         {
-            true => Ok(()),
-            false => Err(Malformed::AccessTooLong),
+            Ok(())
+        } else {
+            Err(Malformed::AccessTooLong)
         }
     }
 }
@@ -353,9 +354,10 @@ impl Verifier {
         if take.is_expiry() && take.id.is_key() && !is_plain_deletion(&take) {
             return Err(Malformed::BadExpiry.into());
         }
-        match current.is_old(take.generation) {
-            true => Err(InvalidMessage::NotRecent(take.generation)),
-            false => Ok(take),
+        if current.is_old(take.generation) {
+            Err(InvalidMessage::NotRecent(take.generation))
+        } else {
+            Ok(take)
         }
     }
 
@@ -376,9 +378,10 @@ impl Verifier {
             take.well_formed(&take.signer())?;
             take
         };
-        match take.generation > self.generation().number {
-            true => Err(InvalidMessage::NotRecent(take.generation)),
-            false => Ok(take),
+        if take.generation > self.generation().number {
+            Err(InvalidMessage::NotRecent(take.generation))
+        } else {
+            Ok(take)
         }
     }
 
@@ -418,9 +421,10 @@ impl Verifier {
             take.replacement,
         );
         let expected = self.unsigned(expected);
-        match expected.signed() == received {
-            true => Ok(expected),
-            false => Err(Malformed::BadExpiry.into()),
+        if expected.signed() == received {
+            Ok(expected)
+        } else {
+            Err(Malformed::BadExpiry.into())
         }
     }
 
@@ -445,9 +449,10 @@ impl Verifier {
                 replacement.ok_or(InvalidMessage::WrongInstance)?
             }
         };
-        match held.id == *id {
-            true => Ok(held),
-            false => Err(InvalidMessage::WrongInstance),
+        if held.id == *id {
+            Ok(held)
+        } else {
+            Err(InvalidMessage::WrongInstance)
         }
     }
 }

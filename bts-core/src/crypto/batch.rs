@@ -58,9 +58,12 @@ pub fn root(leaf: Digest, path: &[PathStep]) -> Option<Digest> {
     if path.len() > MERKLE_PATH_MAX {
         return None;
     }
-    Some(path.iter().fold(leaf, |hash, step| match step.left {
-        true => node(step.sibling, hash),
-        false => node(hash, step.sibling),
+    Some(path.iter().fold(leaf, |hash, step| {
+        if step.left {
+            node(step.sibling, hash)
+        } else {
+            node(hash, step.sibling)
+        }
     }))
 }
 

@@ -175,9 +175,10 @@ impl Ord for IdParts<'_> {
         // A shortcut: in a large space, most ids point to the same space name and creator in memory.
         let same_names =
             std::ptr::eq(self.space, other.space) && std::ptr::eq(self.creator, other.creator);
-        let by_names = match same_names {
-            true => Ordering::Equal,
-            false => (self.space, self.creator).cmp(&(other.space, other.creator)),
+        let by_names = if same_names {
+            Ordering::Equal
+        } else {
+            (self.space, self.creator).cmp(&(other.space, other.creator))
         };
         let numbers = |id: &Self| (id.session, id.seq, id.version);
         by_names.then_with(|| numbers(self).cmp(&numbers(other)))

@@ -152,9 +152,10 @@ impl ReadMode {
 
     /// Returns the maximum number of versions in a reply.
     pub fn candidates_max(self) -> usize {
-        match self.reserves_all() {
-            true => RESERVED_AT_ONCE_MAX,
-            false => CANDIDATES_MAX,
+        if self.reserves_all() {
+            RESERVED_AT_ONCE_MAX
+        } else {
+            CANDIDATES_MAX
         }
     }
 

@@ -225,9 +225,10 @@ impl Agreement {
 
     /// Only a proposer that has stopped gets the time for a merge. Often a change replaces a replica that is down.
     fn change_ballot(&mut self, now: Time, values: &mut impl Values) {
-        let first_timeout = match self.stopped.contains(self.proposer()) {
-            true => BALLOT_TIMEOUT.max(values.merge_time()),
-            false => BALLOT_TIMEOUT,
+        let first_timeout = if self.stopped.contains(self.proposer()) {
+            BALLOT_TIMEOUT.max(values.merge_time())
+        } else {
+            BALLOT_TIMEOUT
         };
         let (size, timeout) = (self.size(), first_timeout.times(1 << self.doublings()));
         let proposed = self.proposed_by(self.proposer());

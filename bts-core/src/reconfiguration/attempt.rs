@@ -130,9 +130,10 @@ impl Attempt {
 
     /// Returns the most likely reason why the stop has not led to a successor.
     pub(super) fn obstacle(&self) -> Obstacle {
-        self.given_up.unwrap_or(match self.was_too_large {
-            true => Obstacle::TooLarge,
-            false => Obstacle::OutOfTime,
+        self.given_up.unwrap_or(if self.was_too_large {
+            Obstacle::TooLarge
+        } else {
+            Obstacle::OutOfTime
         })
     }
 

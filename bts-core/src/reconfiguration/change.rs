@@ -210,9 +210,10 @@ impl SignedChange {
     pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
         let given = self.operators(ending)?.len();
         let needed = ending.configuration().policy().approvals_needed();
-        match given >= needed {
-            true => Ok(()),
-            false => Err(InvalidChange::TooFewApprovals { given, needed }),
+        if given >= needed {
+            Ok(())
+        } else {
+            Err(InvalidChange::TooFewApprovals { given, needed })
         }
     }
 }
@@ -351,8 +352,9 @@ fn verify_votes(
     hash: TakeHash,
 ) -> Result<(), InvalidChange> {
     let votes = Verifier::new(Arc::new(of_stop)).decision_certificate(votes.clone())?;
-    match votes.statement().hash == hash {
-        true => Ok(()),
-        false => Err(InvalidChange::WrongVotes),
+    if votes.statement().hash == hash {
+        Ok(())
+    } else {
+        Err(InvalidChange::WrongVotes)
     }
 }

@@ -87,9 +87,10 @@ impl PartLength {
     pub fn adapt(&mut self, length: usize, took: Span) {
         let fitting = length as u64 * PART_TIME.as_micros() / took.as_micros().max(1);
         // A short part mostly measures the round trip.
-        let next = match took < PART_TIME {
-            true => fitting.max(self.0),
-            false => fitting,
+        let next = if took < PART_TIME {
+            fitting.max(self.0)
+        } else {
+            fitting
         };
         self.0 = next.clamp(PART_BYTES_MIN, PART_BYTES_MAX);
     }
@@ -112,10 +113,12 @@ impl Download {
             return DownloadProgress::Failed;
         }
         self.bytes.extend_from_slice(part);
-        match self.offset() < self.file.length {
-            true => DownloadProgress::Incomplete(self),
-            false if FileId::of(&self.bytes) == self.file => DownloadProgress::Complete(self.bytes),
-            false => DownloadProgress::Failed,
+        if self.offset() < self.file.length {
+            DownloadProgress::Incomplete(self)
+        } else if FileId::of(&self.bytes) == self.file {
+            DownloadProgress::Complete(self.bytes)
+        } else {
+            DownloadProgress::Failed
         }
     }
 }

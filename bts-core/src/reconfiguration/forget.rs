@@ -78,9 +78,10 @@ impl MergedState {
             let name = Some(CreatorSession::of(id).0);
             let is_deleted = self.last_take(id).is_some_and(|take| take.deletes_key());
             let is_old = self.takes_of(id).all(|take| next.is_old(take.generation));
-            match is_deleted && is_old && name != kept_name {
-                true => forgotten.push(id.clone()),
-                false => kept_name = name,
+            if is_deleted && is_old && name != kept_name {
+                forgotten.push(id.clone())
+            } else {
+                kept_name = name;
             }
         }
         for id in forgotten {
@@ -115,9 +116,10 @@ impl MergedState {
             needed.insert(id);
         }
         for (session, ranges) in removed.into_ranges() {
-            let oldest = match session.space.holds_keys() {
-                true => 0,
-                false => next.first_recent_seq().0,
+            let oldest = if session.space.holds_keys() {
+                0
+            } else {
+                next.first_recent_seq().0
             };
             for (first, last) in ranges {
                 needed.insert_range(&session, first.max(oldest), last);

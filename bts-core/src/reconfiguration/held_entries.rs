@@ -186,10 +186,11 @@ fn compare(trusting: &Verifier, one: &Item, other: &Item) -> Ordering {
         let known = &item.chunk.items[item.index].2;
         *known.get_or_init(|| Some(item.decode(trusting)?.leaf()))
     };
-    one.id()
-        .cmp(other.id())
-        .then_with(|| match one.is_same(other) {
-            true => Ordering::Equal,
-            false => hash(one).cmp(&hash(other)),
-        })
+    one.id().cmp(other.id()).then_with(|| {
+        if one.is_same(other) {
+            Ordering::Equal
+        } else {
+            hash(one).cmp(&hash(other))
+        }
+    })
 }

@@ -190,9 +190,10 @@ impl Merge<'_> {
                 let (author, attributes) = (entry.signer(), entry.attributes.as_ref());
                 drops.iter().any(|it| it.contains(id, &author, attributes))
             });
-            match is_dropped {
-                true => removed.insert(id),
-                false => written.copy_entry(item.bytes(), item.source()),
+            if is_dropped {
+                removed.insert(id)
+            } else {
+                written.copy_entry(item.bytes(), item.source())
             }
         }
         self.merged.written = written.into_manifest();

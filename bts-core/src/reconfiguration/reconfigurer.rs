@@ -178,9 +178,10 @@ impl Reconfigurer {
                 last.is_none_or(|it| it.change().is_some())
             }
         };
-        Some(match is_change {
-            true => PauseCause::Change,
-            false => PauseCause::Renewal,
+        Some(if is_change {
+            PauseCause::Change
+        } else {
+            PauseCause::Renewal
         })
     }
 

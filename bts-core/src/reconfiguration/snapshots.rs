@@ -122,9 +122,10 @@ impl Snapshots {
             }
         }
         for (replica, is_well_formed) in arrived {
-            match is_well_formed {
-                true => self.admit(),
-                false => self.discard(replica),
+            if is_well_formed {
+                self.admit()
+            } else {
+                self.discard(replica)
             }
         }
     }

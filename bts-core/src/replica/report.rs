@@ -118,16 +118,15 @@ pub(super) fn spaces(ctx: &Context, client: &PublicKey, after: Option<&SpaceName
     let is_operator = policy.operators.contains(client);
     // Either way, the replica skips only spaces that the policy names. So clients cannot make a page expensive.
     let names: Box<dyn Iterator<Item = SpaceName>> =
-        match is_operator || policy.others.read.includes(client) {
-            true => Box::new(accounts.spaces_after(after).cloned()),
-            false => {
-                let named = policy
-                    .spaces
-                    .keys()
-                    .flat_map(|it| [it.clone(), it.keys(), it.files()]);
-                let later: BTreeSet<_> = named.filter(|it| Some(it) > after).collect();
-                Box::new(later.into_iter())
-            }
+        if is_operator || policy.others.read.includes(client) {
+            Box::new(accounts.spaces_after(after).cloned())
+        } else {
+            let named = policy
+                .spaces
+                .keys()
+                .flat_map(|it| [it.clone(), it.keys(), it.files()]);
+            let later: BTreeSet<_> = named.filter(|it| Some(it) > after).collect();
+            Box::new(later.into_iter())
         };
     let mut usages = names.filter_map(|name| {
         let mut usage = accounts.usage_of(&name, (!is_operator).then_some(*client))?;

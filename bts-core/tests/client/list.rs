@@ -163,15 +163,12 @@ fn list_contested_entry_is_decided_before_the_listing_ends() {
         harness.assert_pending();
         let asked = harness.write_backs();
         assert_eq!(asked.len(), 4);
-        match is_taken {
-            true => {
-                harness.replies(0..2, asked[0].1, &removed(&entry));
-                assert!(listed(harness.outcome()).is_empty());
-            }
-            false => {
-                harness.replies(0..3, asked[0].1, &ReplyBody::Ack);
-                assert_eq!(listed(harness.outcome()), [entry.id]);
-            }
+        if is_taken {
+            harness.replies(0..2, asked[0].1, &removed(&entry));
+            assert!(listed(harness.outcome()).is_empty());
+        } else {
+            harness.replies(0..3, asked[0].1, &ReplyBody::Ack);
+            assert_eq!(listed(harness.outcome()), [entry.id]);
         }
     }
 }

@@ -34,9 +34,10 @@ fn ranks_r47_one_replica_cannot_change_the_order() {
         harness.reply(0, read, found(vec![in_full(&entries[1])]));
         harness.replies(1..3, read, &both);
         assert!(harness.takes().is_empty());
-        match is_late {
-            false => harness.reply(3, read, both),
-            true => harness.pass_ms(100),
+        if is_late {
+            harness.pass_ms(100)
+        } else {
+            harness.reply(3, read, both)
         }
         assert_eq!(
             harness.take_request().1.id,

@@ -72,9 +72,10 @@ impl Harness {
         let (one, other) = (self.entry(1), self.entry(2));
         self.replies(from, request, &found(vec![in_full(&one), in_full(&other)]));
         let (request, take, _) = self.take_request();
-        match take.id == one.id {
-            true => (request, one, other),
-            false => (request, other, one),
+        if take.id == one.id {
+            (request, one, other)
+        } else {
+            (request, other, one)
         }
     }
 

@@ -45,13 +45,12 @@ fn random_run(seed: u64) -> (World, Client, Vec<Target>) {
                     let vote = vote_request(&client.take(&target, 500));
                     world.send(&client, 0, vote);
                 }
-                match is_swap {
-                    true => {
-                        let (_, replacement) = world.swap(who, &at, &target, number);
-                        present.push(replacement.clone());
-                        all.push(replacement);
-                    }
-                    false => drop(world.take(who, &at, &target, number)),
+                if is_swap {
+                    let (_, replacement) = world.swap(who, &at, &target, number);
+                    present.push(replacement.clone());
+                    all.push(replacement);
+                } else {
+                    drop(world.take(who, &at, &target, number))
                 }
                 number += 1;
             }

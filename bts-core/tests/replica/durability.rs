@@ -32,9 +32,10 @@ fn deferred(world: &mut World, client: &Client, body: ClientBody) -> ReplyBody {
 fn durability_a9_acknowledgement_waits() {
     for is_write_back in [false, true] {
         let (mut world, client, _) = with_slow_disk();
-        let body = match is_write_back {
-            false => client.out_task(2),
-            true => world.target(client.entry(2, task(2))).write_back(),
+        let body = if is_write_back {
+            world.target(client.entry(2, task(2))).write_back()
+        } else {
+            client.out_task(2)
         };
         assert_eq!(deferred(&mut world, &client, body), ReplyBody::Ack);
     }

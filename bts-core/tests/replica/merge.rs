@@ -72,9 +72,12 @@ pub(crate) fn with_faulty(
     faulty: u16,
     lie: &[Record],
 ) -> Result<Merged, MergeError> {
-    merged(world, lost, |i| match i == faulty {
-        true => lie.to_vec(),
-        false => world.records(i),
+    merged(world, lost, |i| {
+        if i == faulty {
+            lie.to_vec()
+        } else {
+            world.records(i)
+        }
     })
 }
 

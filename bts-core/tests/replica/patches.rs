@@ -78,14 +78,13 @@ fn patch_r810_replaces_an_entry_and_a_replacement_in_the_name_of_the_author() {
     for is_swapped in [false, true] {
         let (mut world, creator) = World::with_client(&ALL);
         let (swapper, new) = (world.client(2), patched_task(after(500, None), None));
-        let (author, target) = match is_swapped {
-            false => (&creator, write(&mut world, &creator, new.clone())),
-            true => {
-                let first = world.out(&creator, 1, task(0), &ALL);
-                let swap = swapper.take_or_swap(&first, 1, Some(new.clone()));
-                let decision = world.decide_take(&ALL, &swap);
-                (&swapper, world.replacement_of(&decision))
-            }
+        let (author, target) = if is_swapped {
+            let first = world.out(&creator, 1, task(0), &ALL);
+            let swap = swapper.take_or_swap(&first, 1, Some(new.clone()));
+            let decision = world.decide_take(&ALL, &swap);
+            (&swapper, world.replacement_of(&decision))
+        } else {
+            (&creator, write(&mut world, &creator, new.clone()))
         };
         world.pass_ms(499);
         assert!(successor(&world, &target).is_none());

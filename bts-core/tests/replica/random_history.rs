@@ -164,9 +164,10 @@ impl RandomHistory {
         };
         let connects = self.rng.below(2) == 0;
         for i in self.rng.replicas(4) {
-            let input = match connects {
-                true => Input::ClientConnected(client),
-                false => Input::ClientDisconnected(client),
+            let input = if connects {
+                Input::ClientConnected(client)
+            } else {
+                Input::ClientDisconnected(client)
             };
             self.world.step(i, input);
         }

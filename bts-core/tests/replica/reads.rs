@@ -208,9 +208,10 @@ fn reads_c4_undecided_swap_delays_empty() {
             nothing_yet.is_empty() && check.is_none(),
             "a blocked read is answered at once, without an absence check"
         );
-        let decision = match swap_wins {
-            true => world.decision(&swap),
-            false => world.decision(&client.take(&target, 2)),
+        let decision = if swap_wins {
+            world.decision(&swap)
+        } else {
+            world.decision(&client.take(&target, 2))
         };
         world.decide(&[0], &decision);
         match (swap_wins, world.answer(0, &client, request)) {

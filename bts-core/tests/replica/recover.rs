@@ -53,9 +53,10 @@ fn recover_split_votes_end_in_one_decision() {
     let winner = assert_agreement(&world, &target);
     let lost = ReplyBody::Removed { id: target.id };
     for (client, take) in [(&one, &takes[0]), (&two, &takes[1])] {
-        let outcome = match winner == world.hash(take) {
-            true => &ReplyBody::Won,
-            false => &lost,
+        let outcome = if winner == world.hash(take) {
+            &ReplyBody::Won
+        } else {
+            &lost
         };
         let replies = world.replies.iter();
         let replies = replies.filter(|(_, to, _, body)| *to == client.at && body == outcome);

@@ -254,9 +254,10 @@ fn votes_r43_winner_is_told_when_it_repeats_its_take() {
             world.send_as(&client, 0, request, vote_request(&take));
         }
         world.votes(&[1, 2, 3], 0, VoteKind::First, 0, &take);
-        let last = match asks_again {
-            true => ReplyBody::Won,
-            false => ReplyBody::Voted,
+        let last = if asks_again {
+            ReplyBody::Won
+        } else {
+            ReplyBody::Voted
         };
         assert_eq!(world.answer(0, &client, request), Some(last));
     }
@@ -270,10 +271,7 @@ fn votes_r54_q_first_votes_cause_a_commit_vote_if_f_cannot_be_reached() {
         let (mut world, client, target) = World::with_entry(&[0]);
         let competitor = world.client(2);
         let take = client.take(&target, 1);
-        let voters: &[u16] = match has_competitor {
-            true => &[1, 2, 3],
-            false => &[1, 2],
-        };
+        let voters: &[u16] = if has_competitor { &[1, 2, 3] } else { &[1, 2] };
         if has_competitor {
             world.ask_vote(&competitor, 0, &competitor.take(&target, 1));
         }

@@ -312,9 +312,10 @@ where
         let size = self.shared.configuration().size();
         let (n, quorum) = (size.replicas(), size.quorum());
         let connected = self.peers.len() + 1;
-        let state = match connected >= quorum {
-            true => "a quorum",
-            false => "no quorum",
+        let state = if connected >= quorum {
+            "a quorum"
+        } else {
+            "no quorum"
         };
         let why = format!(
             "{connected} of {n} replicas are connected, including this one: {state} (q = {quorum})"

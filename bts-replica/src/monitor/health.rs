@@ -46,9 +46,10 @@ pub(crate) fn health(settings: &Path) -> Result<String, HealthError> {
     let http = http.ok_or_else(|| HealthError::NoHttp(settings.to_owned()))?;
     let mut address = address(&file, &http)?;
     if address.ip().is_unspecified() {
-        address.set_ip(match address.is_ipv4() {
-            true => Ipv4Addr::LOCALHOST.into(),
-            false => Ipv6Addr::LOCALHOST.into(),
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
         });
     }
     match ask(address) {

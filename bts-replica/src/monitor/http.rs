@@ -112,9 +112,10 @@ fn routes(monitor: &Monitor) -> Router {
         get(move || async move {
             let status = monitor.status();
             let (state, warnings) = monitor.health(&status, false);
-            let code = match passes(state) {
-                true => StatusCode::OK,
-                false => StatusCode::SERVICE_UNAVAILABLE,
+            let code = if passes(state) {
+                StatusCode::OK
+            } else {
+                StatusCode::SERVICE_UNAVAILABLE
             };
             let (name, meaning) = state.describe(status.name());
             let files = status.describe_files().unwrap_or_default();

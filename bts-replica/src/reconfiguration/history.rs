@@ -74,11 +74,12 @@ impl History {
                 "the restored data is incomplete, so copy or restore it again: {damage}"
             )));
         }
-        match stored.newest_store > history.store_number() {
-            true => Err(wrong(
+        if stored.newest_store > history.store_number() {
+            Err(wrong(
                 "the data is newer than the cluster file: use the newest cluster file",
-            )),
-            false => Ok(history),
+            ))
+        } else {
+            Ok(history)
         }
     }
 

@@ -116,9 +116,10 @@ impl Reconfiguration {
 
 impl ReconfigurerThread {
     fn run(mut self, inputs: &Inputs) -> Result<(), Shutdown> {
-        match self.machine.is_serving() {
-            true => self.instruct(Instruction::Serve)?,
-            false => self.log_waiting(),
+        if self.machine.is_serving() {
+            self.instruct(Instruction::Serve)?
+        } else {
+            self.log_waiting()
         }
         loop {
             let wait = self
@@ -338,9 +339,10 @@ impl ReconfigurerThread {
         let (sender, stopped) = oneshot::channel();
         self.instruct(Instruction::Stop(sender))?;
         let _ = stopped.blocking_recv();
-        match self.instructions.is_closed() {
-            true => Err(Shutdown),
-            false => Ok(()),
+        if self.instructions.is_closed() {
+            Err(Shutdown)
+        } else {
+            Ok(())
         }
     }
 

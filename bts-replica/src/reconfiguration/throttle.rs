@@ -41,9 +41,10 @@ impl Throttle {
         link.reader.set_frame_bytes_max(SIGNED_CHANGE_BYTES_MAX);
         while let Ok(Ok(Some(frame))) = timeout(IDLE_TIMEOUT, link.reader.next()).await {
             let _own = own.lock().await;
-            let _shared = match is_trusted() {
-                true => None,
-                false => Some(self.of_others.lock().await),
+            let _shared = if is_trusted() {
+                None
+            } else {
+                Some(self.of_others.lock().await)
             };
             let began = Instant::now();
             let asked = codec::decode_client(&frame).map(&ask);

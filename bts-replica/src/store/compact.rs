@@ -226,9 +226,10 @@ impl Output {
         let written = self.blob.write(self.end, &pending);
         written.map_err(wal_dir.error(file, "write"))?;
         self.end += pending.len() as u64;
-        match self.end - self.synced >= SYNC_BYTES {
-            true => self.sync(wal_dir, state),
-            false => Ok(()),
+        if self.end - self.synced >= SYNC_BYTES {
+            self.sync(wal_dir, state)
+        } else {
+            Ok(())
         }
     }
 

@@ -121,17 +121,19 @@ impl DiskSpace {
         // The disk may have been full at the start.
         self.total = self.total.max(self.free.saturating_add(state.bytes()));
         let headroom = self.headroom();
-        let margin = match self.is_low {
-            true => headroom / MARGIN_FRACTION,
-            false => 0,
+        let margin = if self.is_low {
+            headroom / MARGIN_FRACTION
+        } else {
+            0
         };
         self.is_low = !has_ballast || self.free < headroom + margin;
-        Ok(match self.is_low {
-            true => DiskState::Low(format!(
+        Ok(if self.is_low {
+            DiskState::Low(format!(
                 "the store is full except for the last {} MiB, which are reserved for taking tuples",
                 headroom >> 20
-            )),
-            false => DiskState::Normal,
+            ))
+        } else {
+            DiskState::Normal
         })
     }
 }

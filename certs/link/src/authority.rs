@@ -184,15 +184,16 @@ fn explain(
 fn explain_issuer(title: &str, last: &X509Certificate<'_>, policy: &Policy) -> String {
     let required = Vec::from_iter(policy.authorities.iter().map(|der| subject_of(der)));
     let required = required.join(" or ");
-    match last.issuer() == last.subject() {
-        true => format!(
+    if last.issuer() == last.subject() {
+        format!(
             "{title} is self-signed, but the cluster requires one from {required}: have the signing request (.csr) signed there"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "{title} is from {}, but the cluster requires {required}: append the intermediate certificates to its file, or get one \
              from that authority",
             shown(last.issuer())
-        ),
+        )
     }
 }
 

@@ -237,9 +237,10 @@ impl Connection {
     /// The window grows only while it holds requests back.
     fn adapt_window(&self, delay: Duration) {
         let window = self.state.window.load(Ordering::Relaxed);
-        let next = match delay > DELAY_MAX {
-            true => window - 1,
-            false => window + usize::from(!self.exchanges.is_empty()),
+        let next = if delay > DELAY_MAX {
+            window - 1
+        } else {
+            window + usize::from(!self.exchanges.is_empty())
         };
         let next = next.clamp(1, WINDOW_MAX);
         self.state.window.store(next, Ordering::Relaxed);

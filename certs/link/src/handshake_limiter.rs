@@ -149,9 +149,10 @@ impl State {
         if *slots == 1 && !self.per_network.contains_key(&own_network) {
             return self.handshakes.keys().next().copied();
         }
-        let network = match *slots > count(&self.per_network, own_network) + 1 {
-            true => *busiest,
-            false => own_network,
+        let network = if *slots > count(&self.per_network, own_network) + 1 {
+            *busiest
+        } else {
+            own_network
         };
         let addresses = self.per_address.iter();
         let addresses = addresses.filter(|(address, _)| network_of(**address) == network);

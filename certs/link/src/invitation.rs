@@ -140,9 +140,10 @@ impl FromStr for Invitation {
         let hash = BASE32_DNSSEC.decode(hash.as_bytes()).unwrap_or_default();
         let hash = hash.try_into().map_err(|_| InvitationError::Damaged)?;
         let addresses = Vec::from_iter(addresses.split(',').map(String::from));
-        match addresses.iter().all(|it| check_address(it).is_ok()) {
-            true => Ok(Self { hash, addresses }),
-            false => Err(InvitationError::Damaged),
+        if addresses.iter().all(|it| check_address(it).is_ok()) {
+            Ok(Self { hash, addresses })
+        } else {
+            Err(InvitationError::Damaged)
         }
     }
 }

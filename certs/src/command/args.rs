@@ -71,9 +71,10 @@ impl ClusterArgs {
             replicas: self.replicas,
             clients,
             faults: self.faults.unwrap_or(faults_max),
-            addresses: match self.addresses.is_empty() {
-                true => local.collect(),
-                false => self.addresses.clone(),
+            addresses: if self.addresses.is_empty() {
+                local.collect()
+            } else {
+                self.addresses.clone()
             },
             operators: self.operators.clone(),
             in_memory: false,
@@ -81,9 +82,10 @@ impl ClusterArgs {
     }
 
     pub(crate) fn existing(&self) -> Existing {
-        match self.force {
-            true => Existing::Replace,
-            false => Existing::Keep,
+        if self.force {
+            Existing::Replace
+        } else {
+            Existing::Keep
         }
     }
 }

@@ -28,9 +28,10 @@ async fn take_turns(target: Target) -> Result {
         workers.spawn(async move {
             let lock = mutex.lock().await?;
             let token = lock.token().expect("a mutex has a fencing token");
-            match resource.fetch_max(token, Ordering::SeqCst) < token {
-                true => println!("worker {worker} holds the lock, token {token}"),
-                false => println!("the resource refuses worker {worker}: token {token} is stale"),
+            if resource.fetch_max(token, Ordering::SeqCst) < token {
+                println!("worker {worker} holds the lock, token {token}")
+            } else {
+                println!("the resource refuses worker {worker}: token {token} is stale")
             }
             lock.release().await
         });

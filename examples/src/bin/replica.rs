@@ -39,9 +39,10 @@ fn run(arguments: &Arguments) -> Result {
             Ok(collusion.corrupt(replica(start)?))
         })?);
     }
-    match arguments.lie {
-        true => serve(settings, |start| replica(start).map(Liar::new))?,
-        false => serve(settings, replica)?,
+    if arguments.lie {
+        serve(settings, |start| replica(start).map(Liar::new))?
+    } else {
+        serve(settings, replica)?
     }
     Ok(())
 }

@@ -146,9 +146,10 @@ impl ChangeLiar {
         let mut shown = None;
         match reply {
             ChangeReply::Part { bytes, .. } if self.tells(Lie::Garble) => {
-                match self.rng.chance(500) {
-                    true => drop(bytes.pop()),
-                    false => bytes.reverse(),
+                if self.rng.chance(500) {
+                    drop(bytes.pop())
+                } else {
+                    bytes.reverse()
                 }
             }
             ChangeReply::Stopped(Some(status)) => {

@@ -64,9 +64,12 @@ impl CostlyClient {
     /// arrives.
     fn look_for_nothing(&mut self) -> ClientBody {
         let mut template = vec![Pattern::Exact("nobody's".into())];
-        template.resize_with(self.fields, || match self.rng.chance(500) {
-            true => Pattern::Typed(FieldType::Uint),
-            false => Pattern::Any,
+        template.resize_with(self.fields, || {
+            if self.rng.chance(500) {
+                Pattern::Typed(FieldType::Uint)
+            } else {
+                Pattern::Any
+            }
         });
         self.read(Template::new(template), ReadMode::Rdp)
     }

@@ -165,9 +165,10 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if !context.rng.chance(200) {
         return Vec::new();
     }
-    let forged = match context.rng.chance(500) {
-        true => forged_decision(context).map(PeerMessage::Decide),
-        false => context.known_peer_message(|message| matches!(message, PeerMessage::Votes(_))),
+    let forged = if context.rng.chance(500) {
+        forged_decision(context).map(PeerMessage::Decide)
+    } else {
+        context.known_peer_message(|message| matches!(message, PeerMessage::Votes(_)))
     };
     let forged = forged.map(|message| Outgoing::Peer(to, message));
     forged.into_iter().collect()
@@ -176,9 +177,10 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
 fn forged_decision(context: &mut LiarContext) -> Option<Decision> {
     let (_, take) = context.adversaries.some_take(&mut context.rng, None)?;
     let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
-    let kind = match context.rng.chance(500) {
-        true => VoteKind::First,
-        false => VoteKind::Commit,
+    let kind = if context.rng.chance(500) {
+        VoteKind::First
+    } else {
+        VoteKind::Commit
     };
     let fast = context.adversaries.configuration().size().fast_quorum();
     let certificate = context
@@ -331,9 +333,10 @@ fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
 
 /// Sends a peer one message [`FLOOD`] times: an old message, or a batch of votes for entries that nobody wrote.
 fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
-    let statement = match context.rng.chance(800) {
-        true => context.known_peer_message(|_| true),
-        false => vote_for_unknown(context),
+    let statement = if context.rng.chance(800) {
+        context.known_peer_message(|_| true)
+    } else {
+        vote_for_unknown(context)
     };
     let statement = context.some_peer().zip(statement);
     let statement = statement.map(|(to, message)| Outgoing::Peer(to, message));

@@ -101,9 +101,10 @@ impl StoppedWals {
             let entry = forge.entry(forge.id(&trusted(), 1), tuple("forbidden".into(), 1, 2));
             records.push(Record::Entry(entry, None));
         }
-        match rng.chance(100) {
-            true => write_snapshot(records, files),
-            false => files.snapshot_of_records(ending, records),
+        if rng.chance(100) {
+            write_snapshot(records, files)
+        } else {
+            files.snapshot_of_records(ending, records)
         }
     }
 

@@ -43,9 +43,10 @@ pub fn check(history: &[Operation]) -> Verdict {
             violation @ Verdict::Violation(_) => return violation,
         }
     }
-    match undecided {
-        true => Verdict::Undecided,
-        false => Verdict::Linearizable,
+    if undecided {
+        Verdict::Undecided
+    } else {
+        Verdict::Linearizable
     }
 }
 

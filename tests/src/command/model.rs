@@ -42,14 +42,20 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: Arguments) -> ExitCode {
     let (replicas, faults) = (arguments.bounds.replicas, arguments.bounds.faults);
-    let is_as_wanted = match arguments.broken {
-        true if arguments.swap => broken_swaps(&arguments),
-        false if arguments.swap => swaps(arguments.bounds.states_max),
-        _ if arguments.gc => gc(&arguments),
-        _ if arguments.keys => keys(&arguments),
-        _ if arguments.merge => !finds(&MergeBounds { replicas, faults }, merge::run),
-        _ if arguments.votes => voting(arguments.bounds.states_max),
-        _ => !finds(&arguments.bounds, instance::run),
+    let is_as_wanted = if arguments.swap && arguments.broken {
+        broken_swaps(&arguments)
+    } else if arguments.swap {
+        swaps(arguments.bounds.states_max)
+    } else if arguments.gc {
+        gc(&arguments)
+    } else if arguments.keys {
+        keys(&arguments)
+    } else if arguments.merge {
+        !finds(&MergeBounds { replicas, faults }, merge::run)
+    } else if arguments.votes {
+        voting(arguments.bounds.states_max)
+    } else {
+        !finds(&arguments.bounds, instance::run)
     };
     exit_code(is_as_wanted)
 }
@@ -179,18 +185,17 @@ fn keys(arguments: &Arguments) -> bool {
 /// Checks garbage collection with the usual bounds. With broken rules, checks that the search finds each of them twice: as a
 /// forbidden step, and by its consequences.
 fn gc(arguments: &Arguments) -> bool {
-    let bounds: Vec<_> = match arguments.broken {
-        false => GcBounds::usual().collect(),
-        true => {
-            let broken_rules = BrokenGcRule::value_variants().iter();
-            let bounds = broken_rules.flat_map(|broken| {
-                [true, false].map(|strict| GcBounds {
-                    strict,
-                    ..GcBounds::breaking(*broken)
-                })
-            });
-            bounds.collect()
-        }
+    let bounds: Vec<_> = if arguments.broken {
+        let broken_rules = BrokenGcRule::value_variants().iter();
+        let bounds = broken_rules.flat_map(|broken| {
+            [true, false].map(|strict| GcBounds {
+                strict,
+                ..GcBounds::breaking(*broken)
+            })
+        });
+        bounds.collect()
+    } else {
+        GcBounds::usual().collect()
     };
     let mut is_as_wanted = true;
     for bounds in bounds {

@@ -141,9 +141,10 @@ impl Colluder {
             .iter()
             .filter(|(_, _, tuple)| template.matches(tuple));
         let named = matching.map(|(id, hash, _)| uncontested(id.clone(), *hash, None));
-        match self.is_empty.load(Ordering::Relaxed) {
-            true => found(Vec::new()),
-            false => found(named.take(1).collect()),
+        if self.is_empty.load(Ordering::Relaxed) {
+            found(Vec::new())
+        } else {
+            found(named.take(1).collect())
         }
     }
 }

@@ -427,9 +427,12 @@ fn a2_only_one_take_of_two_contents_wins() {
             attacker.write(&mut c, &entry, &[0, 1, 2, 3]);
         }
         c.run_ms(20);
-        let take = |words| match swaps {
-            true => swap(template(words), false, tuple("put 1")),
-            false => take(template(words), false),
+        let take = |words| {
+            if swaps {
+                swap(template(words), false, tuple("put 1"))
+            } else {
+                take(template(words), false)
+            }
         };
         let handles = [
             c.start(one, take("left *")),

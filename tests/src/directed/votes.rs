@@ -80,9 +80,12 @@ fn won_by_few() {
         let held = s.c.world.held(takes).to_vec();
         s.c.world.discard(takes);
         let [one, other] = clients.map(Node::Client);
-        let wanted = held.into_iter().filter(|f| match f.to == replica(2) {
-            true => f.from == other,
-            false => f.from == one,
+        let wanted = held.into_iter().filter(|f| {
+            if f.to == replica(2) {
+                f.from == other
+            } else {
+                f.from == one
+            }
         });
         wanted.for_each(|envelope| s.c.world.send(envelope));
         s.advance_ms(20);

@@ -61,13 +61,15 @@ impl Faulty {
 
     /// Returns a reply to this request. Sometimes the reply does not fit the request.
     pub(super) fn reply(&self, asked: &ClientRequest, rng: &mut Rng) -> Reply {
-        let request = match rng.once_in(16) {
-            false => asked.request,
-            true => RequestId(rng.below(16)),
+        let request = if rng.once_in(16) {
+            RequestId(rng.below(16))
+        } else {
+            asked.request
         };
-        let body = match rng.once_in(2) {
-            false => self.random(rng).reply_to(&asked.body),
-            true => self.random(rng).reply(),
+        let body = if rng.once_in(2) {
+            self.random(rng).reply()
+        } else {
+            self.random(rng).reply_to(&asked.body)
         };
         let body = body.expect(HAS_KEYS);
         Reply { request, body }

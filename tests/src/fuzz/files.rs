@@ -79,9 +79,10 @@ pub fn settings(bytes: &[u8]) {
             return;
         };
         let file = TomlFile::given(path, said);
-        let told = match is_client {
-            true => Config::parse(&file).err().map(|error| error.to_string()),
-            false => Settings::parse(&file).err().map(|error| error.to_string()),
+        let told = if is_client {
+            Config::parse(&file).err().map(|error| error.to_string())
+        } else {
+            Settings::parse(&file).err().map(|error| error.to_string())
         };
         assert!(told.is_none_or(|told| !told.is_empty()));
     });

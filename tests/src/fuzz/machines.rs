@@ -209,9 +209,12 @@ impl ClientHost {
             _ => {
                 let handles: Vec<_> = self.open.iter().copied().collect();
                 let handle = rng.pick(&handles).copied();
-                handle.map_or(client::Input::Tick, |handle| match rng.once_in(4) {
-                    false => client::Input::Cancel(handle),
-                    true => client::Input::Consumed(handle, rng.index(4)),
+                handle.map_or(client::Input::Tick, |handle| {
+                    if rng.once_in(4) {
+                        client::Input::Consumed(handle, rng.index(4))
+                    } else {
+                        client::Input::Cancel(handle)
+                    }
                 })
             }
         }

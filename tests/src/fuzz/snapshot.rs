@@ -44,9 +44,12 @@ thread_local! {
 pub fn snapshot(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let all_are_faulty = rng.once_in(4);
-    FIXTURES.with(|fixtures| match all_are_faulty {
-        false => fixtures[0].one_lies(&mut rng),
-        true => fixtures[1].all_lie(&mut rng),
+    FIXTURES.with(|fixtures| {
+        if all_are_faulty {
+            fixtures[1].all_lie(&mut rng)
+        } else {
+            fixtures[0].one_lies(&mut rng)
+        }
     });
 }
 
@@ -120,9 +123,10 @@ impl Fixture {
             };
             records.extend(codec::decode_peer::<Record>(&record));
         }
-        let snapshot = match rng.once_in(4) {
-            true => write_snapshot(records, files),
-            false => files.snapshot_of_records(&self.configuration, records),
+        let snapshot = if rng.once_in(4) {
+            write_snapshot(records, files)
+        } else {
+            files.snapshot_of_records(&self.configuration, records)
         };
         let mut archive =
             ArchiveWriter::after(Manifest::read(snapshot, files).expect("stored"), files);

@@ -67,9 +67,10 @@ impl Rng {
 
     /// Returns a number from `low` to `high` with a probability of `per_mille` in 1000, and otherwise 0.
     pub fn sometimes(&mut self, per_mille: u64, low: u64, high: u64) -> u64 {
-        match self.chance(per_mille) {
-            true => self.between(low, high),
-            false => 0,
+        if self.chance(per_mille) {
+            self.between(low, high)
+        } else {
+            0
         }
     }
 

@@ -194,9 +194,10 @@ impl Lab {
     /// Awaits a call. While there are faults, sometimes drops it at one of its first awaits, and returns `None`.
     pub(super) async fn sometimes_cancelled<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         let mut rng = self.rng();
-        let mut polls_left = match self.has_faults() && rng.chance(150) {
-            true => rng.between(1, 6),
-            false => u64::MAX,
+        let mut polls_left = if self.has_faults() && rng.chance(150) {
+            rng.between(1, 6)
+        } else {
+            u64::MAX
         };
         let mut call = pin!(call);
         let limited = poll_fn(|context| {
@@ -244,9 +245,10 @@ impl Program {
     pub(super) fn queue_of<T>(&self, space: &Space) -> Tasks<T, String> {
         let queue = space.tasks(ORDINARY);
         let honest = ["alice", "bob"].into_iter().chain(WORKERS);
-        match self.lab.plan.is_trusting {
-            true => queue.trusting(honest.map(|name| self.lab.key_of(name))),
-            false => queue,
+        if self.lab.plan.is_trusting {
+            queue.trusting(honest.map(|name| self.lab.key_of(name)))
+        } else {
+            queue
         }
     }
 }

@@ -94,9 +94,10 @@ async fn hold(program: &Program, holders: &Mutex<Holders>, lock: Lock) -> bool {
     }
     let only_if_free = lab.has_faults() && rng.chance(250);
     let acquiring = async {
-        match only_if_free {
-            true => lock.try_acquire(&space).await,
-            false => lock.acquire(&space).await.map(Some),
+        if only_if_free {
+            lock.try_acquire(&space).await
+        } else {
+            lock.acquire(&space).await.map(Some)
         }
     };
     let Some(Ok(Some(lease))) = lab.sometimes_cancelled(acquiring).await else {

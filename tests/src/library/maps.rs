@@ -35,9 +35,10 @@ pub(super) async fn map(lab: Arc<Lab>) {
         Faults::Sleeps
     };
     let program = move |program: Program| async move {
-        let space = match may_crash {
-            true => program.space.with_lease_ttl(LEASE_TTL),
-            false => program.space.clone(),
+        let space = if may_crash {
+            program.space.with_lease_ttl(LEASE_TTL)
+        } else {
+            program.space.clone()
         };
         let queue = program.queue_in(&space.without_timeout());
         let mapped = if program.lab.rng().chance(400) {
@@ -207,10 +208,13 @@ fn add_inputs(lab: &Lab, is_short: bool) -> Vec<usize> {
     let slow = (is_short && has_spare_slot && rng.chance(500)).then(|| rng.index(count));
     let first = lab.ledger().inputs.len();
     let add = |index| {
-        let behavior = match rng.chance(100) {
-            _ if slow == Some(index) => Behavior::Awaits(first + index..first + count),
-            true => draw_behavior(lab, &mut rng),
-            false => Behavior::Succeeds,
+        let is_drawn = rng.chance(100);
+        let behavior = if slow == Some(index) {
+            Behavior::Awaits(first + index..first + count)
+        } else if is_drawn {
+            draw_behavior(lab, &mut rng)
+        } else {
+            Behavior::Succeeds
         };
         let duration = if is_short {
             Duration::ZERO

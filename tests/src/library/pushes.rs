@@ -93,11 +93,12 @@ async fn compare_drops(program: &Program) {
 pub(super) async fn push(program: &Program, number: usize, options: Push) {
     let lab = &program.lab;
     let mut rng = lab.rng();
-    let space = match rng.chance(150) {
-        true => program
+    let space = if rng.chance(150) {
+        program
             .space
-            .with_timeout(Duration::from_millis(rng.below(400))),
-        false => program.space.clone(),
+            .with_timeout(Duration::from_millis(rng.below(400)))
+    } else {
+        program.space.clone()
     };
     let mut queue = program.queue_in(&space);
     if let Some(keep) = lab.ledger().inputs[number].keep {

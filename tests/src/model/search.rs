@@ -51,10 +51,7 @@ pub(super) trait Model {
 
 /// Returns the violation unless the condition holds.
 pub(super) fn require(holds: bool, otherwise: Violation) -> Result<(), Violation> {
-    match holds {
-        true => Ok(()),
-        false => Err(otherwise),
-    }
+    if holds { Ok(()) } else { Err(otherwise) }
 }
 
 /// The result of a search.

@@ -159,9 +159,10 @@ fn seeds(
     began: Instant,
     simulate: impl Fn(u64) -> Option<String>,
 ) {
-    let count = match findings.is_caught() {
-        true => budget.least_seeds,
-        false => budget.most_seeds,
+    let count = if findings.is_caught() {
+        budget.least_seeds
+    } else {
+        budget.most_seeds
     };
     for seed in budget.from..budget.from + count {
         if began.elapsed() > Duration::from_secs(budget.seconds) {

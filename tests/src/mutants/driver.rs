@@ -226,9 +226,10 @@ fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Resu
 }
 
 fn write_if_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    match fs::read(path).is_ok_and(|old| old == bytes) {
-        true => Ok(()),
-        false => fs::write(path, bytes),
+    if fs::read(path).is_ok_and(|old| old == bytes) {
+        Ok(())
+    } else {
+        fs::write(path, bytes)
     }
 }
 
@@ -247,9 +248,10 @@ fn cargo(target: &Path, what: &str) -> Result<String, Failure> {
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo cannot be run: {error}"))?;
-    match status.success() {
-        true => Ok(String::from_utf8_lossy(&stdout).into_owned()),
-        false => Err(format!("the changed code cannot be built: {status}")),
+    if status.success() {
+        Ok(String::from_utf8_lossy(&stdout).into_owned())
+    } else {
+        Err(format!("the changed code cannot be built: {status}"))
     }
 }
 

@@ -72,9 +72,10 @@ pub fn mutated(
 
 fn switched(number: usize, code: &str, instead: &str) -> String {
     let choice = format!("if crate::mutant::is_broken({number}) {{ {instead} }} else {{ {code} }}");
-    match code.ends_with(';') {
-        true => choice,
-        false => format!("({choice})"),
+    if code.ends_with(';') {
+        choice
+    } else {
+        format!("({choice})")
     }
 }
 

@@ -213,12 +213,11 @@ fn ip(arguments: &str) -> Result<(), String> {
 fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output();
     let output = output.map_err(|error| format!("{command:?}: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => {
-            let result = String::from_utf8_lossy(&output.stderr);
-            Err(format!("{command:?}: {}", result.trim()))
-        }
+    if output.status.success() {
+        Ok(())
+    } else {
+        let result = String::from_utf8_lossy(&output.stderr);
+        Err(format!("{command:?}: {}", result.trim()))
     }
 }
 

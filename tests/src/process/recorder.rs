@@ -234,13 +234,12 @@ fn accept(history: &[Operation], result: &CheckResult) -> Result<CheckedBy, Stri
         let why = result.violations.join("\n");
         return Err(format!("{why}\n{}", keep(history)));
     }
-    Ok(match result.undecided {
-        false => CheckedBy::Exact,
-        true => {
-            let count = history.len();
-            eprintln!("{count} operations, too many for the exact checker, pass the fast one");
-            CheckedBy::Fast
-        }
+    Ok(if result.undecided {
+        let count = history.len();
+        eprintln!("{count} operations, too many for the exact checker, pass the fast one");
+        CheckedBy::Fast
+    } else {
+        CheckedBy::Exact
     })
 }
 

@@ -111,9 +111,10 @@ impl Scenario for Away {
         let fetched = counters.find(|it| it.0 == counters::FETCHED_BY_ANTI_ENTROPY);
         let fetched = fetched.map_or(0, |it| it.1);
         let figures = format!("the replica lacked {lacked} entries, and fetched {fetched}");
-        match (1..=lacked + lacked / 10 + 100).contains(&fetched) {
-            true => Ok(figures),
-            false => Err(figures.into()),
+        if (1..=lacked + lacked / 10 + 100).contains(&fetched) {
+            Ok(figures)
+        } else {
+            Err(figures.into())
         }
     }
 }

@@ -164,9 +164,10 @@ impl Scenario for Mixed {
             samples.len(),
             round.client.cluster().configuration().generation().number,
         );
-        match are_flat(&samples) || self.seconds < JUDGED_SECONDS_MIN {
-            true => Ok(figures),
-            false => Err(format!("memory or disk keeps growing: {figures}").into()),
+        if are_flat(&samples) || self.seconds < JUDGED_SECONDS_MIN {
+            Ok(figures)
+        } else {
+            Err(format!("memory or disk keeps growing: {figures}").into())
         }
     }
 }
@@ -248,9 +249,10 @@ fn start_worker(cluster: &Cluster) -> Result<Process> {
 }
 
 fn expect(is_right: bool) -> Result {
-    match is_right {
-        true => Ok(()),
-        false => Err("the answer is wrong".into()),
+    if is_right {
+        Ok(())
+    } else {
+        Err("the answer is wrong".into())
     }
 }
 

@@ -65,9 +65,10 @@ impl Scenario for Unread {
     async fn check(&mut self, [queue, _]: Self::Round, _: &mut Cluster) -> Result<String> {
         let left = queue.info().await?.count(TaskState::Done);
         let figures = format!("{} tasks, {left} results left", self.tasks);
-        match (1..self.quota * RESULTS_PER_MIB_MAX).contains(&left) {
-            true => Ok(figures),
-            false => Err(figures.into()),
+        if (1..self.quota * RESULTS_PER_MIB_MAX).contains(&left) {
+            Ok(figures)
+        } else {
+            Err(figures.into())
         }
     }
 }

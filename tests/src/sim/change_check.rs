@@ -114,9 +114,10 @@ impl World {
         let has_stopped = status.starts > 0;
         let snapshot = has_stopped.then(|| agreement.snapshots.insert(id, status.snapshot.clone()));
         let earlier = snapshot.flatten();
-        let checked = match earlier.is_none_or(|earlier| earlier == status.snapshot) {
-            true => agreement.on_ballots(id, &status.ballots, current.size()),
-            false => Err("announces two snapshots"),
+        let checked = if earlier.is_none_or(|earlier| earlier == status.snapshot) {
+            agreement.on_ballots(id, &status.ballots, current.size())
+        } else {
+            Err("announces two snapshots")
         };
         if let Err(why) = checked {
             self.violation(format!("the stopped replica {id} {why}"));
@@ -244,10 +245,10 @@ impl World {
         // Simulated light changes only add clients.
         let (next, mut expected) = (&self.configuration, ending.policy().clone());
         expected.clients.extend(&next.policy().clients);
-        match (next.keys(), next.size(), next.policy()) == (ending.keys(), ending.size(), &expected)
-        {
-            true => Ok(()),
-            false => Err("keeps the state, although its change is not light".into()),
+        if (next.keys(), next.size(), next.policy()) == (ending.keys(), ending.size(), &expected) {
+            Ok(())
+        } else {
+            Err("keeps the state, although its change is not light".into())
         }
     }
 

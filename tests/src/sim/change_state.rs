@@ -156,9 +156,10 @@ impl Agreement {
             let may_be_decided = voters.len() + size.faults() >= size.quorum();
             may_be_decided && *ballot < statement.ballot && *hash != statement.hash
         });
-        match contradicts {
-            true => Err("votes against a value that may have been decided"),
-            false => Ok(()),
+        if contradicts {
+            Err("votes against a value that may have been decided")
+        } else {
+            Ok(())
         }
     }
 }

@@ -112,9 +112,10 @@ impl Run {
         }
         let groups = usize::from(!renews && !backs_up) + usize::from(rng.chance(300));
         for group in GROUPS.iter().take(groups) {
-            let change = match rng.chance(300) {
-                true => self.draw_light_change(rng),
-                false => self.draw_change(unreliable, rng),
+            let change = if rng.chance(300) {
+                self.draw_light_change(rng)
+            } else {
+                self.draw_change(unreliable, rng)
             };
             self.world.plan_approvals(*group, &change, unreliable, rng);
         }

@@ -178,9 +178,10 @@ impl Contents {
         if is_expiry && stored.is_some_and(|it| !it.permits(&take)) {
             return Err(format!("logs a forged expiry request: {take:?}"));
         }
-        match is_expiry && !ttl.is_some_and(is_over) {
-            true => Err(format!("lets {} expire before its TTL is over", take.id)),
-            false => Ok(take),
+        if is_expiry && !ttl.is_some_and(is_over) {
+            Err(format!("lets {} expire before its TTL is over", take.id))
+        } else {
+            Ok(take)
         }
     }
 }

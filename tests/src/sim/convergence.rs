@@ -32,9 +32,10 @@ impl Run {
         let mut wanted = self.world.held_by(&ids);
         skip_excess_contents(&mut wanted);
         let mut differences = self.world.differences(&ids, &wanted);
-        let mark = match differences.is_empty() {
-            true => "converged at once",
-            false => "converged later",
+        let mark = if differences.is_empty() {
+            "converged at once"
+        } else {
+            "converged later"
         };
         while !differences.is_empty() && self.world.violations().is_empty() {
             if self.world.now_us() > end_us {

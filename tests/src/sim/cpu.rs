@@ -148,9 +148,10 @@ impl Cpu {
         if !(has_peers && has_clients) {
             self.lead_of_peers_us = 0;
         }
-        match has_peers && self.lead_of_peers_us <= 0 {
-            true => self.peers.pop(),
-            false => self.clients.pop(),
+        if has_peers && self.lead_of_peers_us <= 0 {
+            self.peers.pop()
+        } else {
+            self.clients.pop()
         }
     }
 }

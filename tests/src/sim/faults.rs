@@ -91,9 +91,10 @@ pub(super) fn plan_faults(params: &RunParams, rng: &mut Rng, world: &mut World) 
 fn plan_full_disk(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
     let ids = params.all_or_one(300, &mut rng);
-    let (mark, disk) = match rng.chance(700) {
-        true => ("only the headroom left", DiskState::Low("full".into())),
-        false => ("full disk", DiskState::Full("full".into())),
+    let (mark, disk) = if rng.chance(700) {
+        ("only the headroom left", DiskState::Low("full".into()))
+    } else {
+        ("full disk", DiskState::Full("full".into()))
     };
     world.after(rng.below(params.faults_us), move |world| {
         let tell = |world: &mut World, ids: &[ReplicaId], disk: &DiskState| {
@@ -117,9 +118,10 @@ fn plan_restart(params: &RunParams, rng: &mut Rng, world: &mut World) {
     world.after(rng.below(params.faults_us), move |world| {
         for id in ids {
             let away_us = RESTART_US + rng.below(300_000);
-            match at_a_write {
-                true => world.crash_at_next_write(id, away_us),
-                false => world.crash_for(id, away_us),
+            if at_a_write {
+                world.crash_at_next_write(id, away_us)
+            } else {
+                world.crash_for(id, away_us)
             }
         }
     });

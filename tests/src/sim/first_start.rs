@@ -45,11 +45,12 @@ impl FirstStart {
         };
         for (number, fault) in replica_faults.iter_mut() {
             if rng.chance(500) {
-                let at_us = match rng.chance(500) {
-                    true => starts
+                let at_us = if rng.chance(500) {
+                    starts
                         .get(usize::from(*number))
-                        .map_or(0, |start| start + rng.below(AT_ONCE_US)),
-                    false => soon(*number, rng),
+                        .map_or(0, |start| start + rng.below(AT_ONCE_US))
+                } else {
+                    soon(*number, rng)
                 };
                 *fault = ReplicaFault::LosesDisk(Loss {
                     at_us,

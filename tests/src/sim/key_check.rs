@@ -38,12 +38,13 @@ impl World {
         let (name, value) = key::parse(&new.tuple).ok_or("is not the tuple of a key")?;
         let old = self.version(id).ok_or("skips a version")?;
         ensure(old.hash == take.content, "replaces another content")?;
-        match take.is_expiry() {
-            true => ensure(value.is_none(), "is an expiry with a value")?,
-            false => ensure(
+        if take.is_expiry() {
+            ensure(value.is_none(), "is an expiry with a value")?
+        } else {
+            ensure(
                 takers(&old).is_none_or(|it| it.contains(&take.client)),
                 "ignores the take list",
-            )?,
+            )?
         }
         if !is_in_log(id) {
             return ensure(
@@ -149,9 +150,10 @@ impl World {
             .observer
             .decided()
             .filter(|(it, _)| (id.at(0)..id.clone()).contains(it));
-        let is_floor = match is_in_log(id) {
-            true => id.version() == 0,
-            false => self.changes.check.is_floor(id.version()),
+        let is_floor = if is_in_log(id) {
+            id.version() == 0
+        } else {
+            self.changes.check.is_floor(id.version())
         };
         is_floor
             && earlier

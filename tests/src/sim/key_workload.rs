@@ -166,14 +166,15 @@ impl KeyPlan {
             self.name = self.rng.one_of(NAMES);
         }
         let id = keys::id(self.name, self.index);
-        match self.name != LOG && self.rng.chance(300) {
-            true => Op::Turn {
+        if self.name != LOG && self.rng.chance(300) {
+            Op::Turn {
                 id,
                 keys: 1,
                 template: key::template(self.name),
                 since_us: world.now_us(),
-            },
-            false => Op::Get { id },
+            }
+        } else {
+            Op::Get { id }
         }
     }
 

@@ -244,9 +244,10 @@ impl Run {
             }
             let (before, stolen) = (open.len(), stolen(&self.world));
             for handle in open {
-                match cancelled {
-                    true => self.world.cancel(handle),
-                    false => self.write_match(writer, handle),
+                if cancelled {
+                    self.world.cancel(handle)
+                } else {
+                    self.write_match(writer, handle)
                 }
             }
             self.require(

@@ -42,9 +42,10 @@ impl Batch {
 
     /// Returns the required marks that no run reached. Small batches need not reach any.
     pub fn missing(&self) -> Vec<&'static str> {
-        match self.runs >= COVERAGE_RUNS {
-            true => self.coverage.missing(),
-            false => Vec::new(),
+        if self.runs >= COVERAGE_RUNS {
+            self.coverage.missing()
+        } else {
+            Vec::new()
         }
     }
 

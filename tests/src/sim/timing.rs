@@ -87,9 +87,10 @@ impl Timing {
         let again = self.last_tick_us == now_us;
         self.ticks_at_once = if again { self.ticks_at_once + 1 } else { 0 };
         self.last_tick_us = now_us;
-        match self.ticks_at_once > TICKS_AT_ONCE_MAX {
-            true => Tick::Stuck,
-            false => Tick::Due,
+        if self.ticks_at_once > TICKS_AT_ONCE_MAX {
+            Tick::Stuck
+        } else {
+            Tick::Due
         }
     }
 }

@@ -123,11 +123,14 @@ impl WatchCheck {
                     is_new && self.gaps.is_empty() && now_us < stored_us + REPORTS_WITHIN_US;
                 let is_first = self.delivered.iter().all(|it| it.id != change.id);
                 self.delivered.push(change.clone());
-                match change.is_taken {
-                    true if is_ordered && is_first => Err("delivers a removal before the write"),
-                    true => Ok("watch sees a removal"),
-                    false if is_new => Ok("watch sees a new tuple"),
-                    false => Ok("watch sees an existing tuple"),
+                if change.is_taken && is_ordered && is_first {
+                    Err("delivers a removal before the write")
+                } else if change.is_taken {
+                    Ok("watch sees a removal")
+                } else if is_new {
+                    Ok("watch sees a new tuple")
+                } else {
+                    Ok("watch sees an existing tuple")
                 }
             }
             (WatchEvent::Missed, Some(started_us)) => {
@@ -135,9 +138,10 @@ impl WatchCheck {
                 let gaps = self.gaps.len() + faulty;
                 let is_unconfirmed = self.reported.iter().any(|it| !self.delivered.contains(it));
                 let is_overdue = is_unconfirmed && now_us >= started_us + REPORTS_WITHIN_US;
-                match gaps > self.configuration.size().faults() || (gaps > 0 && is_overdue) {
-                    true => Ok("watch says Missed"),
-                    false => Err("has no cause to warn"),
+                if gaps > self.configuration.size().faults() || (gaps > 0 && is_overdue) {
+                    Ok("watch says Missed")
+                } else {
+                    Err("has no cause to warn")
                 }
             }
         }
@@ -205,9 +209,10 @@ impl WatchCheck {
         // A reconfiguration may drop a tuple that few replicas have stored. Its creator then sends it again.
         let is_rewritable = !change.is_taken && change.id.version() == 0;
         let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
-        match delivered.iter().filter(|it| *it == change).count() < equal.count() {
-            true => Ok(stored_us),
-            false => Err("delivers a change twice"),
+        if delivered.iter().filter(|it| *it == change).count() < equal.count() {
+            Ok(stored_us)
+        } else {
+            Err("delivers a change twice")
         }
     }
 

@@ -138,9 +138,10 @@ impl Workload {
                 space,
                 template,
                 wait,
-                with: match drawn - read - list < swap {
-                    true => self.swap(rng, number),
-                    false => TakeCallback::any(),
+                with: if drawn - read - list < swap {
+                    self.swap(rng, number)
+                } else {
+                    TakeCallback::any()
                 },
             },
         }
@@ -215,9 +216,10 @@ impl Workload {
         if self.restricted && rng.chance(400) {
             return restricted();
         }
-        match self.trusted && (!self.shared || rng.chance(500)) {
-            true => trusted(),
-            false => shared(),
+        if self.trusted && (!self.shared || rng.chance(500)) {
+            trusted()
+        } else {
+            shared()
         }
     }
 

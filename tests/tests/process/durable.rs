@@ -181,9 +181,10 @@ fn copy_dir(from: &Path, to: &Path) {
     for file in fs::read_dir(from).expect("it exists") {
         let file = file.expect("it can be read");
         let target = to.join(file.file_name());
-        match file.path().is_dir() {
-            true => copy_dir(&file.path(), &target),
-            false => drop(fs::copy(file.path(), target).expect("copied")),
+        if file.path().is_dir() {
+            copy_dir(&file.path(), &target)
+        } else {
+            drop(fs::copy(file.path(), target).expect("copied"))
         }
     }
 }

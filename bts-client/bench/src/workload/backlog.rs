@@ -47,9 +47,10 @@ async fn collect((handle, number): (Handle<u64>, u64)) -> Result<(), BenchError>
     if handle.wait().await? != 2 * number {
         return Err(wrong("a task has the result of another one"));
     }
-    match handle.remove().await? {
-        true => Ok(()),
-        false => Err(wrong("a finished task is gone")),
+    if handle.remove().await? {
+        Ok(())
+    } else {
+        Err(wrong("a finished task is gone"))
     }
 }
 

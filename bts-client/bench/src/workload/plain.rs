@@ -51,9 +51,10 @@ pub(super) async fn inp(worker: &Worker, own: usize) -> Result<(), BenchError> {
 pub(super) async fn swaps(worker: &Worker, own: usize) -> Result<Histogram, BenchError> {
     worker.out(Tag::Count, own).await?;
     let swap = || async {
-        match worker.swapp(Tag::Count, own).await? {
-            true => Ok(()),
-            false => Err(wrong("a tuple that no other worker takes was not found")),
+        if worker.swapp(Tag::Count, own).await? {
+            Ok(())
+        } else {
+            Err(wrong("a tuple that no other worker takes was not found"))
         }
     };
     let latencies = worker.repeat(swap).await?;

@@ -432,9 +432,10 @@ fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<Stri
     let removed = old.difference(&new).map(|it| format!("- {it}"));
     let added = new.difference(&old).map(|it| format!("+ {it}"));
     let lines: Vec<_> = removed.chain(added).collect();
-    match lines.is_empty() {
-        true => vec!["the replicas get a new copy of the data; they, the clients and their rights stay the same".into()],
-        false => lines,
+    if lines.is_empty() {
+        vec!["the replicas get a new copy of the data; they, the clients and their rights stay the same".into()]
+    } else {
+        lines
     }
 }
 

@@ -387,25 +387,28 @@ impl Args {
     pub(crate) fn check_space(&self) -> Result<(), Failure> {
         let why =
             "a backup has all spaces: omit --space. `bts dump` prints only the tuples of one space";
-        match self.space.is_some()
+        if self.space.is_some()
             && matches!(
                 self.command,
                 Command::Backup(_) | Command::Rescue(_) | Command::Restore(_)
-            ) {
-            true => Err(Failure::new(Exit::Usage, why)),
-            false => Ok(()),
+            )
+        {
+            Err(Failure::new(Exit::Usage, why))
+        } else {
+            Ok(())
         }
     }
 
     /// Refuses `--sealed` for commands that do not support it. Some of them would write their data unencrypted.
     pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
         let can_seal = matches!(self.command, Command::Tuples(_) | Command::Seal(_));
-        match self.sealed.is_none() || can_seal {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if self.sealed.is_none() || can_seal {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 Exit::Usage,
                 "--sealed works only for tuples: tasks, keys, logs and locks cannot be sealed",
-            )),
+            ))
         }
     }
 

@@ -114,11 +114,10 @@ fn has_only_evidence(text: &str) -> bool {
 fn print(proofs: &[VerifiedEvidence], output: &Output) -> Result<(), Failure> {
     proofs.iter().try_for_each(|proof| {
         let (replica, key, proven) = (proof.replica(), hex(&proof.key().0), proof.to_string());
-        output.line(&match output.json {
-            true => {
-                serde_json::json!({ "replica": replica, "key": key, "proven": proven }).to_string()
-            }
-            false => format!("proven: {proven}"),
+        output.line(&if output.json {
+            serde_json::json!({ "replica": replica, "key": key, "proven": proven }).to_string()
+        } else {
+            format!("proven: {proven}")
         })
     })
 }

@@ -74,9 +74,10 @@ impl Semaphore {
     pub(crate) async fn run(&self, space: &Space) -> Result<Exit, Failure> {
         let acquire = async |space: Space| {
             let semaphore = space.semaphore(&self.name, self.permits);
-            let lease = match self.only_if_free {
-                true => semaphore.try_acquire().await?,
-                false => Some(semaphore.acquire().await?),
+            let lease = if self.only_if_free {
+                semaphore.try_acquire().await?
+            } else {
+                Some(semaphore.acquire().await?)
             };
             lease.ok_or_else(|| busy("semaphore", &self.name))
         };

@@ -181,9 +181,10 @@ impl Found {
 impl Files {
     fn certificate(&self) -> Result<Option<String>, Failure> {
         let read = |path: &Path| {
-            let text = match path == Path::new("-") {
-                true => io::read_to_string(io::stdin()),
-                false => fs::read_to_string(path),
+            let text = if path == Path::new("-") {
+                io::read_to_string(io::stdin())
+            } else {
+                fs::read_to_string(path)
             };
             text.map_err(|error| Failure::cannot("read", path, format!("{error}; it must be PEM")))
         };
@@ -216,17 +217,19 @@ async fn until_added(member: &Member) -> Result<(), Failure> {
 }
 
 fn start_command(member: &Member) -> String {
-    match member.settings().parent() == Some(&xdg::settings_dir()) {
-        true => "bts replica".into(),
-        false => format!("bts replica --config {}", member.settings().display()),
+    if member.settings().parent() == Some(&xdg::settings_dir()) {
+        "bts replica".into()
+    } else {
+        format!("bts replica --config {}", member.settings().display())
     }
 }
 
 /// Says how to use the settings of a client, unless programs find them by themselves.
 fn use_advice(member: &Member) -> String {
-    match member.settings() == Config::default_path() {
-        true => String::new(),
-        false => format!(": use BTS_CONFIG={}", member.settings().display()),
+    if member.settings() == Config::default_path() {
+        String::new()
+    } else {
+        format!(": use BTS_CONFIG={}", member.settings().display())
     }
 }
 

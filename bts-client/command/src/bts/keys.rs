@@ -199,8 +199,9 @@ pub(crate) async fn leader(
 /// Returns the line for a value with its version or index.
 fn numbered(output: &Output, label: &str, number: u64, value: Option<&Field>) -> String {
     let value = output.show_value(value);
-    match output.json {
-        true => format!(r#"{{"{label}":{number},"value":{value}}}"#),
-        false => format!("{number} {value}"),
+    if output.json {
+        format!(r#"{{"{label}":{number},"value":{value}}}"#)
+    } else {
+        format!("{number} {value}")
     }
 }

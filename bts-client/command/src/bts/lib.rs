@@ -139,9 +139,10 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let config = Config::load(&args.config)?;
     let config = args.apply_timeout()(config);
     let running = Box::pin(connect_and_execute(&args, config, output));
-    let done = match args.command.is_one_call() {
-        true => runtime.block_on(bts_client::as_one_call(running)),
-        false => runtime.block_on(running),
+    let done = if args.command.is_one_call() {
+        runtime.block_on(bts_client::as_one_call(running))
+    } else {
+        runtime.block_on(running)
     };
     // A thread may still wait for a slow reader of stdout.
     runtime.shutdown_background();

@@ -63,11 +63,11 @@ pub(crate) async fn keys(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let keys = space.keys(prefix).await?;
-    match output.json {
-        true => output
-            .line(&Value::from_iter(keys.iter().map(|it| key_json(client, it))).to_string())?,
+    if output.json {
+        output.line(&Value::from_iter(keys.iter().map(|it| key_json(client, it))).to_string())?
+    } else {
         // Only names, so that scripts can pass them on.
-        false => output.lines(keys.iter().map(|it| escape(&it.name)))?,
+        output.lines(keys.iter().map(|it| escape(&it.name)))?
     }
     Ok(Exit::Done)
 }
@@ -100,9 +100,10 @@ fn print<T, const N: usize>(
     row: impl Fn(&T) -> [String; N],
     json: impl Fn(&T) -> Value,
 ) -> Result<Exit, Failure> {
-    match output.json {
-        true => output.line(&Value::from_iter(items.iter().map(json)).to_string())?,
-        false => output.lines(table(&titles, items.iter().map(row)))?,
+    if output.json {
+        output.line(&Value::from_iter(items.iter().map(json)).to_string())?
+    } else {
+        output.lines(table(&titles, items.iter().map(row)))?
     }
     Ok(Exit::Done)
 }

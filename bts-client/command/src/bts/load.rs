@@ -32,9 +32,10 @@ pub(crate) async fn run<M: Mode>(
         );
         Failure::new(failure.exit, message)
     })?;
-    output.line(&match output.json {
-        true => format!("{{\"loaded\":{loaded}}}"),
-        false => format!("{loaded} tuples loaded"),
+    output.line(&if output.json {
+        format!("{{\"loaded\":{loaded}}}")
+    } else {
+        format!("{loaded} tuples loaded")
     })?;
     Ok(Exit::Done)
 }

@@ -94,16 +94,18 @@ impl Output {
     }
 
     pub(crate) fn show_value(&self, value: Option<&Field>) -> String {
-        match self.json {
-            true => value.map_or_else(|| "null".into(), value::json),
-            false => value.map_or_else(|| "none".into(), value::show),
+        if self.json {
+            value.map_or_else(|| "null".into(), value::json)
+        } else {
+            value.map_or_else(|| "none".into(), value::show)
         }
     }
 
     pub(crate) fn show(&self, tuple: &Tuple) -> String {
-        match self.json {
-            true => show_tuple_as_json(tuple),
-            false => show_tuple(tuple),
+        if self.json {
+            show_tuple_as_json(tuple)
+        } else {
+            show_tuple(tuple)
         }
     }
 
@@ -122,9 +124,10 @@ impl Output {
     }
 
     fn escaped(&self, line: &str) -> String {
-        match self.json {
-            true => escape_json(line) + "\n",
-            false => escape(line) + "\n",
+        if self.json {
+            escape_json(line) + "\n"
+        } else {
+            escape(line) + "\n"
         }
     }
 

@@ -58,10 +58,11 @@ impl Drop for Printer {
 
 /// Runs a function that prints, and keeps the line of progress below the printed lines.
 pub(crate) fn above<V>(bar: &ProgressBar, print: impl FnOnce() -> V) -> V {
-    match bar.is_hidden() {
+    if bar.is_hidden() {
         // Other threads must be able to update the bar while a full pipe blocks this one.
-        true => print(),
-        false => bar.suspend(print),
+        print()
+    } else {
+        bar.suspend(print)
     }
 }
 

@@ -120,9 +120,10 @@ async fn stream_field<M: Mode>(
 ) -> Result<Exit, Failure> {
     let position = read.field.unwrap_or_default();
     let space = with_bar(space, "reading");
-    let found = match is_take {
-        true => space.take_stream(query(read)?, position, wait).await?,
-        false => space.read_stream(query(read)?, position, wait).await?,
+    let found = if is_take {
+        space.take_stream(query(read)?, position, wait).await?
+    } else {
+        space.read_stream(query(read)?, position, wait).await?
     };
     let Some(mut found) = found else {
         return Ok(Exit::NotFound);

@@ -71,9 +71,10 @@ pub(crate) fn seconds_or_zero(text: &str) -> Result<Duration, String> {
 
 /// Checks the limits of a time from the command line or from HTTP.
 pub(crate) fn time(seconds: f64, min: f64) -> Result<Duration, String> {
-    match (min..=1e9).contains(&seconds) {
-        true => Ok(Duration::from_secs_f64(seconds)),
-        false => Err(format!("expected seconds from {min} to 1e9")),
+    if (min..=1e9).contains(&seconds) {
+        Ok(Duration::from_secs_f64(seconds))
+    } else {
+        Err(format!("expected seconds from {min} to 1e9"))
     }
 }
 

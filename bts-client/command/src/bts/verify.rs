@@ -124,18 +124,15 @@ impl Verify {
         let signers = Vec::from_iter(signers.map(|(name, _)| name.as_str()));
         let (id, queue, space) = (verified.id, verified.queue, verified.space);
         let (submitter, cluster) = (verified.submitter, verified.cluster);
-        output.lines(match output.json {
-            true => vec![
+        output.lines(if output.json { vec![
                 json!({ "signers": signers, "id": id, "queue": queue, "space": space, "submitter": submitter, "cluster": cluster })
                     .to_string(),
-            ],
-            false => vec![
+            ] } else { vec![
                 format!("verified: {} of {} owners vouch for this output: {}", signers.len(), keys.len(), signers.join(", ")),
                 format!("task       {id}, in the queue {queue:?} of the space {space}"),
                 format!("submitter  {submitter}"),
                 format!("cluster    {cluster}"),
-            ],
-        })?;
+            ] })?;
         if scope.queue.is_none() {
             output.message("the owners may run other programs for other queues: check the queue above, or give --queue");
         }

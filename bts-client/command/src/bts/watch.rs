@@ -29,9 +29,10 @@ pub(crate) async fn run<M: Mode>(
             }
         };
         let tuple = output.show(&value);
-        let line = match output.json {
-            true => format!(r#"{{"event":"{kind}","tuple":{tuple}}}"#),
-            false => format!("{kind} {tuple}"),
+        let line = if output.json {
+            format!(r#"{{"event":"{kind}","tuple":{tuple}}}"#)
+        } else {
+            format!("{kind} {tuple}")
         };
         watch.authors.add(client, output, line, author)
     };

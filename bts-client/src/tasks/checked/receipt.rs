@@ -169,9 +169,10 @@ impl Receipt {
 
     /// Reads a receipt, without verifying it. Fails with [`ReceiptError::Malformed`].
     pub fn from_json(json: &[u8]) -> Result<Self, ReceiptError> {
-        match json.len() <= Self::BYTES_MAX {
-            true => serde_json::from_slice(json).map_err(malformed),
-            false => Err(malformed("it is too long")),
+        if json.len() <= Self::BYTES_MAX {
+            serde_json::from_slice(json).map_err(malformed)
+        } else {
+            Err(malformed("it is too long"))
         }
     }
 

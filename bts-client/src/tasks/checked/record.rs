@@ -105,9 +105,10 @@ impl Checked {
     /// If its submitter never looks again, a task stays as long as if it had ended at its deadline.
     pub(super) fn content(&self, queue: &str, access: &Access, now: u64) -> NewTuple {
         let round = &self.roster.round;
-        let phase = match self.state().is_finished() {
-            true => self.terms.last_phase(),
-            false => Phase::Open,
+        let phase = if self.state().is_finished() {
+            self.terms.last_phase()
+        } else {
+            Phase::Open
         };
         let tuple = Tuple(vec![
             CHECKED.into(),

@@ -59,9 +59,9 @@ async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
     let round = &task.roster.round;
     let mut seats = task.roster.owners.iter().zip(&round.runs);
     let is_listed = seats.any(|(owner, entry)| *owner == queue.me() && *entry == run.version.at(0));
-    match is_listed && run.task.run_of() == Some(&task.id) && round.decision != Decision::Cancelled
-    {
-        true => Ok(Wanted::Yes),
-        false => Ok(Wanted::No),
+    if is_listed && run.task.run_of() == Some(&task.id) && round.decision != Decision::Cancelled {
+        Ok(Wanted::Yes)
+    } else {
+        Ok(Wanted::No)
     }
 }

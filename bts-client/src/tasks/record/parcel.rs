@@ -124,11 +124,12 @@ impl Manifest {
 }
 
 pub(crate) fn check_size(bytes: u64, limit: u64) -> Result<(), String> {
-    match bytes <= limit {
-        true => Ok(()),
-        false => Err(format!(
+    if bytes <= limit {
+        Ok(())
+    } else {
+        Err(format!(
             "its files have {bytes} bytes, but the size limit of this client is {limit}: raise --size-limit"
-        )),
+        ))
     }
 }
 

@@ -175,9 +175,10 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
         }
         (Done | Discarded, Event::Await) => return Step::Impossible,
         (status, Event::Await) if task.history.notice == Notice::Unneeded => {
-            next.history.notice = match task.is_finished() {
-                true => Notice::Given,
-                false => Notice::Owed,
+            next.history.notice = if task.is_finished() {
+                Notice::Given
+            } else {
+                Notice::Owed
             };
             status.clone()
         }
@@ -189,9 +190,10 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
         (_, Event::Remove) => return Step::Remove,
         _ => return Step::Impossible,
     };
-    match next.status == Discarded && !next.owes_notice() {
-        true => Step::Remove,
-        false => Step::Next(Box::new(next)),
+    if next.status == Discarded && !next.owes_notice() {
+        Step::Remove
+    } else {
+        Step::Next(Box::new(next))
     }
 }
 
@@ -304,9 +306,10 @@ impl Task {
 
     fn schedule(&mut self, due: Option<u64>, now: u64) -> Status {
         self.history.due = due;
-        match due.is_some_and(|it| it > now) {
-            true => Status::Scheduled,
-            false => Status::Waiting,
+        if due.is_some_and(|it| it > now) {
+            Status::Scheduled
+        } else {
+            Status::Waiting
         }
     }
 
@@ -325,13 +328,14 @@ impl Task {
         self.history.dependencies_left = 0;
         self.history.ended = Some(now);
         self.history.report = shortened(report, REPORT_BYTES);
-        self.history.limits = match self.is_batch() {
+        self.history.limits = if self.is_batch() {
             // `map` needs all of them for the inputs that have failed.
-            true => worker,
-            false => Limits {
+            worker
+        } else {
+            Limits {
                 keep_ms: worker.keep_ms,
                 ..Limits::default()
-            },
+            }
         };
     }
 

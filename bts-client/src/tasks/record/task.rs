@@ -423,18 +423,20 @@ impl Failure {
 pub(crate) fn check_id(id: &str) -> Result<(), String> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-:@+=,".contains(it);
     let begins_well = id.starts_with(|it: char| it.is_ascii_alphanumeric());
-    match begins_well && id.len() <= ID_BYTES_MAX && id.chars().all(is_allowed) {
-        true => Ok(()),
-        false => Err(format!(
+    if begins_well && id.len() <= ID_BYTES_MAX && id.chars().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(format!(
             "{id:?} must begin with a letter or digit, and have at most {ID_BYTES_MAX} letters, digits and ._-:@+=,"
-        )),
+        ))
     }
 }
 
 pub(crate) fn check_queue(name: &str) -> Result<(), String> {
-    match (1..=QUEUE_BYTES_MAX).contains(&name.len()) {
-        true => Ok(()),
-        false => Err(format!("it must have 1 to {QUEUE_BYTES_MAX} bytes")),
+    if (1..=QUEUE_BYTES_MAX).contains(&name.len()) {
+        Ok(())
+    } else {
+        Err(format!("it must have 1 to {QUEUE_BYTES_MAX} bytes"))
     }
 }
 

@@ -293,9 +293,10 @@ impl Task {
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        match self.is_finished() {
-            true => self.terms.last_phase(),
-            false => Phase::Open,
+        if self.is_finished() {
+            self.terms.last_phase()
+        } else {
+            Phase::Open
         }
     }
 
@@ -342,9 +343,10 @@ impl Task {
         attributes.patch = Some(Box::new(Patch {
             fields,
             expiry: with_parent,
-            rank: Some(match self.is_finished() {
-                true => self.rank(),
-                false => self.rank_in_queue(),
+            rank: Some(if self.is_finished() {
+                self.rank()
+            } else {
+                self.rank_in_queue()
             }),
         }));
         attributes

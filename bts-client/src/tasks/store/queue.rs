@@ -364,9 +364,10 @@ impl Queue {
     /// Returns the value of a field that may be a reference. The inner error says why the value cannot be read.
     pub(crate) async fn download(&self, field: &Field) -> Result<Result<Field, String>, Error> {
         let mut fields = [field.clone()];
-        let downloaded = match is_reference(field) {
-            true => Box::pin(self.space.download(&mut fields)).await?,
-            false => Ok(()),
+        let downloaded = if is_reference(field) {
+            Box::pin(self.space.download(&mut fields)).await?
+        } else {
+            Ok(())
         };
         let [value] = fields;
         Ok(downloaded.map(|()| value).map_err(|it| it.to_string()))

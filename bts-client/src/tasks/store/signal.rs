@@ -122,11 +122,12 @@ impl Queue {
 
     /// Finds out how far a dependency is. A result counts only if this handle would accept it.
     pub(crate) async fn progress_of(&self, awaited: &Awaited) -> Result<Progress, Error> {
-        let judge = |proof: Option<Proof>| match proof
-            .is_some_and(|it| self.check_proof(awaited.digest, &it).is_ok())
-        {
-            true => Progress::Done,
-            false => Progress::Failed("lacks the signature of a client that the submitter trusts"),
+        let judge = |proof: Option<Proof>| {
+            if proof.is_some_and(|it| self.check_proof(awaited.digest, &it).is_ok()) {
+                Progress::Done
+            } else {
+                Progress::Failed("lacks the signature of a client that the submitter trusts")
+            }
         };
         // A dependency that has succeeded may be removed between the two reads, but only after its signal has the proof.
         for _ in 0..2 {

@@ -170,9 +170,10 @@ impl Candidate for Ordinary<'_> {
             size: 0,
             now: now_ms(),
         });
-        Ok(match proposal.author == Some(self.queue.me()) {
-            true => content,
-            false => content.anonymous(),
+        Ok(if proposal.author == Some(self.queue.me()) {
+            content
+        } else {
+            content.anonymous()
         })
     }
 }

@@ -374,9 +374,10 @@ impl Directory for Workspace {
     #[cfg(not(unix))]
     fn open(&self, name: &Path) -> io::Result<File> {
         let path = self.path.join(name);
-        match path.canonicalize()?.starts_with(self.path.canonicalize()?) {
-            true => File::open(path),
-            false => Err(io::ErrorKind::PermissionDenied.into()),
+        if path.canonicalize()?.starts_with(self.path.canonicalize()?) {
+            File::open(path)
+        } else {
+            Err(io::ErrorKind::PermissionDenied.into())
         }
     }
 }

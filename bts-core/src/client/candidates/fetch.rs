@@ -78,9 +78,10 @@ impl Fetch {
         }
         if self.retry.fires(step.now, step.timeout()) {
             let one = step.shared.rtt.pick(holders.iter().copied(), step.now);
-            let to: Vec<_> = match is_first {
-                true => one.into_iter().collect(),
-                false => holders,
+            let to: Vec<_> = if is_first {
+                one.into_iter().collect()
+            } else {
+                holders
             };
             for replica in &to {
                 *self.times_asked.entry(*replica).or_default() += 1;

@@ -187,9 +187,12 @@ impl Candidates {
     ) -> Vec<FoundVersion> {
         let choices = self.choices(step, &BTreeMap::new(), wake).into_iter();
         let may_be_preceded = self.has_unusable(step);
-        let unpreceded = choices.map_while(|(choice, position)| match may_be_preceded {
-            true => Some((self.unless_preceded(step, choice, wake)?, position)),
-            false => Some((choice, position)),
+        let unpreceded = choices.map_while(|(choice, position)| {
+            if may_be_preceded {
+                Some((self.unless_preceded(step, choice, wake)?, position))
+            } else {
+                Some((choice, position))
+            }
         });
         let mut chosen = Vec::from_iter(unpreceded.take(count));
         chosen.sort_by_key(|(_, position)| *position);
@@ -328,9 +331,10 @@ impl Candidates {
             let Some(hash) = view.best_content(size) else {
                 return false;
             };
-            match view.contents.contains_key(&hash) {
-                true => !view.is_present(size, hash),
-                false => view.holders(hash).count() >= size.weak_quorum(),
+            if view.contents.contains_key(&hash) {
+                !view.is_present(size, hash)
+            } else {
+                view.holders(hash).count() >= size.weak_quorum()
             }
         })
     }

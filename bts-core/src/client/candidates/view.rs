@@ -151,9 +151,10 @@ impl VersionView {
             let least_asked = asked.min()?;
             let holders = self.holders(*hash).count();
             let is_known = self.contents.contains_key(hash);
-            let trust = match holders >= size.weak_quorum() {
-                true => (2, Reverse(0)),
-                false => (u8::from(is_known), Reverse(least_asked)),
+            let trust = if holders >= size.weak_quorum() {
+                (2, Reverse(0))
+            } else {
+                (u8::from(is_known), Reverse(least_asked))
             };
             Some((trust, holders, *hash))
         });
@@ -224,9 +225,12 @@ impl VersionView {
     ) {
         let holders: ReplicaSet = self.uncontested_holders(hash).collect();
         let may_be_removed = !self.removed_by.is_empty();
-        let is_asked = |r: &ReplicaId| match may_be_removed {
-            true => !self.removed_by.contains(*r),
-            false => !holders.contains(*r),
+        let is_asked = |r: &ReplicaId| {
+            if may_be_removed {
+                !self.removed_by.contains(*r)
+            } else {
+                !holders.contains(*r)
+            }
         };
         let lacking: ReplicaSet = step.everyone().filter(is_asked).collect();
         if let Some(write_back) = &mut self.write_back

@@ -75,17 +75,21 @@ impl Attempt {
     ) -> Self {
         let without_content = Arc::new(request_of(&take, None));
         let is_lacking = step.everyone().any(|to| !holders.contains(&to));
-        let wire = match is_lacking {
-            true => verified(step, &mut content, &take.id),
-            false => None,
+        let wire = if is_lacking {
+            verified(step, &mut content, &take.id)
+        } else {
+            None
         };
         let with_content = wire.map_or_else(
             || Arc::clone(&without_content),
             |wire| Arc::new(request_of(&take, Some(wire))),
         );
-        let body = |to: ReplicaId| match holders.contains(&to) {
-            true => (to, Arc::clone(&without_content)),
-            false => (to, Arc::clone(&with_content)),
+        let body = |to: ReplicaId| {
+            if holders.contains(&to) {
+                (to, Arc::clone(&without_content))
+            } else {
+                (to, Arc::clone(&with_content))
+            }
         };
         let request = step.new_request_id();
         step.ask_each(request, step.everyone().map(body));

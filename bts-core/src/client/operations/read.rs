@@ -178,9 +178,10 @@ impl Reading {
             self.candidates.space.clone(),
             self.candidates.template.clone(),
         );
-        let window = match self.mode.is_take() {
-            true => step.shared.prefetch.window(&query, step.now),
-            false => 1,
+        let window = if self.mode.is_take() {
+            step.shared.prefetch.window(&query, step.now)
+        } else {
+            1
         };
         self.candidates.order = ReadOrder { start, window };
         let asked = self.timing.begin(step, self.mode);
@@ -310,10 +311,11 @@ impl Reading {
         self.absence.close(step);
         self.absence = Absence::new();
         self.timing.start_over(step.now);
-        match self.is_asked {
+        if self.is_asked {
             // Only the read of a take starts again, and it always asks all replicas.
-            true => step.ask_again(self.request, step.everyone()),
-            false => self.ask(step),
+            step.ask_again(self.request, step.everyone())
+        } else {
+            self.ask(step)
         }
     }
 
@@ -356,9 +358,10 @@ impl Reading {
         if has_candidates {
             self.has_reported.insert(from);
         }
-        let may_change = match self.mode.waits() {
-            true => self.has_reported.contains(from),
-            false => empty.is_none(),
+        let may_change = if self.mode.waits() {
+            self.has_reported.contains(from)
+        } else {
+            empty.is_none()
         };
         let answer = Answer { may_change, empty };
         self.answers.insert(from, answer);

@@ -28,9 +28,10 @@ pub(super) struct Reserve {
 impl Reserve {
     pub(super) fn begin(step: &mut Step<'_>, wanted: Wanted) -> Self {
         let query = (wanted.space, wanted.template);
-        let mode = match wanted.wait {
-            true => ReadMode::Reserve,
-            false => ReadMode::ReserveNow,
+        let mode = if wanted.wait {
+            ReadMode::Reserve
+        } else {
+            ReadMode::ReserveNow
         };
         let count = wanted.count.clamp(1, mode.candidates_max());
         if wanted.has_lost {

@@ -57,9 +57,10 @@ impl Spaces {
             .listed
             .remove(&from)
             .map_or((Vec::new(), 0), |it| (it.spaces, it.pages));
-        let end = match page.is_last {
-            true => End::AfterAll,
-            false => End::At(page.spaces.last()?.name.clone()),
+        let end = if page.is_last {
+            End::AfterAll
+        } else {
+            End::At(page.spaces.last()?.name.clone())
         };
         spaces.extend(page.spaces);
         let names = self.after.iter().chain(spaces.iter().map(|it| &it.name));

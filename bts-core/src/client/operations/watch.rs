@@ -189,9 +189,10 @@ impl Operation for Watch {
                 return None;
             }
             self.has_started = true;
-            self.tally.events.push(match self.is_resumed {
-                true => WatchEvent::Missed,
-                false => WatchEvent::Started,
+            self.tally.events.push(if self.is_resumed {
+                WatchEvent::Missed
+            } else {
+                WatchEvent::Started
             });
         }
         let lagging = Time::ZERO + step.now.since(Time::ZERO + LAG_MAX);

@@ -118,12 +118,11 @@ impl WatchTally {
     }
 
     fn deliver(&mut self, (hash, is_taken): EventId, event: JournalEvent, now: Time) {
-        let due = match is_taken && !self.reporters(&(hash, false)).is_empty() {
-            true => {
-                self.delayed_removals.insert((hash, true), event, now);
-                [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
-            }
-            false => [Some(event), self.delayed_removals.remove(&(hash, true))],
+        let due = if is_taken && !self.reporters(&(hash, false)).is_empty() {
+            self.delayed_removals.insert((hash, true), event, now);
+            [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
+        } else {
+            [Some(event), self.delayed_removals.remove(&(hash, true))]
         };
         self.events
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));

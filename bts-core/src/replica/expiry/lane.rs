@@ -69,9 +69,10 @@ impl Lane {
     /// Adapts the window to the time from the announcement of a content to its removal.
     pub(super) fn on_removed_after(&mut self, took: Span) {
         self.fastest = self.fastest.min(took);
-        self.window = match took <= self.fastest.plus(QUEUEING_MAX) {
-            true => (self.window + 1).min(WINDOW_MAX),
-            false => (self.window - 1).max(WINDOW_MIN),
+        self.window = if took <= self.fastest.plus(QUEUEING_MAX) {
+            (self.window + 1).min(WINDOW_MAX)
+        } else {
+            (self.window - 1).max(WINDOW_MIN)
         };
     }
 

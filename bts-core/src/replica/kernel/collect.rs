@@ -107,12 +107,13 @@ impl Kernel {
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= size.all_but_f();
         let is_collected_by_peers = kept.collected_by.len() >= size.weak_quorum();
-        Some(match is_collected_by_peers || (is_settled && is_logged) {
-            true => WaitsFor::Nothing(Collectable {
+        Some(if is_collected_by_peers || (is_settled && is_logged) {
+            WaitsFor::Nothing(Collectable {
                 id: id.clone(),
                 is_swap,
-            }),
-            false => WaitsFor::Peers,
+            })
+        } else {
+            WaitsFor::Peers
         })
     }
 

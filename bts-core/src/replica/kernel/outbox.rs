@@ -138,9 +138,10 @@ impl Outbox {
     }
 
     fn hold(&mut self, held: Unsynced) {
-        match self.last > self.synced {
-            true => self.keep(held),
-            false => self.release(held),
+        if self.last > self.synced {
+            self.keep(held)
+        } else {
+            self.release(held)
         }
     }
 
@@ -193,9 +194,10 @@ impl Kernel {
             MatchReply::NewMatch(candidate) => ReplyBody::NewMatch(candidate),
         };
         let reply = Outgoing::reply(to, body);
-        match mode.is_hint() {
-            true => self.outbox.ready.push(reply),
-            false => self.outbox.send(reply),
+        if mode.is_hint() {
+            self.outbox.ready.push(reply)
+        } else {
+            self.outbox.send(reply)
         }
     }
 

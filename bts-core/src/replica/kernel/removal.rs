@@ -59,9 +59,10 @@ impl Kernel {
         }
         let current = self.state.current(id);
         let are_earlier_collected = self.collected_until(&current) >= Some(id.version());
-        match current == *id || are_earlier_collected {
-            true => DecisionOrder::Next(NextDecision(Arc::clone(decided))),
-            false => DecisionOrder::Early,
+        if current == *id || are_earlier_collected {
+            DecisionOrder::Next(NextDecision(Arc::clone(decided)))
+        } else {
+            DecisionOrder::Early
         }
     }
 

@@ -223,9 +223,10 @@ impl Accounts {
         let id = (key, self.zone_of(space));
         let account = self.accounts.entry(id.clone()).or_default();
         account.0[charge as usize] += bytes;
-        match account.is_near(self.quota_bytes) {
-            true => self.near_quota.insert(id.clone()),
-            false => self.near_quota.remove(&id),
+        if account.is_near(self.quota_bytes) {
+            self.near_quota.insert(id.clone())
+        } else {
+            self.near_quota.remove(&id)
         };
         if *account == Account::default() {
             self.accounts.remove(&id);
@@ -307,9 +308,10 @@ impl Observer for Accounts {
 
 /// Returns the bytes of the decision that must stay while this content is present. A deleted key goes with its decision.
 fn needed_as_proof(held: &PresentContent) -> i64 {
-    match held.is_replacement() && !held.is_deleted_key() {
-        true => (DECISION_BYTES + held.charge()).cast_signed(),
-        false => 0,
+    if held.is_replacement() && !held.is_deleted_key() {
+        (DECISION_BYTES + held.charge()).cast_signed()
+    } else {
+        0
     }
 }
 

@@ -103,9 +103,10 @@ impl AbsenceCheck {
             .is_some_and(|since| journal.was_empty_since(since, space, template, sees))
             && undecided_swap(ctx, client, (space, template, is_take), now).is_none();
         self.since = was_empty.then_some(now);
-        match was_empty {
-            true => Since::Nothing,
-            false => Since::MaybeMatched,
+        if was_empty {
+            Since::Nothing
+        } else {
+            Since::MaybeMatched
         }
     }
 }

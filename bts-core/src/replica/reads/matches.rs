@@ -243,20 +243,23 @@ impl Readers {
                     contested.get_or_insert(matching.id);
                     return ControlFlow::Continue(());
                 }
-                let reserved = match is_take {
-                    true => self.reserved_for(&matching.id, now),
-                    false => None,
+                let reserved = if is_take {
+                    self.reserved_for(&matching.id, now)
+                } else {
+                    None
                 };
-                let preference = match reserved.is_some_and(|(client, _)| client != *from) {
-                    true => Preference::Reserved,
-                    false => Preference::Free,
+                let preference = if reserved.is_some_and(|(client, _)| client != *from) {
+                    Preference::Reserved
+                } else {
+                    Preference::Free
                 };
                 free += usize::from(preference == Preference::Free);
                 let named = (matching.id, matching.held.hash());
                 found.push(((preference, order.key(matching.held.head())), named));
-                match free < limit {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
+                if free < limit {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
                 }
             },
         );
@@ -278,9 +281,10 @@ impl Readers {
         mode: ReadMode,
         named: &[(Preference, (VersionId, ContentHash))],
     ) {
-        let (count, until) = match mode.reserves_all() {
-            true => (named.len(), self.next_round_at(ctx, 0)),
-            false => (1, ctx.now + ctx.options.reservation),
+        let (count, until) = if mode.reserves_all() {
+            (named.len(), self.next_round_at(ctx, 0))
+        } else {
+            (1, ctx.now + ctx.options.reservation)
         };
         let free = named.iter().filter(|(p, _)| *p == Preference::Free);
         for (_, (id, _)) in free.take(count) {

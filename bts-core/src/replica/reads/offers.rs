@@ -201,9 +201,10 @@ impl Readers {
         start: u64,
         turn: Turn,
     ) -> (bool, usize, u64) {
-        match id.is_key() {
-            true => (false, 0, turn.0),
-            false => (self.is_penalized(key, id), made, start),
+        if id.is_key() {
+            (false, 0, turn.0)
+        } else {
+            (self.is_penalized(key, id), made, start)
         }
     }
 

@@ -275,12 +275,11 @@ fn next(group: &BTreeSet<Turn>, start: u64, last: Option<Turn>) -> Option<Turn> 
     let start = (start, (nobody, RequestId(0)));
     let from = last.map_or(Included(start), Excluded);
     let has_wrapped = last.is_some_and(|last| last < start);
-    let found = match has_wrapped {
-        true => group.range((from, Excluded(start))).next(),
-        false => {
-            let ahead = group.range((from, Unbounded)).next();
-            ahead.or_else(|| group.range(..start).next())
-        }
+    let found = if has_wrapped {
+        group.range((from, Excluded(start))).next()
+    } else {
+        let ahead = group.range((from, Unbounded)).next();
+        ahead.or_else(|| group.range(..start).next())
     };
     found.copied()
 }

@@ -45,17 +45,18 @@ impl UnsentVotes {
     /// Returns the earliest time for the next batch. Votes that end a competition do not wait for those of other takes,
     /// because the losers can do nothing meanwhile.
     fn soonest(&self, ctx: &Context, waits_for_takes: bool) -> Time {
-        let of_peers = match waits_for_takes {
-            true => ctx
-                .backlog
+        let of_peers = if waits_for_takes {
+            ctx.backlog
                 .of_peers()
-                .min(GAP_OF_PEERS_MAX.times(GAP_FRACTION)),
-            false => Span::default(),
+                .min(GAP_OF_PEERS_MAX.times(GAP_FRACTION))
+        } else {
+            Span::default()
         };
         let gap = Span::from_micros(of_peers.plus(ctx.backlog.behind()).as_micros() / GAP_FRACTION);
-        match gap >= GAP_MIN {
-            true => self.sent_at + gap,
-            false => ctx.now,
+        if gap >= GAP_MIN {
+            self.sent_at + gap
+        } else {
+            ctx.now
         }
     }
 }

@@ -258,9 +258,10 @@ impl Store for TracedStore {
     }
 
     fn disk_state(&mut self) -> Result<DiskState, StoreError> {
-        Ok(match self.is_low {
-            true => DiskState::Low("the disk is full".into()),
-            false => DiskState::Normal,
+        Ok(if self.is_low {
+            DiskState::Low("the disk is full".into())
+        } else {
+            DiskState::Normal
         })
     }
 

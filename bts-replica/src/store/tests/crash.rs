@@ -117,9 +117,10 @@ impl StoreModel {
             assert!(added.is_empty() || added == whole, "{added:?} of {whole:?}");
             // A batch without records is only visible by the records that it removed.
             let lost = self.live.iter().any(|lsn| !stored.contains(lsn));
-            match !added.is_empty() || lost {
-                true => self.apply_in_flight(),
-                false => self.in_flight = None,
+            if !added.is_empty() || lost {
+                self.apply_in_flight()
+            } else {
+                self.in_flight = None;
             }
         }
         assert!(found.iter().all(|lsn| *lsn < self.next), "{found:?}");

@@ -136,9 +136,10 @@ fn store_keeps_live_records_across_random_batches_and_restarts() {
             });
             put(&mut store, batch);
             if rng.random_bool(0.05) {
-                match rng.random_bool(0.5) {
-                    true => store.close().expect("closed"),
-                    false => drop(store),
+                if rng.random_bool(0.5) {
+                    store.close().expect("closed")
+                } else {
+                    drop(store)
                 }
                 store = open(dir.path()).expect("intact");
                 check(&mut store, &live, next);

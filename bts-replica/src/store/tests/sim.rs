@@ -193,9 +193,10 @@ impl World {
             }
             None => {}
         }
-        match is_bad {
-            true => Err(io::Error::other("the sync failed")),
-            false => Ok(()),
+        if is_bad {
+            Err(io::Error::other("the sync failed"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -80,9 +80,12 @@ async fn kv(arguments: Arguments) -> Result {
             _ => Box::new(observer.observe(index, replica)),
         }
     };
-    let mut lab = arguments.target.open(|| match is_demo {
-        true => Cluster::start_with(4, faults),
-        false => Cluster::open_with(&arguments.data, 4, faults),
+    let mut lab = arguments.target.open(|| {
+        if is_demo {
+            Cluster::start_with(4, faults)
+        } else {
+            Cluster::open_with(&arguments.data, 4, faults)
+        }
     })?;
 
     let client = lab.client().await?;

@@ -82,9 +82,10 @@ impl<'a> Menu<'a> {
     }
 
     async fn send(&mut self, request: impl Future<Output = ()> + Send + 'static, line: &str) {
-        match line.ends_with('&') {
-            true => drop(self.in_flight.spawn(request)),
-            false => request.await,
+        if line.ends_with('&') {
+            drop(self.in_flight.spawn(request))
+        } else {
+            request.await
         }
     }
 

@@ -41,9 +41,10 @@ impl Connection {
     /// Reads a command. Fails on an HTTP request, because any web page could otherwise send commands in the body of a POST.
     pub(crate) async fn read_command(&mut self) -> Result<Vec<u8>> {
         let line = self.read_line().await?;
-        match line.trim_ascii_end().ends_with(b" HTTP/1.1") {
-            true => Err("this is not a web server".into()),
-            false => Ok(line),
+        if line.trim_ascii_end().ends_with(b" HTTP/1.1") {
+            Err("this is not a web server".into())
+        } else {
+            Ok(line)
         }
     }
 

@@ -92,9 +92,10 @@ fn load(path: Option<&Path>, default: &str) -> Result<Vec<Tuple>> {
     let read = || -> Result<_> {
         let tuples = parse_tuples(&fs::read_to_string(path)?)?;
         tuples.iter().try_for_each(Tuple::check)?;
-        match tuples.is_empty() {
-            true => Err("the file has no tuples".into()),
-            false => Ok(tuples),
+        if tuples.is_empty() {
+            Err("the file has no tuples".into())
+        } else {
+            Ok(tuples)
         }
     };
     read().map_err(|error| format!("{}: {error}", path.display()).into())
@@ -108,9 +109,12 @@ async fn measure_embedded(
 ) -> Result<Scores> {
     let collusion = Collusion::new(lie, &files.faulty);
     let shared = collusion.clone();
-    let cluster = Cluster::start_with(REPLICAS, move |index, replica| match index < faulty {
-        true => Box::new(shared.corrupt(replica)),
-        false => Box::new(replica),
+    let cluster = Cluster::start_with(REPLICAS, move |index, replica| {
+        if index < faulty {
+            Box::new(shared.corrupt(replica))
+        } else {
+            Box::new(replica)
+        }
     })?;
     let settings = cluster.settings(CLIENT);
     collusion.set_cluster(Config::load(&settings)?.cluster());
@@ -143,8 +147,9 @@ async fn connect(settings: &Path) -> Result<Client> {
 }
 
 fn demand_right(scores: &Scores) -> Result {
-    match scores.iter().all(|score| score.percent() == 100) {
-        true => Ok(()),
-        false => Err("operations failed that must succeed if at most f replicas are faulty".into()),
+    if scores.iter().all(|score| score.percent() == 100) {
+        Ok(())
+    } else {
+        Err("operations failed that must succeed if at most f replicas are faulty".into())
     }
 }

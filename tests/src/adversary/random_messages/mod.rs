@@ -68,25 +68,33 @@ impl<'a> RandomMessages<'a> {
             },
             10 => PeerMessage::Fetch(self.fetch_key(id)),
             9 | 11 => PeerMessage::FetchReply(self.fetch_reply(id)?),
-            12 => match self.rng.chance(500) {
-                true => PeerMessage::NotHeld(self.fetch_key(id)),
-                false => PeerMessage::Resume {
-                    next: self.number(50),
-                },
-            },
-            13 => match self.rng.chance(300) {
-                true => PeerMessage::RangeDigest(RangeDigest {
-                    from: self.rng.chance(300).then(|| id.clone()),
-                    to: self.rng.chance(300).then(|| self.related(&id)),
-                    digest: Digest(self.rng.bytes()),
-                }),
-                false => PeerMessage::RangeContents(self.range_contents(id)),
-            },
+            12 => {
+                if self.rng.chance(500) {
+                    PeerMessage::NotHeld(self.fetch_key(id))
+                } else {
+                    PeerMessage::Resume {
+                        next: self.number(50),
+                    }
+                }
+            }
+            13 => {
+                if self.rng.chance(300) {
+                    PeerMessage::RangeDigest(RangeDigest {
+                        from: self.rng.chance(300).then(|| id.clone()),
+                        to: self.rng.chance(300).then(|| self.related(&id)),
+                        digest: Digest(self.rng.bytes()),
+                    })
+                } else {
+                    PeerMessage::RangeContents(self.range_contents(id))
+                }
+            }
             14 => PeerMessage::Collected {
-                until: match self.rng.chance(500) {
-                    true if self.wide_once_in(2) => self.number(4),
-                    true => u64::MAX,
-                    false => id.version().saturating_add(self.rng.below(4)),
+                until: if !self.rng.chance(500) {
+                    id.version().saturating_add(self.rng.below(4))
+                } else if self.wide_once_in(2) {
+                    self.number(4)
+                } else {
+                    u64::MAX
                 },
                 id,
             },

@@ -24,9 +24,10 @@ use crate::kit::tuples;
 
 impl RandomMessages<'_> {
     pub(crate) fn id(&mut self) -> Option<VersionId> {
-        match self.is_wide {
-            true => self.any_id(),
-            false => self.known_id(),
+        if self.is_wide {
+            self.any_id()
+        } else {
+            self.known_id()
         }
     }
 
@@ -34,16 +35,18 @@ impl RandomMessages<'_> {
         let knowledge = self.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.keys().collect();
         let id = (*self.rng.pick(&ids)?).clone();
-        Some(match self.rng.chance(100) {
-            true => id.at(id.version().saturating_add(self.rng.below(3))),
-            false => id,
+        Some(if self.rng.chance(100) {
+            id.at(id.version().saturating_add(self.rng.below(3)))
+        } else {
+            id
         })
     }
 
     pub(crate) fn ballot(&mut self) -> Ballot {
-        match self.rng.chance(950) {
-            true => Ballot(self.number(5) as u32),
-            false => Ballot(self.rng.number() as u32),
+        if self.rng.chance(950) {
+            Ballot(self.number(5) as u32)
+        } else {
+            Ballot(self.rng.number() as u32)
         }
     }
 
@@ -93,9 +96,10 @@ impl RandomMessages<'_> {
 
     /// Returns the hash of a known content. The wide mode invents a hash if there is none.
     pub(crate) fn hash(&mut self, id: &VersionId) -> Option<ContentHash> {
-        let invented = match id.is_key() && id.version() == 0 {
-            true => key::UNWRITTEN,
-            false => ContentHash(Digest([3; 32])),
+        let invented = if id.is_key() && id.version() == 0 {
+            key::UNWRITTEN
+        } else {
+            ContentHash(Digest([3; 32]))
         };
         let known = self.known_content(id).map(|(hash, _)| hash);
         known.or(self.is_wide.then_some(invented))
@@ -103,9 +107,10 @@ impl RandomMessages<'_> {
 
     pub(super) fn content(&mut self, id: &VersionId) -> Option<(ContentHash, Content)> {
         let known = self.known_content(id);
-        match self.is_invented(&known, 4) {
-            true => self.any_content(id),
-            false => known,
+        if self.is_invented(&known, 4) {
+            self.any_content(id)
+        } else {
+            known
         }
     }
 
@@ -185,9 +190,10 @@ impl RandomMessages<'_> {
         if votes.is_empty() {
             return None;
         }
-        let mut batch = match self.rng.chance(900) {
-            true => own.votes(votes),
-            false => own.for_other_cluster().votes(votes),
+        let mut batch = if self.rng.chance(900) {
+            own.votes(votes)
+        } else {
+            own.for_other_cluster().votes(votes)
         };
         if self.wide_once_in(16) {
             batch.votes.pop();
@@ -247,9 +253,10 @@ impl RandomMessages<'_> {
         if let (Some(known), true) = (known, self.rng.chance(500)) {
             return Some(known);
         }
-        let statement = match self.is_invented(&voted.first(), 2) {
-            true => self.statement(id)?,
-            false => voted.first()?.clone(),
+        let statement = if self.is_invented(&voted.first(), 2) {
+            self.statement(id)?
+        } else {
+            voted.first()?.clone()
         };
         let knowledge = self.adversaries.knowledge();
         let seen = knowledge.votes.get(&statement).into_iter().flatten();
@@ -309,9 +316,10 @@ impl RandomMessages<'_> {
         drop(knowledge);
         promises.extend(self.promise(&id));
         self.rng.shuffle(&mut promises);
-        let count = match self.wide_once_in(4) {
-            true => self.rng.index(6),
-            false => self.adversaries.configuration().size().all_but_f(),
+        let count = if self.wide_once_in(4) {
+            self.rng.index(6)
+        } else {
+            self.adversaries.configuration().size().all_but_f()
         };
         promises.truncate(count);
         Some(Proposal {
@@ -382,9 +390,10 @@ impl RandomMessages<'_> {
     }
 
     pub(super) fn fetch_reply(&mut self, id: VersionId) -> Option<FetchReply> {
-        Some(match self.rng.chance(500) {
-            true => FetchReply::Content(id.clone(), self.content(&id)?.1),
-            false => FetchReply::Take(self.take(&id)?.1),
+        Some(if self.rng.chance(500) {
+            FetchReply::Content(id.clone(), self.content(&id)?.1)
+        } else {
+            FetchReply::Take(self.take(&id)?.1)
         })
     }
 
@@ -436,10 +445,12 @@ impl RandomMessages<'_> {
 
     /// Returns `one` with a probability of `per_mille` in 1000, or else `other`. The wide mode has its own spaces.
     fn space_or(&mut self, per_mille: u64, one: SpaceName, other: SpaceName) -> SpaceName {
-        match self.is_wide {
-            true => self.space(),
-            false if self.rng.chance(per_mille) => one,
-            false => other,
+        if self.is_wide {
+            self.space()
+        } else if self.rng.chance(per_mille) {
+            one
+        } else {
+            other
         }
     }
 

@@ -133,9 +133,10 @@ impl RandomMessages<'_> {
     /// Returns the id of a known entry, of a new one, or of a key. The version may not exist.
     pub(super) fn any_id(&mut self) -> Option<VersionId> {
         let known = self.known_id();
-        let id = match self.is_invented(&known, 4) {
-            true => self.client()?.id(&self.space(), self.rng.below(4)),
-            false => known?,
+        let id = if self.is_invented(&known, 4) {
+            self.client()?.id(&self.space(), self.rng.below(4))
+        } else {
+            known?
         };
         Some(match self.rng.below(8) {
             5 => self.key_id(),
@@ -148,9 +149,10 @@ impl RandomMessages<'_> {
     /// Returns version 0 of a key, or of an index of a log.
     pub(crate) fn key_id(&mut self) -> VersionId {
         let index = [0, 0, 1, u64::MAX][self.rng.index(4)];
-        match self.rng.once_in(3) {
-            false => key::id(&self.space(), NAME, index),
-            true => key::log_id(&self.space(), NAME, index),
+        if self.rng.once_in(3) {
+            key::log_id(&self.space(), NAME, index)
+        } else {
+            key::id(&self.space(), NAME, index)
         }
     }
 
@@ -198,17 +200,19 @@ impl RandomMessages<'_> {
             content: self.hash(id)?,
             replacement: self.replacement(id, client.public()),
         };
-        let mut take = match self.rng.once_in(8) {
-            false => client.sign_take(&payload),
-            true => keys::unsigned(&TakeRequest {
+        let mut take = if self.rng.once_in(8) {
+            keys::unsigned(&TakeRequest {
                 session: Session(0),
                 number: TakeNumber::EXPIRY,
-                replacement: match id.is_key() {
-                    true => Some(key::tuple(NAME, None).into()),
-                    false => payload.replacement,
+                replacement: if id.is_key() {
+                    Some(key::tuple(NAME, None).into())
+                } else {
+                    payload.replacement
                 },
                 ..payload
-            }),
+            })
+        } else {
+            client.sign_take(&payload)
         };
         if self.rng.once_in(16) {
             self.alter(&mut take.payload);
@@ -307,10 +311,12 @@ impl RandomMessages<'_> {
     }
 
     pub(crate) fn watch(&mut self) -> WatchRequest {
-        let (space, template) = match self.rng.once_in(3) {
-            false => (self.space(), self.template()),
-            true if self.rng.once_in(4) => (self.space().keys(), self.template()),
-            true => (self.space().keys(), key::template(NAME)),
+        let (space, template) = if !self.rng.once_in(3) {
+            (self.space(), self.template())
+        } else if self.rng.once_in(4) {
+            (self.space().keys(), self.template())
+        } else {
+            (self.space().keys(), key::template(NAME))
         };
         WatchRequest {
             space,

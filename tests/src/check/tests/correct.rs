@@ -33,17 +33,19 @@ pub(super) fn correct_history(rng: &mut Rng, style: HistoryShape) -> Vec<Operati
     let mut bag: Vec<TupleVersion> = Vec::new();
     let acts = 1..=style.length;
     acts.map(|at| {
-        let hidden = match rng.chance(300) {
-            true => bag.iter().filter(|_| rng.chance(300)).cloned().collect(),
-            false => Vec::new(),
+        let hidden = if rng.chance(300) {
+            bag.iter().filter(|_| rng.chance(300)).cloned().collect()
+        } else {
+            Vec::new()
         };
         let act = act(&mut bag, &hidden, rng, at, style.lists);
         let started = at * 100 - rng.below(style.spread).min(at * 100);
         let ended = at * 100 + 1 + rng.below(style.spread);
         let unknown = rng.chance(style.unknown_per_mille);
-        let (ended, answer) = match unknown && !matches!(act.call, Call::List(_)) {
-            true => (None, Answer::Open(act.may(rng))),
-            false => (Some(ended), act.answer),
+        let (ended, answer) = if unknown && !matches!(act.call, Call::List(_)) {
+            (None, Answer::Open(act.may(rng)))
+        } else {
+            (Some(ended), act.answer)
         };
         Operation {
             waits: answer != Answer::None && rng.chance(500),

@@ -71,9 +71,10 @@ impl Scenario {
         let [connected, promises_connected] = [(); 2].map(|()| Arc::new(AtomicU8::new(NONE)));
         let (open, promises) = (Arc::clone(&connected), Arc::clone(&promises_connected));
         let between = c.world.hold(move |envelope| {
-            let promises = match envelope.is("promise") {
-                true => promises.load(Ordering::Relaxed),
-                false => NONE,
+            let promises = if envelope.is("promise") {
+                promises.load(Ordering::Relaxed)
+            } else {
+                NONE
             };
             !may_hear(envelope, open.load(Ordering::Relaxed) | promises)
         });
@@ -129,9 +130,10 @@ impl Scenario {
     /// Returns the take requests of both malicious clients, in the order of their hashes.
     pub fn competing_takes(&self, item: &Item) -> (SignedBytes, SignedBytes) {
         let (one, other) = (self.take(0, 0, item, None), self.take(1, 0, item, None));
-        match self.hash(&one) < self.hash(&other) {
-            true => (one, other),
-            false => (other, one),
+        if self.hash(&one) < self.hash(&other) {
+            (one, other)
+        } else {
+            (other, one)
         }
     }
 

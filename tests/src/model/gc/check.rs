@@ -47,9 +47,10 @@ impl World {
         }
         self.check_readers(state, &observed)?;
         self.finish(state)?;
-        match self.finished.insert((observed, state.environment)) {
-            true => self.finish_for_real(state),
-            false => Ok(()),
+        if self.finished.insert((observed, state.environment)) {
+            self.finish_for_real(state)
+        } else {
+            Ok(())
         }
     }
 

@@ -343,11 +343,15 @@ impl RealReplica {
         if answers.contains(&Action::DecisionFrom(self.number, entry)) {
             return FetchAnswer::Kept;
         }
-        match answers.iter().any(is_collected) {
-            true if self.said.decided[entry as usize] => FetchAnswer::Collected,
-            true => FetchAnswer::Dropped,
-            false if self.holds(entry) => FetchAnswer::Present,
-            false => FetchAnswer::Unknown,
+        let is_gone = answers.iter().any(is_collected);
+        if is_gone && self.said.decided[entry as usize] {
+            FetchAnswer::Collected
+        } else if is_gone {
+            FetchAnswer::Dropped
+        } else if self.holds(entry) {
+            FetchAnswer::Present
+        } else {
+            FetchAnswer::Unknown
         }
     }
 

@@ -114,9 +114,10 @@ impl Action {
             all.extend((0..=LIAR).map(Self::CollectedX));
         }
         let told = |by| {
-            let batches = match with_replacement || (invented && by == LIAR) {
-                true => Batch::ALL.as_slice(),
-                false => &[Batch::X],
+            let batches = if with_replacement || (invented && by == LIAR) {
+                Batch::ALL.as_slice()
+            } else {
+                &[Batch::X]
             };
             batches.iter().map(move |batch| Self::Told(by, *batch))
         };

@@ -148,9 +148,10 @@ impl Messages {
     ) -> Option<Reply> {
         let body = match &request.body {
             ClientBody::Read(read) => {
-                let wanted = match read.template == tuple(Read::X as u8).into() {
-                    true => Read::X,
-                    false => Read::Y,
+                let wanted = if read.template == tuple(Read::X as u8).into() {
+                    Read::X
+                } else {
+                    Read::Y
                 };
                 let finds = finds && (wanted == Read::X || is_decided);
                 found(finds.then(|| self.candidate(wanted)).into_iter().collect())

@@ -90,9 +90,10 @@ impl SignedMessages {
         }
         let take = |number: usize| {
             let value = key::tuple("k", Some((number as u64).into()));
-            let (client, hash, replacement) = match is_key {
-                true => (cluster.client(110), key::UNWRITTEN, Some(value.into())),
-                false => (cluster.client(110 + number as u8), hash, None),
+            let (client, hash, replacement) = if is_key {
+                (cluster.client(110), key::UNWRITTEN, Some(value.into()))
+            } else {
+                (cluster.client(110 + number as u8), hash, None)
             };
             let take = client.take(1, cluster.id.clone(), hash, replacement);
             (take, client.identity())

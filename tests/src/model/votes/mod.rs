@@ -254,9 +254,10 @@ impl Model for Votes {
         if self.bounds.key {
             self.check_reads(state)?;
         }
-        match is_chosen && self.finished.insert((state.replicas, state.outcome)) {
-            true => self.finish(state),
-            false => Ok(()),
+        if is_chosen && self.finished.insert((state.replicas, state.outcome)) {
+            self.finish(state)
+        } else {
+            Ok(())
         }
     }
 

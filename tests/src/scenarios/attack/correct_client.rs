@@ -163,18 +163,20 @@ impl CorrectClient {
     }
 
     fn on_taken(&self, number: u64) -> Result {
-        match number >= FOREIGN || self.taken.borrow_mut().insert(number) {
-            true => Ok(()),
-            false => Err(format!("tuple {number} was taken twice").into()),
+        if number >= FOREIGN || self.taken.borrow_mut().insert(number) {
+            Ok(())
+        } else {
+            Err(format!("tuple {number} was taken twice").into())
         }
     }
 
     /// Handles an operation that found nothing although a tuple was written. This is no error if the attacker competes for the
     /// tuples.
     fn on_missing(&self, operation: &str) -> Result {
-        match self.conditions.competes {
-            true => Ok(()),
-            false => Err(format!("{operation} found nothing although a tuple was there").into()),
+        if self.conditions.competes {
+            Ok(())
+        } else {
+            Err(format!("{operation} found nothing although a tuple was there").into())
         }
     }
 

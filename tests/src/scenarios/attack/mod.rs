@@ -133,9 +133,10 @@ impl Scenario for Attacked {
 impl Attacked {
     /// Returns the attack of this round.
     fn current(&self) -> Attack {
-        match self.has_baseline {
-            false => Attack::Neighbour,
-            true => self.attack,
+        if self.has_baseline {
+            self.attack
+        } else {
+            Attack::Neighbour
         }
     }
 }

@@ -37,9 +37,10 @@ pub(super) struct KillSchedule {
 impl KillSchedule {
     /// Draws the next cycle of a cluster with this many replicas.
     pub(super) fn draw(rng: &mut Rng, replicas: u16) -> Self {
-        let when = match rng.chance(750) {
-            true => Trigger::Operations(rng.between(1, OPERATIONS_MAX)),
-            false => Trigger::Time(Duration::from_millis(rng.below(WAIT_MAX_MS))),
+        let when = if rng.chance(750) {
+            Trigger::Operations(rng.between(1, OPERATIONS_MAX))
+        } else {
+            Trigger::Time(Duration::from_millis(rng.below(WAIT_MAX_MS)))
         };
         let mut order: Vec<u16> = (0..replicas).collect();
         rng.shuffle(&mut order);
@@ -49,9 +50,12 @@ impl KillSchedule {
             _ => order.len(),
         };
         order.truncate(killed);
-        let mut up_to = |per_mille, most| match rng.chance(per_mille) {
-            true => Duration::from_micros(rng.below(most)),
-            false => Duration::ZERO,
+        let mut up_to = |per_mille, most| {
+            if rng.chance(per_mille) {
+                Duration::from_micros(rng.below(most))
+            } else {
+                Duration::ZERO
+            }
         };
         Self {
             when,

@@ -124,9 +124,10 @@ impl Scenario for Crash {
 }
 
 fn demand_right(accounts: &Accounts, space: &SpaceName) -> Result {
-    match accounts.are_right() {
-        true => Ok(()),
-        false => Err(format!("in {space} {accounts:?}").into()),
+    if accounts.are_right() {
+        Ok(())
+    } else {
+        Err(format!("in {space} {accounts:?}").into())
     }
 }
 

@@ -146,9 +146,10 @@ impl Scenario for Farm {
                 _ => wrong.push(format!("task {number} had {followed:?}, and has {kept:?}")),
             }
         }
-        match wrong.is_empty() {
-            true => Ok(format!("each of {total} tasks has one outcome")),
-            false => Err(wrong.join("\n").into()),
+        if wrong.is_empty() {
+            Ok(format!("each of {total} tasks has one outcome"))
+        } else {
+            Err(wrong.join("\n").into())
         }
     }
 }

@@ -109,9 +109,10 @@ async fn push_one(
         Kind::Duplicate => {
             let [one, other] = [queue, rival].map(|it| it.push_with(task.clone(), with_id(number)));
             let (one, other) = tokio::try_join!(one, other)?;
-            return match one.is_new() != other.is_new() {
-                true => Ok(one.id().into()),
-                false => Err(format!("both pushes of task {number} had the same answer").into()),
+            return if one.is_new() != other.is_new() {
+                Ok(one.id().into())
+            } else {
+                Err(format!("both pushes of task {number} had the same answer").into())
             };
         }
     }

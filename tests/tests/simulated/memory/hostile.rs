@@ -248,9 +248,10 @@ impl Attack {
         self.sent.insert(body.name());
         let client = &mut self.clients[who];
         let request = client.request(body, self.style.settles);
-        let reached = match self.rng.chance(self.style.partial_per_mille) {
-            true => self.rng.between(1, 14),
-            false => u64::MAX,
+        let reached = if self.rng.chance(self.style.partial_per_mille) {
+            self.rng.between(1, 14)
+        } else {
+            u64::MAX
         };
         for to in (0..REPLICAS).filter(|to| reached >> to & 1 == 1) {
             cluster.request(to, client.id(), &request);
@@ -473,13 +474,15 @@ impl Attack {
         let mut patterns: Vec<_> = (0..self.style.fields)
             .map(|_| kinds[self.rng.index(3)].clone())
             .collect();
-        patterns[0] = match self.rng.chance(500) {
-            true => Pattern::Exact(self.rng.number().into()),
-            false => Pattern::Any,
+        patterns[0] = if self.rng.chance(500) {
+            Pattern::Exact(self.rng.number().into())
+        } else {
+            Pattern::Any
         };
-        patterns[self.style.fields - 1] = match self.rng.chance(500) {
-            true => Pattern::Exact(Field::Bytes(vec![0; self.style.bytes])),
-            false => Pattern::Any,
+        patterns[self.style.fields - 1] = if self.rng.chance(500) {
+            Pattern::Exact(Field::Bytes(vec![0; self.style.bytes]))
+        } else {
+            Pattern::Any
         };
         Template::new(patterns)
     }

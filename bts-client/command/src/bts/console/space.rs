@@ -79,9 +79,10 @@ pub(super) fn contents(
 impl Lister {
     async fn next(&mut self) -> Result<Value, Error> {
         let is_search = self.next_search <= Instant::now();
-        let lengths = match is_search {
-            true => (0..=FIELDS_MAX).collect(),
-            false => self.lengths.iter().copied().collect(),
+        let lengths = if is_search {
+            (0..=FIELDS_MAX).collect()
+        } else {
+            self.lengths.iter().copied().collect()
         };
         let listing = list(&self.space, lengths).await?;
         if is_search {
@@ -122,12 +123,13 @@ async fn list(space: &Space, lengths: Vec<usize>) -> Result<Listing, Error> {
         bytes += codec::encoded_len(&tuple.value);
         let fields = tuple.value.fields();
         listing.lengths.insert(fields.len());
-        match fields
+        if fields
             .first()
             .is_some_and(|it| is_internal(it, fields.len()))
         {
-            true => listing.hidden = listing.hidden.saturating_add(1),
-            false => listing.tuples.push(tuple),
+            listing.hidden = listing.hidden.saturating_add(1);
+        } else {
+            listing.tuples.push(tuple)
         }
     }
     listing.is_complete = true;

@@ -172,9 +172,10 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
     let fill = move |old: Authored<Tuple>| new.fill(&old.value).expect("the fields were checked");
-    let old = match wait {
-        true => Some(unless_sealed(&space, space.swap(template.with_author(), fill)).await?),
-        false => unless_sealed(&space, space.swapp(template.with_author(), fill)).await?,
+    let old = if wait {
+        Some(unless_sealed(&space, space.swap(template.with_author(), fill)).await?)
+    } else {
+        unless_sealed(&space, space.swapp(template.with_author(), fill)).await?
     };
     answer(found(&server, old))
 }

@@ -61,9 +61,10 @@ impl TryFrom<Box<RawValue>> for List {
     type Error = &'static str;
 
     fn try_from(value: Box<RawValue>) -> Result<Self, Self::Error> {
-        match value.get().starts_with('[') {
-            true => Ok(Self(value.into())),
-            false => Err("expected a list of fields"),
+        if value.get().starts_with('[') {
+            Ok(Self(value.into()))
+        } else {
+            Err("expected a list of fields")
         }
     }
 }

@@ -215,9 +215,10 @@ async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
 async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let Results { follow } = parse(&body)?;
     let queue = server.queue(&names, None)?;
-    let results = match follow {
-        true => queue.follow().await?,
-        false => queue.results(),
+    let results = if follow {
+        queue.follow().await?
+    } else {
+        queue.results()
     };
     let line = |finished: Result<Finished<Field, Field>, Error>| {
         let (event, mut line) = match finished {

@@ -229,12 +229,13 @@ fn as_text(
     weak_quorum: usize,
 ) -> Vec<String> {
     let progress = |replica: &ReplicaStatus| progress(replica, replicas, quorum);
-    let rows = replicas
-        .iter()
-        .map(|one| match is_faulty(one, accusations, weak_quorum) {
-            true => row(one, "faulty", progress(one)),
-            false => row(one, &state(one), progress(one)),
-        });
+    let rows = replicas.iter().map(|one| {
+        if is_faulty(one, accusations, weak_quorum) {
+            row(one, "faulty", progress(one))
+        } else {
+            row(one, &state(one), progress(one))
+        }
+    });
     let mut lines = table(&TITLES, rows);
     let reasons = replicas.iter().filter(|replica| replica.report.is_none());
     lines.extend(reasons.map(|replica| format!("{}: {}", replica.name, replica.link)));
@@ -347,9 +348,10 @@ fn describe(accusation: &Accusation, replicas: &[ReplicaStatus]) -> String {
         .iter()
         .map(|(index, count)| format!("{} ({count})", name(*index)))
         .collect();
-    let did = match accusation.is_equivocation {
-        true => "contradicted itself in signed statements",
-        false => "relayed forged messages",
+    let did = if accusation.is_equivocation {
+        "contradicted itself in signed statements"
+    } else {
+        "relayed forged messages"
     };
     format!("{accused} {did}: seen by {}", by.join(", "))
 }

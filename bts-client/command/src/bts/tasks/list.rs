@@ -18,13 +18,13 @@ const SHOWN: usize = 10;
 
 pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failure> {
     let queues = space.queues().await?;
-    match output.json {
-        true => output.lines(queues.iter().map(|it| counts_as_json(it).to_string()))?,
-        false if queues.is_empty() => {
-            let name = space.name();
-            output.message(&format!("the space {name} has no tasks and no workers"));
-        }
-        false => output.lines(counts(&queues))?,
+    if output.json {
+        output.lines(queues.iter().map(|it| counts_as_json(it).to_string()))?;
+    } else if queues.is_empty() {
+        let name = space.name();
+        output.message(&format!("the space {name} has no tasks and no workers"));
+    } else {
+        output.lines(counts(&queues))?;
     }
     queues.iter().for_each(|queue| print_drops(queue, output));
     for queue in queues
@@ -102,9 +102,12 @@ pub(super) async fn tasks(
     if queue.info().await?.total() == 0 {
         print_hint(queue, output).await;
     }
-    let line = |task: TaskInfo| match output.json {
-        true => json::task(client, &task).to_string(),
-        false => task_row(&task).join("  ").trim_end().into(),
+    let line = |task: TaskInfo| {
+        if output.json {
+            json::task(client, &task).to_string()
+        } else {
+            task_row(&task).join("  ").trim_end().into()
+        }
     };
     output.stream(queue.list(state), line).await
 }

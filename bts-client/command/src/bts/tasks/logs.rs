@@ -78,9 +78,10 @@ impl Printer<'_> {
             .unprinted
             .iter()
             .rposition(|it| matches!(it, b'\n' | b'\r'));
-        match stdout().is_terminal() && self.unprinted.len() < LINE_BYTES_MAX {
-            true => self.flush(lines.map_or(0, |it| it + 1)),
-            false => self.flush(self.unprinted.len()),
+        if stdout().is_terminal() && self.unprinted.len() < LINE_BYTES_MAX {
+            self.flush(lines.map_or(0, |it| it + 1))
+        } else {
+            self.flush(self.unprinted.len())
         }
     }
 

@@ -46,9 +46,10 @@ impl Change {
             }
         }
         self.print_count(changed, output)?;
-        Ok(match is_any_gone {
-            true => Exit::Usage,
-            false => Exit::found(changed == ids.len() as u64),
+        Ok(if is_any_gone {
+            Exit::Usage
+        } else {
+            Exit::found(changed == ids.len() as u64)
         })
     }
 
@@ -73,9 +74,10 @@ impl Change {
             Self::Retry => "retried",
             Self::Remove => "removed",
         };
-        output.line(&match output.json {
-            true => json!({ verb: number }).to_string(),
-            false => format!("{} {verb}", counted(number, "task")),
+        output.line(&if output.json {
+            json!({ verb: number }).to_string()
+        } else {
+            format!("{} {verb}", counted(number, "task"))
         })
     }
 

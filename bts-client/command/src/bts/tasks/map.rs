@@ -331,9 +331,12 @@ impl Printer {
                     .flatten();
             }
             let (output, bar) = (self.output, self.bar.clone());
-            let write = move || match stdout().is_terminal() {
-                true => above(&bar, || output.write(&bytes)),
-                false => output.write(&bytes),
+            let write = move || {
+                if stdout().is_terminal() {
+                    above(&bar, || output.write(&bytes))
+                } else {
+                    output.write(&bytes)
+                }
             };
             // Ctrl-C must also work while a slow reader blocks the write.
             let written = tokio::task::spawn_blocking(write).await;
@@ -425,9 +428,10 @@ fn describe(progress: MapProgress, total: u64, is_all: bool, elapsed: Duration) 
     }
     if is_all && (1..total).contains(&finished) && elapsed >= ESTIMATE_AFTER {
         let left = elapsed.as_secs_f64() * (total - finished) as f64 / finished as f64;
-        text += &match left < 100.0 {
-            true => format!(", about {} s left", left.ceil()),
-            false => format!(", about {:.0} min left", left / 60.0),
+        text += &if left < 100.0 {
+            format!(", about {} s left", left.ceil())
+        } else {
+            format!(", about {:.0} min left", left / 60.0)
         };
     }
     text

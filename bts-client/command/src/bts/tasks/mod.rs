@@ -40,9 +40,12 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let named = |name: &str| -> Queue { space.tasks(name) };
-    let reading = |name: &str, is_only_checked| match is_only_checked {
-        true => named(name).only_checked(),
-        false => named(name),
+    let reading = |name: &str, is_only_checked| {
+        if is_only_checked {
+            named(name).only_checked()
+        } else {
+            named(name)
+        }
     };
     match command {
         Command::Map(options) => map::run(client, space, options, output).await,

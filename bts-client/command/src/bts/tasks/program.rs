@@ -459,11 +459,12 @@ fn find(name: &Path) -> Result<PathBuf, String> {
     use rustix::fs::{Access, access};
 
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    let mut files: Vec<_> = match name.as_os_str().as_encoded_bytes().contains(&b'/') {
-        true => vec![name.into()],
-        false => std::env::split_paths(&path)
+    let mut files: Vec<_> = if name.as_os_str().as_encoded_bytes().contains(&b'/') {
+        vec![name.into()]
+    } else {
+        std::env::split_paths(&path)
             .map(|it| it.join(name))
-            .collect(),
+            .collect()
     };
     files.retain(|it| it.is_file());
     if let Some(file) = files.iter().find(|it| access(*it, Access::EXEC_OK).is_ok()) {

@@ -65,9 +65,12 @@ async fn push_lines(
             let id = old.id();
             output.message(&format!("task {id} exists already, so nothing was added"));
         }
-        output.lines(handles.iter().map(|it| match output.json {
-            true => json!({ "id": it.id(), "new": it.is_new() }).to_string(),
-            false => it.id().into(),
+        output.lines(handles.iter().map(|it| {
+            if output.json {
+                json!({ "id": it.id(), "new": it.is_new() }).to_string()
+            } else {
+                it.id().into()
+            }
         }))?;
     }
     reading.check().map(|()| Exit::Done)

@@ -187,9 +187,10 @@ pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
 }
 
 pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result<Exit, Failure> {
-    let mut results = match follow {
-        true => queue.follow().await?,
-        false => queue.results(),
+    let mut results = if follow {
+        queue.follow().await?
+    } else {
+        queue.results()
     };
     match queue.info().await {
         Ok(info) if info.total() == 0 && info.dropped == 0 => print_hint(queue, output).await,

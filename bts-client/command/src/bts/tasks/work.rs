@@ -84,12 +84,13 @@ pub(super) async fn run(
         }
         let is_first = !stopper.is_stopping();
         stopper.stop();
-        say(&match is_first {
-            true => format!(
+        say(&if is_first {
+            format!(
                 "stopping: running tasks may finish within {} s; another Ctrl-C or SIGTERM returns them to the queue",
                 options.grace.as_secs_f64()
-            ),
-            false => "stopping now: running tasks return to the queue".into(),
+            )
+        } else {
+            "stopping now: running tasks return to the queue".into()
         });
     };
     drop(printer);

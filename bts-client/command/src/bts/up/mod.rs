@@ -107,9 +107,10 @@ fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
     let programs = Path::new(command.get_program()).parent();
     let programs = programs.unwrap_or(Path::new("."));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let add_to_path = match std::env::split_paths(&path).any(|it| it == programs) {
-        true => String::new(),
-        false => format!("\n  export PATH={}:\"$PATH\"", quoted(programs)),
+    let add_to_path = if std::env::split_paths(&path).any(|it| it == programs) {
+        String::new()
+    } else {
+        format!("\n  export PATH={}:\"$PATH\"", quoted(programs))
     };
     format!(
         r#"Four replicas are running, with {} data in {}.
@@ -140,11 +141,12 @@ Ctrl-C stops everything."#,
 /// Quotes a path for the shell, if that is necessary.
 fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
-    match text
+    if text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
     {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+        text.into()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }

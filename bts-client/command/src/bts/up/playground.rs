@@ -173,9 +173,10 @@ impl<'a> Playground<'a> {
                     }
                 }
                 Worker::StartsAt(time) if *time <= Instant::now() => {
-                    let arguments: &[_] = match self.worker_lies && name == WORKERS[LYING_WORKER] {
-                        true => &[demo::WORKER_COMMAND, "--lie"],
-                        false => &[demo::WORKER_COMMAND],
+                    let arguments: &[_] = if self.worker_lies && name == WORKERS[LYING_WORKER] {
+                        &[demo::WORKER_COMMAND, "--lie"]
+                    } else {
+                        &[demo::WORKER_COMMAND]
                     };
                     let started =
                         Process::start(program::command(arguments), &self.directory.settings(name));

@@ -243,12 +243,13 @@ impl Held {
         items.truncate(self.claimed.task.inputs() as usize);
         let done = items.iter().filter(|it| it.is_ok()).count();
         let failed = items.len() - done;
-        let output = match self.claimed.task.is_batch() {
-            true => batch::pack(items),
-            false => match items.swap_remove(0) {
+        let output = if self.claimed.task.is_batch() {
+            batch::pack(items)
+        } else {
+            match items.swap_remove(0) {
                 Ok(output) => output,
                 Err(failure) => return self.fail(failure, means.workspace).await,
-            },
+            }
         };
         let workspace = means.workspace.clone();
         let delivered = match self.delivery_of(output, means).await? {
@@ -357,15 +358,16 @@ impl Held {
             .execution
             .has_started()
             .then(|| self.execution.elapsed());
-        let (output, files) = match task.wants_result(limits) {
-            true => match patiently(|| self.store(&delivery)).await {
+        let (output, files) = if task.wants_result(limits) {
+            match patiently(|| self.store(&delivery)).await {
                 Ok((output, files)) => (Some(output), files),
                 Err(error @ (Error::Invalid { .. } | Error::File { .. })) => {
                     return Ok(Err(format!("the result cannot be stored: {error}")));
                 }
                 Err(error) => return Err(error),
-            },
-            false => (None, Vec::new()),
+            }
+        } else {
+            (None, Vec::new())
         };
         self.add_files(&Vec::from_iter(files.iter().map(|it| it.root)))
             .await?;

@@ -135,9 +135,10 @@ fn content_of(held: &Held, number: u64, bytes: Vec<u8>) -> Option<NewTuple> {
         started: claimed.task.history.started.unwrap_or(0),
         attempt: held.execution.number,
         number,
-        bytes: match held.execution.is_checked {
-            true => held.worker.setup.runs.encrypt_page(claimed, &bytes)?,
-            false => bytes,
+        bytes: if held.execution.is_checked {
+            held.worker.setup.runs.encrypt_page(claimed, &bytes)?
+        } else {
+            bytes
         },
     };
     let attributes = Attributes {

@@ -177,9 +177,10 @@ impl ReadTiming {
         if changing.is_empty() {
             return false;
         }
-        let due = match has_candidates {
-            true => &mut stragglers.retry,
-            false => &mut stragglers.retry_if_none,
+        let due = if has_candidates {
+            &mut stragglers.retry
+        } else {
+            &mut stragglers.retry_if_none
         };
         let is_due = due.fires(step.now, step.timeout());
         if is_due {

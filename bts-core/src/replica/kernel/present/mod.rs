@@ -375,9 +375,10 @@ fn ordered<'a>(
             (None, Some(_)) => true,
             (_, None) => false,
         };
-        match is_other_next {
-            true => others.next(),
-            false => first.next(),
+        if is_other_next {
+            others.next()
+        } else {
+            first.next()
         }
     })
 }

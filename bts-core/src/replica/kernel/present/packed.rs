@@ -42,9 +42,10 @@ impl Layout {
 
     fn byte(self) -> u8 {
         let steps = u8::try_from(self.steps).expect("a verified path is short");
-        match self.id_left_out {
-            true => steps | Self::ID_LEFT_OUT,
-            false => steps,
+        if self.id_left_out {
+            steps | Self::ID_LEFT_OUT
+        } else {
+            steps
         }
     }
 
@@ -156,9 +157,10 @@ impl PackedEntry {
             left: *left != 0,
             sibling: Digest(*sibling),
         };
-        let mut payload = match parts.id_left_out {
-            true => codec::encode(&self.id()),
-            false => Vec::new(),
+        let mut payload = if parts.id_left_out {
+            codec::encode(&self.id())
+        } else {
+            Vec::new()
         };
         payload.extend(parts.rest);
         let signature = BatchSignature {

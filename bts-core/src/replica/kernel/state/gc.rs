@@ -132,13 +132,12 @@ impl DurableState {
         }
         let after = self.removed.ranges_of(session) as u64;
         observer.on_ranges_changed(session, before, after);
-        match has_new_ranges {
-            true => self.removed.note_range_record(session, lsn),
-            false => {
-                let count = ranges.len();
-                let replaced = self.removed.note_repeating_record(session, lsn, count);
-                self.discard(replaced);
-            }
+        if has_new_ranges {
+            self.removed.note_range_record(session, lsn)
+        } else {
+            let count = ranges.len();
+            let replaced = self.removed.note_repeating_record(session, lsn, count);
+            self.discard(replaced);
         }
     }
 

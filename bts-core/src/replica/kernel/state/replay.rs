@@ -157,9 +157,10 @@ impl DurableState {
 
     /// Returns the acceptor of an instance that is not over.
     fn undecided(&self, id: &VersionId) -> Result<&Acceptor, Conflict> {
-        match self.is_removed(id) {
-            true => Err("its entry had already been removed"),
-            false => Ok(self.acceptor(id)),
+        if self.is_removed(id) {
+            Err("its entry had already been removed")
+        } else {
+            Ok(self.acceptor(id))
         }
     }
 }
@@ -177,9 +178,10 @@ impl AcceptorState {
 }
 
 fn apply_if(is_allowed: bool) -> Result<ReplayAction, Conflict> {
-    match is_allowed {
-        true => Ok(ReplayAction::Apply),
-        false => Err(CONFLICTING_VOTE),
+    if is_allowed {
+        Ok(ReplayAction::Apply)
+    } else {
+        Err(CONFLICTING_VOTE)
     }
 }
 

@@ -240,9 +240,10 @@ impl<T: Positioned> Group<T> {
         // Only the step that completes an index reports the eviction.
         let has_evicted = index.has_evicted && !index.is_complete();
         index.extend(&self.all, shape, chunk);
-        match index.is_complete() {
-            true => Build::Complete { has_evicted },
-            false => Build::Incomplete,
+        if index.is_complete() {
+            Build::Complete { has_evicted }
+        } else {
+            Build::Incomplete
         }
     }
 
@@ -344,9 +345,10 @@ impl<T: Positioned> ShapeIndex<T> {
             last = Some(item);
         }
         // Building a new set is faster than extending one, because `collect` sorts all elements first.
-        match self.positions.is_empty() && self.counters.is_none() {
-            true => self.positions = positions.into_iter().collect(),
-            false => positions.into_iter().for_each(|it| self.insert(it)),
+        if self.positions.is_empty() && self.counters.is_none() {
+            self.positions = positions.into_iter().collect();
+        } else {
+            positions.into_iter().for_each(|it| self.insert(it))
         }
         let is_complete = rest.next().is_none();
         self.missing = last

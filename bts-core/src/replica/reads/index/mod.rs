@@ -54,9 +54,10 @@ impl Shape {
             Pattern::Typed(field_type) => PatternKind::Typed(*field_type),
             Pattern::Any => PatternKind::Free,
         };
-        let kinds = match template.patterns().iter().all(|it| *it == Pattern::Any) {
-            true => Vec::new(),
-            false => template.patterns().iter().map(kind).collect(),
+        let kinds = if template.patterns().iter().all(|it| *it == Pattern::Any) {
+            Vec::new()
+        } else {
+            template.patterns().iter().map(kind).collect()
         };
         let origin = match template.origin {
             Origin::Any => OriginKind::Any,
@@ -135,9 +136,10 @@ enum FieldKey {
 impl FieldKey {
     fn of(field: &Field) -> Self {
         let encoded = codec::encode(field);
-        match encoded.len() <= SHORT_BYTES {
-            true => Self::Encoded(encoded),
-            false => Self::Hashed(start().part(&encoded).finish()),
+        if encoded.len() <= SHORT_BYTES {
+            Self::Encoded(encoded)
+        } else {
+            Self::Hashed(start().part(&encoded).finish())
         }
     }
 

@@ -290,12 +290,13 @@ impl Positioned for PresentContent {
     /// Computes the hashes of the ids only if their stored bytes are equal, and the versions differ.
     fn compare_positions(&self, other: &Self) -> Ordering {
         let stored = |it: &Self| (it.head(), it.tie_breaker);
-        stored(self)
-            .cmp(&stored(other))
-            .then_with(|| match self.is_of_same_version(other) {
-                true => self.hash().cmp(&other.hash()),
-                false => self.position().cmp(&other.position()),
-            })
+        stored(self).cmp(&stored(other)).then_with(|| {
+            if self.is_of_same_version(other) {
+                self.hash().cmp(&other.hash())
+            } else {
+                self.position().cmp(&other.position())
+            }
+        })
     }
 
     fn body(&self) -> Cow<'_, NewTuple> {

@@ -198,9 +198,10 @@ impl AntiEntropy {
         }
         let is_in_flight = !pass.is_fast && !fetching.waiting.is_empty();
         pass.stage = Stage::Contents(fetching);
-        match is_in_flight {
-            true => self.continue_at(ctx, from, ctx.now + IN_FLIGHT),
-            false => self.fetch_missing(ctx, from),
+        if is_in_flight {
+            self.continue_at(ctx, from, ctx.now + IN_FLIGHT)
+        } else {
+            self.fetch_missing(ctx, from)
         }
     }
 

@@ -186,9 +186,10 @@ impl Pass {
     pub(super) fn end_range(&mut self, range: Fetching, now: Time) -> Time {
         self.fetched += range.fetched;
         self.unfetched += range.unfetched;
-        self.failed_ranges = match range.fetched == 0 && range.unfetched > 0 {
-            true => self.failed_ranges + 1,
-            false => 0,
+        self.failed_ranges = if range.fetched == 0 && range.unfetched > 0 {
+            self.failed_ranges + 1
+        } else {
+            0
         };
         self.after = range.upto;
         if self.failed_ranges >= FAILED_RANGES_MAX {

@@ -362,9 +362,10 @@ impl Rules {
         let is_contested =
             sought == ReadTemplate::X && (replica.vote != Vote::None || replica.has_commit_vote);
         let is_named = has_match && (!is_contested || self.breaks(BrokenSwapRule::ContestedNamed));
-        let defers = match has_match {
-            true => !self.breaks(BrokenSwapRule::EntryNotHeldBack),
-            false => self.has_undecided_swap(replica, sought, BrokenSwapRule::SwapIgnoredInRound1),
+        let defers = if has_match {
+            !self.breaks(BrokenSwapRule::EntryNotHeldBack)
+        } else {
+            self.has_undecided_swap(replica, sought, BrokenSwapRule::SwapIgnoredInRound1)
         };
         if is_named {
             replica.has_named = true;
@@ -395,9 +396,10 @@ impl Rules {
                 (sought != ReadTemplate::YOrZ && is_named).then(|| end(state, sought, true))
             }
             Step::Ends(false) => {
-                let is_confirmed = match self.breaks(BrokenSwapRule::OneRound) {
-                    true => is_empty,
-                    false => enough(|replica| replica.has_confirmed),
+                let is_confirmed = if self.breaks(BrokenSwapRule::OneRound) {
+                    is_empty
+                } else {
+                    enough(|replica| replica.has_confirmed)
                 };
                 is_confirmed.then(|| end(state, sought, false))
             }
