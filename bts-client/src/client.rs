@@ -128,7 +128,7 @@ impl Client {
     /// Fails after the connect timeout of the settings, which is 10 seconds by default. Fails earlier if so many replicas refuse
     /// the client that no quorum is left. The error contains the reason for each replica.
     ///
-    /// If the cluster pauses for a change or a renewal, the client logs a warning and waits for the end. Only
+    /// If the cluster pauses for a change or a checkpoint, the client logs a warning and waits for the end. Only
     /// [`Config::with_timeout`] limits this wait.
     pub async fn connect(config: Config) -> Result<Self, Error> {
         let within = config.connect_timeout;
@@ -159,7 +159,7 @@ impl Client {
         answer.unwrap_or_else(ended)
     }
 
-    /// Returns the pause of the cluster for a change or a renewal, if there is one now.
+    /// Returns the pause of the cluster for a change or a checkpoint, if there is one now.
     #[doc(hidden)]
     pub fn pause(&self) -> Option<Pause> {
         self.shared.connections.pause()

@@ -300,7 +300,7 @@ impl Entries {
         }
     }
 
-    /// Waits in line until the replicas offer a matching version of one of these keys: `id`, and those with the next indexes.
+    /// Stays in the wait queue until the replicas offer a matching version of one of these keys: `id`, and those with the next indexes.
     pub(crate) async fn turn(
         &self,
         (id, keys): (VersionId, u64),

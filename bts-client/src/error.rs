@@ -426,7 +426,7 @@ pub struct MissingAnswer {
     pub link: LinkState,
 }
 
-/// A time in which a replica serves no clients, because the cluster changes or renews itself. It prints as `1.5 s for a renewal`.
+/// A time in which a replica serves no clients, because the cluster changes or makes a checkpoint. It prints as `1.5 s for a checkpoint`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause(pub(crate) bts_core::message::Pause);
 
@@ -451,7 +451,7 @@ pub enum LinkState {
     Connecting,
     /// The replica has accepted the client.
     Connected,
-    /// The replica pauses for a change or a renewal. It accepts the client afterwards.
+    /// The replica pauses for a change or a checkpoint. It accepts the client afterwards.
     Paused(Pause),
     /// There is no connection, for this reason. The client tries again.
     Unreachable(String),

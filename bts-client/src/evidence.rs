@@ -70,7 +70,7 @@ impl Client {
     /// Asks all replicas for their evidence, with the timeout `within`. Returns one piece of evidence for each accused replica.
     /// Ignores evidence that does not verify, so a faulty replica cannot accuse a correct one.
     ///
-    /// Replicas keep evidence only until a restart, a renewal or a full change. Fails if no replica answers.
+    /// Replicas keep evidence only until a restart, a checkpoint or a full change. Fails if no replica answers.
     pub async fn evidence(&self, within: Duration) -> Result<Vec<VerifiedEvidence>, Error> {
         let reports = self
             .inspect(within)

@@ -35,7 +35,7 @@ pub enum FailureReason {
     Dependency,
     /// All workers have declined it.
     Declined,
-    /// It is checked, and too few of its owners have agreed in time.
+    /// It is checked, and too few of its attesters have agreed in time.
     Disputed,
     /// A client has cancelled it.
     Cancelled,

@@ -21,8 +21,8 @@ pub(crate) struct Shown {
 #[derive(Debug)]
 pub(crate) struct Follower {
     file: Option<TransitionFile>,
-    /// The renewal or backup that each replica has shown, by its name.
-    renewals: BTreeMap<String, Shown>,
+    /// The checkpoint or backup that each replica has shown, by its name.
+    checkpoints: BTreeMap<String, Shown>,
 }
 
 /// The transitions of all changes since the cluster file, and the last one.
@@ -35,23 +35,23 @@ pub(crate) struct TransitionFile {
 
 impl Follower {
     pub(crate) fn new(file: Option<TransitionFile>) -> Self {
-        let renewals = BTreeMap::new();
-        Self { file, renewals }
+        let checkpoints = BTreeMap::new();
+        Self { file, checkpoints }
     }
 
-    /// Returns the transition to follow now, if any. Each one costs new connections, and a faulty replica could show renewals one
+    /// Returns the transition to follow now, if any. Each one costs new connections, and a faulty replica could show checkpoints one
     /// by one. So the client follows the newest one that `f+1` replicas show.
     pub(crate) fn on_shown(&mut self, replica: &str, mut shown: Shown) -> Option<Shown> {
         if shown.transition.change().is_none() {
             let needed = shown.next.configuration().size().weak_quorum();
-            self.renewals.insert(replica.into(), shown);
-            if self.renewals.len() < needed {
+            self.checkpoints.insert(replica.into(), shown);
+            if self.checkpoints.len() < needed {
                 return None;
             }
-            let renewals = std::mem::take(&mut self.renewals).into_values();
-            shown = renewals.max_by_key(|it| it.transition.generation)?;
+            let checkpoints = std::mem::take(&mut self.checkpoints).into_values();
+            shown = checkpoints.max_by_key(|it| it.transition.generation)?;
         }
-        self.renewals.clear();
+        self.checkpoints.clear();
         if let Some(file) = &self.file
             && let Err(error) = file.add(&shown.transition)
         {
@@ -124,7 +124,7 @@ mod tests {
         Cluster::new(CLUSTER, 1, &replicas, &policy_of(public(&key(9)))).expect("a cluster")
     }
 
-    fn renewal(number: u64) -> Shown {
+    fn checkpoint(number: u64) -> Shown {
         let state = FileId::of(&[]);
         let genesis = |number| Genesis {
             generation: Generation {
@@ -142,11 +142,10 @@ mod tests {
             genesis: Some(genesis(number)),
         };
         let voted = statement(&Agreement::id(), 1, successor.hash());
-        let certificate = keys().renewed(genesis(number - 1)).for_stop(0).certificate(
-            VoteKind::Commit,
-            &voted,
-            0..3,
-        );
+        let certificate = keys()
+            .after_checkpoint(genesis(number - 1))
+            .for_stop(0)
+            .certificate(VoteKind::Commit, &voted, 0..3);
         let transition = Transition {
             generation: number,
             ended,
@@ -159,10 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn transitions_r95_one_replica_cannot_reveal_renewals_one_by_one() {
+    fn transitions_r95_one_replica_cannot_reveal_checkpoints_one_by_one() {
         let mut follower = Follower::new(None);
-        assert!((2..5).all(|it| follower.on_shown("s3", renewal(it)).is_none()));
-        let followed = follower.on_shown("s0", renewal(60));
+        assert!((2..5).all(|it| follower.on_shown("s3", checkpoint(it)).is_none()));
+        let followed = follower.on_shown("s0", checkpoint(60));
         assert_eq!(followed.map(|it| it.transition.generation), Some(60));
     }
 
@@ -174,13 +173,13 @@ mod tests {
             given: first(),
         };
         std::fs::write(&file.path, "damaged")?;
-        let mut forged = renewal(9).transition;
+        let mut forged = checkpoint(9).transition;
         forged.stop = 1;
         for (added, newest) in [
             (forged, 0),
-            (renewal(5).transition, 5),
-            (renewal(3).transition, 5),
-            (renewal(7).transition, 7),
+            (checkpoint(5).transition, 5),
+            (checkpoint(3).transition, 5),
+            (checkpoint(7).transition, 7),
         ] {
             file.add(&added)?;
             assert_eq!(file.newest().configuration().generation().number, newest);

@@ -200,7 +200,7 @@ pub struct ReplicaInfo {
     pub key: PublicKey,
 }
 
-/// The start after a full change or a renewal, with the hashes that identify its initial state.
+/// The start after a full change or a checkpoint, with the hashes that identify its initial state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
     pub generation: Generation,
@@ -281,12 +281,12 @@ impl Configuration {
             generation: 0,
             genesis: None,
         };
-        Ok(unplaced.renewed(genesis))
+        Ok(unplaced.after_checkpoint(genesis))
     }
 
     /// Returns the same replicas, `f` and policy at the start of another genesis.
     #[must_use]
-    pub fn renewed(&self, genesis: Option<Genesis>) -> Self {
+    pub fn after_checkpoint(&self, genesis: Option<Genesis>) -> Self {
         self.at(genesis.map_or(0, |it| it.generation.number), genesis)
     }
 
@@ -325,7 +325,8 @@ impl Configuration {
         }
     }
 
-    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the policy. Renewals and backups do not change it.
+    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the policy. Checkpoints and backups do not
+    /// change it.
     pub fn terms(&self) -> Digest {
         self.terms
     }

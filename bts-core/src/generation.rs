@@ -1,6 +1,6 @@
 //! Generations. Signatures are valid for ever, so a replica can forget a removal only if it refuses old messages. Each
 //! entry and take request therefore names the generation in which it was signed. It is *recent* until the second full change or
-//! renewal after it, and *old* afterwards.
+//! checkpoint after it, and *old* afterwards.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::ids::{EntryKind, KeyId, Seq, VersionId};
 /// The generation of an entry is the high part of its counter. These low bits count the entries of a session within a generation.
 const COUNTER_BITS: u32 = 40;
 
-/// The time between two changes, renewals or backups. A cluster begins in generation 0.
+/// The time between two changes, checkpoints or backups. A cluster begins in generation 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     pub number: u64,

@@ -14,9 +14,9 @@ pub const UNWRITTEN: ContentHash = ContentHash(Digest([0; 32]));
 /// The beginning of the names that only one client key may write.
 pub const OWNED: &str = "own/";
 
-/// Returns a name that only `owner` may give to a key.
-pub fn owned(owner: &PublicKey, name: &str) -> String {
-    let digits = owner.0.map(|byte| format!("{byte:02x}"));
+/// Returns a name that only `author` may give to a key.
+pub fn owned(author: &PublicKey, name: &str) -> String {
+    let digits = author.0.map(|byte| format!("{byte:02x}"));
     format!("{OWNED}{}/{name}", digits.concat())
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn check(
 }
 
 /// Checks that a content among keys does not begin with a name that belongs to another client key.
-pub(crate) fn check_owner(
+pub(crate) fn check_author(
     space: &SpaceName,
     author: &PublicKey,
     tuple: &Tuple,

@@ -1,4 +1,4 @@
-//! The condition of the running replica, as the reconfigurer needs it. This decides when the replica wishes for a renewal.
+//! The condition of the running replica, as the reconfigurer needs it. This decides when the replica wishes for a checkpoint.
 
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::Condition;
@@ -8,7 +8,7 @@ use crate::monitor::Monitor;
 use crate::reconfiguration::History;
 use crate::shared::Shared;
 
-/// A renewal is due when it would free this part of a quota, long before a client is locked out.
+/// A checkpoint is due when it would free this part of a quota, long before a client is locked out.
 const QUOTA_FRACTION: u64 = 8;
 /// This smaller part suffices while a client is near its quota, because its live data may leave no room for more.
 const QUOTA_FRACTION_NEAR_LIMIT: u64 = 128;
@@ -44,7 +44,7 @@ pub(crate) fn condition(
         has_lost_records: *running.wal_verdict.borrow() == WalVerdict::Rejected,
         lacks_capacity,
         is_copying_files: files.summary().inherited.files > 0,
-        wants_renewal: is_due && running.started.elapsed() >= settings.generation,
+        wants_checkpoint: is_due && running.started.elapsed() >= settings.generation,
         allows_stop: !is_young && !is_last,
     }
 }

@@ -1,4 +1,4 @@
-//! The pauses of a replica for changes and renewals: the current one, the last one, and an estimate of the next.
+//! The pauses of a replica for changes and checkpoints: the current one, the last one, and an estimate of the next.
 
 use std::time::{Duration, Instant};
 
@@ -67,7 +67,7 @@ mod tests {
     fn pauses_estimate_follows_the_last_large_one() {
         let after = |last_bytes| Pauses {
             last: Some(Pause {
-                cause: PauseCause::Renewal,
+                cause: PauseCause::Checkpoint,
                 duration_ms: 8_500,
             }),
             last_bytes,

@@ -428,10 +428,10 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
     };
     let data_dir = DataDir(data_dir.clone());
     let dir = data_dir.store(settings.cluster.configuration().initial_generation());
-    let owner = settings
+    let identity = settings
         .store_identity()
         .expect("only a replica of the configuration runs");
-    let (mut store, found) = DiskStore::open(&dir, &owner)?;
+    let (mut store, found) = DiskStore::open(&dir, &identity)?;
     log_state_at_open(&dir, &store, &found);
     let limit = data_dir.store_limit(settings);
     let most = store.limit_disk_space(limit)?;

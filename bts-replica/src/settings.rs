@@ -53,7 +53,7 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// [timing]
 /// ballot_timeout_ms = 200                   # time until recovery of an undecided take; split votes start it at once
 /// reservation_ms = 50                       # minimum time for a client to take a version that is reserved for it
-/// generation_ms = 1200000                   # minimum time between two renewals, in which the replicas forget
+/// generation_ms = 1200000                   # minimum time between two checkpoints, in which the replicas forget
 /// ```
 #[allow(missing_docs)]
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ pub struct Settings {
     pub ballot_timeout: Span,
     /// See [`Options::reservation`](bts_core::replica::Options::reservation).
     pub reservation: Span,
-    /// How long this replica serves in a generation before it may wish for a renewal.
+    /// How long this replica serves in a generation before it may wish for a checkpoint.
     pub generation: Duration,
 }
 
@@ -167,7 +167,7 @@ impl Settings {
             connections: ConnectionLimits::default(),
             ballot_timeout: Span::from_millis(200),
             reservation: Span::from_millis(50),
-            // A replica that restarts during a renewal restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX` (R-8.4).
+            // A replica that restarts during a checkpoint restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX` (R-8.4).
             generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
         };
         content.limits.apply(file, &mut settings)?;

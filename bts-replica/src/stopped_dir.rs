@@ -48,10 +48,10 @@ impl StoppedDir {
         }
         let generation = dir.newest_store()?;
         let log = StoppedLog::find(&dir.store(generation)).map(|log| {
-            let (owner, first_damage) = log.check();
+            let (writer, first_damage) = log.check();
             let summary = LogSummary {
                 generation,
-                owner,
+                writer,
                 is_intact: first_damage.is_none(),
             };
             damage.extend(first_damage);

@@ -19,7 +19,7 @@ def file_names(files: Iterable[FilePath], returns: Iterable[FilePath], directory
 def verify(
     receipt: str | bytes,
     *,
-    workers: Mapping[str, str],
+    attesters: Mapping[str, str],
     agree: int | None = None,
     task: Field,
     output: Field,
@@ -28,15 +28,15 @@ def verify(
     directory: FilePath = ".",
     **scope: str,
 ) -> list[str]:
-    """Check that enough owners vouch that `task` has this `output`, and return their names. This needs no cluster.
+    """Check that enough attesters vouch that `task` has this `output`, and return their names. This needs no cluster.
 
-    workers: the name and the public key of each owner, in hexadecimal.
+    attesters: the name and the public key of each attester, in hexadecimal.
     agree: how many of them must have signed. The default and the minimum is a majority.
     files, returns, directory: the files that the task has brought and returned, as for `Space.queue`.
-    scope: the `queue`, `id`, `submitter`, `space` or `cluster` from which the receipt must come. Owners may run other programs for other queues.
+    scope: the `queue`, `id`, `submitter`, `space` or `cluster` from which the receipt must come. Attesters may run other programs for other queues.
 
     The types count too: 7, "7" and b"7" differ. Raise `ReceiptError` if the receipt does not prove the output.
     """
     receipt = receipt.encode() if isinstance(receipt, str) else receipt
-    signers = _native.verify(receipt, list(workers.values()), agree, task, output, file_names(files, returns, directory), json.dumps(scope))
-    return [name for name, key in workers.items() if key in signers]
+    signers = _native.verify(receipt, list(attesters.values()), agree, task, output, file_names(files, returns, directory), json.dumps(scope))
+    return [name for name, key in attesters.items() if key in signers]

@@ -68,7 +68,7 @@ class Attempt:
     slot: int
     """A number below that of the worker's slots or processes, which no other running task of the worker has. It can choose a GPU."""
     is_checked: bool
-    """Whether the task is checked, so that other owners must deliver the same bytes."""
+    """Whether the task is checked, so that other attesters must deliver the same bytes."""
     directory: Path | None
     """The fresh directory of a task with files. It has the files that the task has brought. Write the files to return there."""
 

@@ -66,7 +66,7 @@ def _to_json(value: Any) -> Any:
     if kind is tuple:
         return {"$tuple": [_to_json(it) for it in value]}
     if kind is set:
-        # The order of a set differs between processes, but the owners of a checked task must deliver equal bytes.
+        # The order of a set differs between processes, but the attesters of a checked task must deliver equal bytes.
         return {"$set": sorted((_to_json(it) for it in value), key=repr)}
     if kind is dict:
         if all(type(key) is str and key not in _READERS for key in value):

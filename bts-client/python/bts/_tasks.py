@@ -47,7 +47,7 @@ class Tasks:
         time_limit: float | None = None,
         keep_results: float | None = None,
         trust: Iterable[str] | None = None,
-        workers: Iterable[str] | None = None,
+        attesters: Iterable[str] | None = None,
         agree: int | None = None,
         deadline: float | None = None,
         command: str | None = None,
@@ -55,7 +55,7 @@ class Tasks:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
         self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
-        self._settings |= _check(workers, agree, deadline) | _given(command=command)
+        self._settings |= _check(attesters, agree, deadline) | _given(command=command)
         self._options: dict[str, Any] = {}
         self._registry = Registry()
 
@@ -85,7 +85,7 @@ class Tasks:
         backoff: float | None = None,
         time_limit: float | None = None,
         keep_results: float | None = None,
-        workers: Iterable[str] | None = None,
+        attesters: Iterable[str] | None = None,
         agree: int | None = None,
         deadline: float | None = None,
     ) -> "Tasks":
@@ -97,7 +97,7 @@ class Tasks:
         after = None if after is None else items(after, is_ordered=False)
         other._options = self._options | _given(id=id, delay=delay, priority=priority, after=after)
         other._settings = self._settings | _given(attempts=attempts, backoff=backoff, time_limit=time_limit, keep_results=keep_results)
-        other._settings |= _check(workers, agree, deadline)
+        other._settings |= _check(attesters, agree, deadline)
         return other
 
     @overload
@@ -185,7 +185,7 @@ class Tasks:
             raise ValueError("max_tasks_per_child needs child processes: remove processes=0")
         runner = _functions.Runner(self._registry.find)
         children = Threads(runner) if processes == 0 else Processes(runner, mp_context)
-        names = [*(self._settings["trust"] or ()), *self._settings.get("workers", ())]
+        names = [*(self._settings["trust"] or ()), *self._settings.get("attesters", ())]
         with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
             worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child)
@@ -236,5 +236,5 @@ def _given(**options: Any) -> dict[str, Any]:
     return {name: it for name, it in options.items() if it is not None}
 
 
-def _check(workers: Iterable[str] | None, agree: int | None, deadline: float | None) -> dict[str, Any]:
-    return _given(workers=None if workers is None else items(workers, is_ordered=False), agree=agree, deadline=deadline)
+def _check(attesters: Iterable[str] | None, agree: int | None, deadline: float | None) -> dict[str, Any]:
+    return _given(attesters=None if attesters is None else items(attesters, is_ordered=False), agree=agree, deadline=deadline)

@@ -24,7 +24,7 @@ State = Literal["blocked", "scheduled", "waiting", "running", "done", "failed", 
 
 @dataclass(frozen=True)
 class Vote:
-    """What one owner has answered. Only the submitter learns whether it has "agreed" or "differed", and only once the task has ended."""
+    """What one attester has answered. Only the submitter learns whether it has "agreed" or "differed", and only once the task has ended."""
 
     name: str
     key: str
@@ -47,7 +47,7 @@ class Verdict:
     """The contents of a receipt file for `verify`, if the task has succeeded and this client is its submitter."""
 
     def names(self, stance: str) -> list[str]:
-        """Return the names of the owners with this stance."""
+        """Return the names of the attesters with this stance."""
         return [vote.name for vote in self.votes if vote.stance == stance]
 
 

@@ -217,7 +217,7 @@ class Space:
         time_limit: float | None = None,
         keep_results: float | None = None,
         trust: Iterable[str] | None = None,
-        workers: Iterable[str] | None = None,
+        attesters: Iterable[str] | None = None,
         agree: int | None = None,
         deadline: float | None = None,
         files: Iterable[FilePath] = (),
@@ -238,8 +238,8 @@ class Space:
         keep_results: the seconds for which finished tasks stay. The default is 24 hours. With 0, only failed tasks stay.
         trust: accept only the tasks and results that these clients or this client have signed, like ``bts tasks work --from``.
             Workers sign their results only if they have this setting too.
-        workers: push checked tasks. Each of these clients runs each task, and only this client can read their results.
-        agree: how many of the `workers` must deliver equal results. The default and the minimum is a majority.
+        attesters: push checked tasks. Each of these clients runs each task, and only this client can read their results.
+        agree: how many of the `attesters` must deliver equal results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
         files: the files and directories that each task brings into its `Attempt.directory`. Each is a relative path, in which the task
             replaces ``{}``, or a part of it replaces ``{.}``, ``{/}``, ``{//}`` or ``{/.}``, as in GNU parallel.
@@ -256,8 +256,8 @@ class Space:
         at_least(1, attempts=attempts, agree=agree)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
-        if workers is not None or agree or deadline:
-            native = native.checked(items(workers or [], is_ordered=False), agree, deadline)
+        if attesters is not None or agree or deadline:
+            native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)
         return Queue(native.with_command(command, program).with_files(file_names(files, returns, directory), results, overwrite))
 
     async def queues(self) -> list[QueueInfo]:
@@ -446,12 +446,12 @@ class Queue:
         """Return the handle of the task with this id, without checking that it exists."""
         return Handle(self, self._native.task(id))
 
-    async def owned(self) -> Queue:
+    async def ephemeral(self) -> Queue:
         """Return a queue whose tasks belong to this process. `results` omits them.
 
         They disappear when that queue and its handles are deleted, when the client closes, or 75 minutes after it has died.
         """
-        return Queue(await wait_async(self._native.owned()), self._codec)
+        return Queue(await wait_async(self._native.ephemeral()), self._codec)
 
     def results(self, *, follow: bool = False) -> Stream[Finished]:
         """Iterate over the finished tasks, roughly from the oldest. They stay in the queue. With `follow`, wait for further ones."""
@@ -537,7 +537,7 @@ class Handle:
         self.is_new = native.is_new()
         self._native = native
         self._codec = queue._codec
-        # The tasks of an owned queue end with it.
+        # The tasks of an ephemeral queue end with it.
         self._queue = queue
 
     async def result(self, timeout: float | None = None) -> Any:

@@ -80,11 +80,11 @@ impl Queue {
 
     fn checked(
         &self,
-        workers: Vec<String>,
+        attesters: Vec<String>,
         agree: Option<usize>,
         deadline: Option<Seconds>,
     ) -> Result<Self, Failure> {
-        let check = Check::by(self.client.keys_of(&workers)?);
+        let check = Check::by(self.client.keys_of(&attesters)?);
         let check = check.agree(agree).deadline(deadline.map(|it| it.0));
         Ok(Self {
             tasks: self.tasks.clone().checked(check)?,
@@ -117,9 +117,9 @@ impl Queue {
         queue
     }
 
-    fn owned(&self) -> Call {
+    fn ephemeral(&self) -> Call {
         call!(self, |queue| Self {
-            tasks: queue.tasks.owned().await?,
+            tasks: queue.tasks.ephemeral().await?,
             ..queue
         })
     }
@@ -342,11 +342,11 @@ impl Handle {
     }
 }
 
-/// Verifies a receipt for owners that are given in hexadecimal. Returns those that have signed it. `scope` is JSON.
+/// Verifies a receipt for attesters that are given in hexadecimal. Returns those that have signed it. `scope` is JSON.
 #[pyfunction]
 pub(crate) fn verify(
     receipt: &[u8],
-    owners: Vec<String>,
+    attesters: Vec<String>,
     agree: Option<usize>,
     task: Value,
     output: Value,
@@ -358,14 +358,14 @@ pub(crate) fn verify(
             || PyValueError::new_err(format!("{text:?} is not a public key in hexadecimal"));
         text.parse::<PublicKey>().map_err(|_| invalid())
     };
-    let keys = owners.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
+    let keys = attesters.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
     let verify =
         |it: Receipt| it.verify_with_files(&keys, agree, (&task.0, &output.0), &files_of(files));
     let verified = Receipt::from_json(receipt).and_then(verify);
     let scope = serde_json::from_str(scope).map_err(|it| PyValueError::new_err(it.to_string()))?;
     let verified = verified.and_then(|it| it.within(&scope));
     let verified = verified.map_err(|error| Failure::new("ReceiptError", error, Effect::None))?;
-    let signers = owners
+    let signers = attesters
         .into_iter()
         .zip(keys)
         .filter(|it| verified.signers.contains(&it.1));

@@ -520,12 +520,12 @@ def test_protected_task_does_not_break_the_executor(other, name):
         executor.terminate_workers()
 
 
-def test_calls_return_after_their_owner_is_lost(client, name, worker):
+def test_calls_return_after_their_heartbeat_is_lost(client, name, worker):
     space = client.space(name)
     with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
         future = executor.submit(abs, -1)
         eventually(lambda: space.queue("q").info().waiting)
-        space.take("task owner", ...)
+        space.take("task heartbeat", ...)
         worker("--trust", "alice")
         assert future.result() == 1
 
@@ -549,8 +549,8 @@ def test_interrupted_program_leaves_nothing(client, name, script, tmp_path, endi
     process.send_signal(signal.SIGKILL if ending == "kill" else signal.SIGINT)
     assert process.wait() < 0
     if ending == "kill":
-        # Otherwise the owner stays for more than an hour. Only the client key of its holder may take it.
-        space.take("task owner", ...)
+        # Otherwise the heartbeat stays for more than an hour. Only the client key of its holder may take it.
+        space.take("task heartbeat", ...)
     eventually(lambda: not is_alive(pid) and ((info := space.queue("q").info()).waiting == 0) and (ending == "kill" or not info.running))
 
 

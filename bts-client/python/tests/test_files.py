@@ -33,12 +33,12 @@ def test_task_brings_and_returns_files_and_logs(client, tmp_path):
 
     (tmp_path / "a").write_text("hello")
     space = client.space("files")
-    task = space.queue("q", files=["{}"], returns="{}.up", directory=tmp_path, workers=["alice"]).push("a")
+    task = space.queue("q", files=["{}"], returns="{}.up", directory=tmp_path, attesters=["alice"]).push("a")
     assert space.queue("q").work(shout, until_empty=True).finished == 1
     assert (task.result(), (tmp_path / "a.up").read_text()) == ("", "HELLO")
     assert list(task.logs(follow=True)) == [bts.LogPart("alice", 1, 0, "reading a\n")]
     verdict = task.info().verdict
-    claim = {"workers": {"alice": verdict.votes[0].key}, "task": "a", "output": "", "directory": tmp_path}
+    claim = {"attesters": {"alice": verdict.votes[0].key}, "task": "a", "output": "", "directory": tmp_path}
     assert bts.verify(verdict.receipt, files=["a"], returns=["a.up"], **claim) == ["alice"]
     with pytest.raises(bts.ReceiptError, match="returned files"):
         bts.verify(verdict.receipt, files=["a"], **claim)

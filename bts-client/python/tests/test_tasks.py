@@ -137,12 +137,12 @@ def test_task_waits_for_many_others(space):
     assert order[20:] == ["sum"]
 
 
-def test_owned_tasks_end_with_their_queue(space):
+def test_ephemeral_tasks_end_with_their_queue(space):
     queue = space.queue("q")
-    owned = queue.owned()
-    owned.push(1)
+    ephemeral = queue.ephemeral()
+    ephemeral.push(1)
     assert queue.info().waiting == 1
-    del owned
+    del ephemeral
     eventually(lambda: not queue.info().waiting)
 
 
@@ -173,7 +173,7 @@ def test_map_is_lazy_and_removes_its_tasks_when_closed(space):
         with queue.map(itertools.count()) as results:
             assert list(itertools.islice(results, 3)) == [0, 1, 2]
         assert list(results) == []
-        # A push that was under way ends with the owner.
+        # A push that was under way ends with the heartbeat.
         eventually(lambda: not list(queue.tasks()))
     never.set()
     with pytest.raises(TypeError, match="exactly"):

@@ -428,7 +428,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Asks for a backup, and waits until the generation ends. Returns false if a change or a renewal has come first.
+    /// Asks for a backup, and waits until the generation ends. Returns false if a change or a checkpoint has come first.
     pub(crate) async fn begin_backup(&mut self) -> Result<bool, AdminError> {
         let before = self.cluster.configuration().clone();
         let cluster = self.cluster.clone();
@@ -546,7 +546,7 @@ impl Operator {
     }
 
     /// Sends an approval, or else asks for the status, until `needed` replicas give the expected reply, or one proves that a change
-    /// has ended the configuration. Follows renewals and backups.
+    /// has ended the configuration. Follows checkpoints and backups.
     async fn poll(
         &mut self,
         to: (&Cluster, &[ReplicaInfo]),
@@ -566,7 +566,7 @@ impl Operator {
         }
     }
 
-    /// Repeats a request in the current generation. Returns `None` if a renewal or a backup has ended it.
+    /// Repeats a request in the current generation. Returns `None` if a checkpoint or a backup has ended it.
     async fn poll_generation(
         &mut self,
         (cluster, replicas): (&Cluster, &[ReplicaInfo]),

@@ -32,7 +32,7 @@ pub struct LostFile {
     /// Its length.
     pub bytes: u64,
     /// The tuples and tasks that refer to it, such as `the tuple ("scan", 17, "...")` or `the task "a" of the queue "ocr"`.
-    pub owners: Vec<String>,
+    pub parents: Vec<String>,
 }
 
 pub(super) fn stored_files(
@@ -59,19 +59,19 @@ pub(super) fn describe(
     let tuples = state.tuples_of(&entries, archive)?;
     let describe = |(file, parents): (&FileRef, &BTreeSet<VersionId>)| {
         let name = policy.name_of(&file.author);
-        let owners = parents.iter().filter_map(|parent| tuples.get(parent));
+        let parents = parents.iter().filter_map(|parent| tuples.get(parent));
         LostFile {
             name: file.name(),
             space: file.space.base().into(),
             author: name.map_or_else(|| file.author.to_string(), String::from),
             bytes: file.root.length,
-            owners: owners.map(describe_owner).collect(),
+            parents: parents.map(describe_parent).collect(),
         }
     };
     Ok(lost.iter().map(describe).collect())
 }
 
-fn describe_owner(tuple: &Tuple) -> String {
+fn describe_parent(tuple: &Tuple) -> String {
     #[cfg(feature = "tasks")]
     if let Some((queue, id)) = crate::tasks::queue_and_id(tuple) {
         return format!(
@@ -95,9 +95,9 @@ impl fmt::Display for LostFile {
             "{bytes} bytes by {author} in the space {}",
             escape(&self.space)
         )?;
-        match &self.owners[..] {
+        match &self.parents[..] {
             [] => f.write_str(", to which no tuple refers"),
-            owners => write!(f, ", for {}", owners.join(" and ")),
+            parents => write!(f, ", for {}", parents.join(" and ")),
         }
     }
 }

@@ -41,7 +41,7 @@ const RETRIES_MAX: usize = 8;
 /// Saves the cluster in a new file. The backup has the effects of all operations that ended before the call, with all their files.
 /// Clients keep working. The directory of the file needs about twice its length meanwhile. An error leaves no file.
 ///
-/// If a change, a renewal or restarts make the replicas drop what the call still needs, it begins again. It fails if nothing arrives
+/// If a change, a checkpoint or restarts make the replicas drop what the call still needs, it begins again. It fails if nothing arrives
 /// within the operator's timeout.
 pub async fn save(
     operator: &mut Operator,
@@ -54,7 +54,7 @@ pub async fn save(
         let pins = Pins::begin_backup(operator).await?;
         let copying = async {
             let genesis = fetch::merged(operator, &scratch).await?;
-            let saved = operator.cluster().renewed(genesis);
+            let saved = operator.cluster().after_checkpoint(genesis);
             let stored = file.begin(&saved, &scratch)?;
             Ok((saved, pins.copy_all(stored, &mut file).await?))
         };
@@ -85,7 +85,7 @@ pub async fn lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Backup
     let finding = async {
         let saved = operator
             .cluster()
-            .renewed(fetch::merged(operator, &scratch).await?);
+            .after_checkpoint(fetch::merged(operator, &scratch).await?);
         let files = stored_files(&saved, &scratch)
             .map_err(unreadable)?
             .into_keys();

@@ -39,7 +39,7 @@ pub fn rescue(
     }
     report(&newest, &rescue.findings);
     let state = rescue.state.ok_or(BackupError::NothingToRescue)?;
-    let saved = newest.renewed(state.genesis);
+    let saved = newest.after_checkpoint(state.genesis);
     let stored = file.begin(&saved, &scratch)?;
     if state.doubts.is_some() {
         file.note_doubts()?;

@@ -103,7 +103,7 @@ impl Pacer {
     }
 }
 
-/// Leases, claims and owners are renewed by swaps whose replacements expire.
+/// Leases, claims and heartbeats are renewed by swaps whose replacements expire.
 fn may_be_renewal(new: &NewTuple) -> bool {
     new.attributes.iter().any(|it| it.expiry.is_some())
 }

@@ -3,7 +3,7 @@
 use bts_core::client::KeyVersion;
 
 use super::key::Key;
-use super::line::Place;
+use super::wait_queue::Place;
 use crate::combining::{Queue, Write};
 use crate::config::Timeout;
 use crate::entries::Entries;

@@ -36,7 +36,7 @@ pub(super) struct KeyGroup {
 pub(super) struct Seen {
     /// Until this generation begins, all keys that the handle can hold stay written.
     pub(super) written_until: AtomicU64,
-    /// Whether other clients write at the same time, so that this one waits in line.
+    /// Whether other clients write at the same time, so that this one joins the wait queue.
     pub(super) is_contended: AtomicBool,
     /// The version that the handle has written last.
     pub(super) written: AtomicU64,

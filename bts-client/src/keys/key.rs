@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::group::KeyGroup;
-use super::line::Place;
+use super::wait_queue::Place;
 use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;

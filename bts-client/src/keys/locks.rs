@@ -1,7 +1,7 @@
 //! Mutexes, read-write locks and semaphores. Each holder has a lease on one key of the lock.
 //!
 //! A writer holds the writer's key, and then waits until all readers have left. A reader holds the writer's key only while it
-//! acquires its own key. So no reader can enter while a writer holds the writer's key. Readers and writers wait in the same line
+//! acquires its own key. So no reader can enter while a writer holds the writer's key. Readers and writers join the same wait queue
 //! for it.
 
 use std::pin::pin;
@@ -11,7 +11,7 @@ use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::group::KeyGroup;
-use super::line::Place;
+use super::wait_queue::Place;
 use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;

@@ -1,6 +1,6 @@
 //! Logs: one permanent key for each index. Replicas accept an index only after the previous one, so a binary search finds the end.
 //!
-//! Clients that append at the same time take turns. They wait in line for a further key, whose value is the length of the log.
+//! Clients that append at the same time take turns. They join the wait queue of a further key, whose value is the length of the log.
 //! That key is only a hint.
 
 use std::future::ready;
@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::group::{Changes, KeyGroup};
-use super::line::Place;
+use super::wait_queue::Place;
 use crate::calls;
 use crate::combining::{Queue, Write};
 use crate::config::Timeout;
@@ -27,7 +27,7 @@ use crate::template::Authored;
 
 /// Number of values that a reader requests at the same time.
 const READ_AHEAD: usize = 32;
-/// Number of indexes that a client tries in its turn after one search for the end. A client outside the line may append during the
+/// Number of indexes that a client tries in its turn after one search for the end. A client outside the wait queue may append during the
 /// search. If this client searched again after each lost index, it might never catch up.
 const INDEXES_PER_ATTEMPT: u64 = 4;
 /// Time after which a client begins no further append in its turn. Replicas reserve a key for twice as long, by default.
@@ -39,7 +39,7 @@ const TURN: Duration = Duration::from_millis(25);
 #[derive(Clone, Debug)]
 pub struct Log {
     keys: KeyGroup,
-    /// The key for which competing clients wait in line.
+    /// The key whose wait queue competing clients join.
     appenders: KeyGroup,
     /// The log has at least this length.
     known_len: Arc<AtomicU64>,
@@ -83,10 +83,10 @@ impl Log {
 
     /// Answers at least one append in one turn, unless no caller waits any more. Fails only while no value is being appended.
     async fn take_turn(&self, queue: &mut Queue<NewTuple, u64>) -> Result<(), Error> {
-        let (line, place) = (&self.appenders, Place::last());
+        let (wait_queue, place) = (&self.appenders, Place::last());
         let mut turn = None;
         loop {
-            if turn.is_none() && line.is_contended() {
+            if turn.is_none() && wait_queue.is_contended() {
                 turn = Some(self.await_turn(place).await?);
             }
             self.find_end(turn.as_ref()).await?;
@@ -116,29 +116,33 @@ impl Log {
             if is_done {
                 break;
             }
-            line.on_lost();
+            wait_queue.on_lost();
         }
         if let Some(turn) = turn {
             let len = self.known_len.load(Ordering::Relaxed);
             // After a failure, the replicas pass the turn on when its reservation ends.
-            let _ = line.write(&turn, line.tuple(Some(len.into())).into()).await;
+            let _ = wait_queue
+                .write(&turn, wait_queue.tuple(Some(len.into())).into())
+                .await;
         }
         Ok(())
     }
 
-    /// Waits in line. Creates the key of the line if necessary, because all clients would get its version 0 at once.
+    /// Joins the wait queue. Creates the key of the wait queue if necessary, because all clients would get its version 0 at once.
     async fn await_turn(&self, place: Place) -> Result<KeyVersion, Error> {
-        let line = &self.appenders;
+        let wait_queue = &self.appenders;
         loop {
-            let turn = line.await_turn(place).await?;
+            let turn = wait_queue.await_turn(place).await?;
             if turn.content.is_some() {
                 return Ok(turn);
             }
-            line.replace(&turn, line.tuple(None).into()).await?;
+            wait_queue
+                .replace(&turn, wait_queue.tuple(None).into())
+                .await?;
         }
     }
 
-    /// Raises `known_len` to the probable end of the log. The last client in the line has left a hint, which may be a lie.
+    /// Raises `known_len` to the probable end of the log. The last client in the wait queue has left a hint, which may be a lie.
     async fn find_end(&self, turn: Option<&KeyVersion>) -> Result<(), Error> {
         let known = self.known_len.load(Ordering::Relaxed);
         let hint = turn.and_then(KeyVersion::value);

@@ -10,10 +10,10 @@ mod counter;
 mod election;
 mod group;
 mod key;
-mod line;
 pub(crate) mod list;
 mod locks;
 mod log;
+mod wait_queue;
 
 pub use barrier::Barrier;
 pub use counter::Counter;

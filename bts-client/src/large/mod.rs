@@ -336,7 +336,7 @@ impl Upload {
             if !is_outdated || !matches!(error, Error::Refused { .. }) {
                 return Err(stalled(error));
             }
-            // A renewal or a change has voided the signatures. The replicas that hold the file only sign again.
+            // A checkpoint or a change has voided the signatures. The replicas that hold the file only sign again.
             let repeated = try_upload(space, self.lease_ttl, &self.source, true);
             let repeated = Box::pin(repeated).await?;
             self.anchor.discard_in_background();

@@ -7,9 +7,9 @@
 //! Decoding a sealed or large tuple needs further requests, which a callback cannot make. So the callback declines such a tuple.
 //! The caller's task then decodes the tuple, and takes exactly this version. Either way, an unreadable tuple stays in the space.
 //!
-//! If the caller drops its future, the current owner of the taken tuple puts it back:
+//! If the caller drops its future, the current holder of the taken tuple puts it back:
 //!
-//! | state of the take | owner of the tuple | function |
+//! | state of the take | holder of the tuple | function |
 //! |---|---|---|
 //! | not decided yet | the state machine, if the take wins | `Op::put_back` |
 //! | won, but the caller's task has not received the tuple | the driver | `Driver::put_back` |

@@ -18,7 +18,7 @@ use super::logs::{self, LogPart};
 use super::record::TaskState;
 use super::record::tuple::Phase;
 use super::store::Queue;
-use super::submit::{self, Owner};
+use super::submit::{self, Heartbeat};
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
@@ -41,7 +41,7 @@ pub struct Handle<R> {
     pub(super) target: Target,
     /// The phase in which the task will end, if the push that returned this handle has added it.
     pub(super) pushed: Option<Phase>,
-    pub(super) owner: Weak<Owner>,
+    pub(super) heartbeat: Weak<Heartbeat>,
     /// What the last wait has seen. It saves the read before a removal.
     finished: Mutex<Option<Removable>>,
     result: PhantomData<fn() -> R>,
@@ -62,7 +62,7 @@ impl<R> Handle<R> {
             id,
             target,
             pushed: None,
-            owner: Weak::new(),
+            heartbeat: Weak::new(),
             finished: Mutex::default(),
             result: PhantomData,
         }
@@ -169,9 +169,9 @@ impl<R> Handle<R> {
             None => None,
         };
         if ended.is_none()
-            && let Some(owner) = self.owner.upgrade()
+            && let Some(heartbeat) = self.heartbeat.upgrade()
         {
-            owner.check(&queue).await?;
+            heartbeat.check(&queue).await?;
         }
         self.or_gone(ended).await
     }
@@ -262,7 +262,7 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns the task to the queue with all its attempts, if it has failed or was cancelled. Returns whether it did. All owners run
+    /// Returns the task to the queue with all its attempts, if it has failed or was cancelled. Returns whether it did. All attesters run
     /// a checked task again, with a new deadline. The delay and the dependencies of the push still apply.
     pub async fn retry(&self) -> Result<bool, Error> {
         calls::run(async {
@@ -273,20 +273,20 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what one owner has delivered for a [checked](super::Tasks::checked) task, so that you can compare differing results.
+    /// Returns what one attester has delivered for a [checked](super::Tasks::checked) task, so that you can compare differing results.
     /// Fails with [`Error::Invalid`] if there is no such answer.
-    pub async fn output_of(&self, owner: PublicKey) -> Result<Field, Error> {
+    pub async fn output_of(&self, attester: PublicKey) -> Result<Field, Error> {
         calls::run(async {
             let found = self.find().await?;
             let found = self.or_gone(found).await?;
             found.check_submitter(&self.queue)?;
             let output = match found {
-                Found::Checked(tally) => tally.output_of(&self.queue, owner).await?,
+                Found::Checked(tally) => tally.output_of(&self.queue, attester).await?,
                 Found::Ordinary(_) => Err("the task is not checked".into()),
             };
-            let name = self.queue.name_of(owner);
+            let name = self.queue.name_of(attester);
             let output = output.map_err(|why| format!("cannot read the result of {name}: {why}"));
-            let output = output.map_err(Error::invalid("owner"))?;
+            let output = output.map_err(Error::invalid("attester"))?;
             Ok(expanded(&output).into_owned())
         })
         .await
@@ -299,7 +299,7 @@ impl<R> Clone for Handle<R> {
             queue: self.queue.clone(),
             id: self.id.clone(),
             target: self.target.clone(),
-            owner: self.owner.clone(),
+            heartbeat: self.heartbeat.clone(),
             finished: Mutex::default(),
             ..*self
         }

@@ -9,7 +9,7 @@ use super::store::drops::{self, DROPS};
 use super::store::job_list::{self, JOB_LIST};
 use super::store::presence::{self, WORKER};
 use super::store::signal::{self, SIGNAL};
-use super::store::{OWNER, OWNER_FIELDS};
+use super::store::{HEARTBEAT, HEARTBEAT_FIELDS};
 use crate::calls;
 use crate::error::Error;
 use crate::space::Space;
@@ -30,7 +30,7 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         DROPS => fields == drops::FIELDS,
         JOB_LIST => fields == job_list::FIELDS,
         LOG => fields == log::FIELDS,
-        OWNER => fields == OWNER_FIELDS,
+        HEARTBEAT => fields == HEARTBEAT_FIELDS,
         _ => false,
     }
 }

@@ -29,7 +29,7 @@ const ATTEMPTS_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogPart {
-    /// The client key of the worker. A checked task has a log for each owner.
+    /// The client key of the worker. A checked task has a log for each attester.
     pub worker: PublicKey,
     /// The number of the attempt, beginning with 1.
     pub attempt: u32,
@@ -50,7 +50,7 @@ type End = BoxFuture<'static, Result<Option<Found>, Error>>;
 struct Reader {
     queue: Queue,
     name: String,
-    /// Each owner of a checked task, with the entry of its run.
+    /// Each attester of a checked task, with the entry of its run.
     runs: Option<Vec<(PublicKey, VersionId)>>,
     /// How many bytes of each log were passed on or cut.
     read: BTreeMap<Attempt, u64>,
@@ -144,12 +144,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Any client can write a page. So this lists those of each owner or trusted worker separately, and limits each writer.
+    /// Any client can write a page. So this lists those of each attester or trusted worker separately, and limits each writer.
     async fn pages(&mut self) -> Result<Vec<(PublicKey, Page)>, Error> {
         let authors = match (&self.runs, &self.queue.trusted) {
             (Some(runs), _) => Vec::from_iter(
                 runs.iter()
-                    .map(|(owner, run)| (Origin::Author(*owner), Some(run))),
+                    .map(|(attester, run)| (Origin::Author(*attester), Some(run))),
             ),
             (None, Some(trusted)) => trusted
                 .iter()

@@ -26,7 +26,7 @@
 //! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add its own tasks, remove others, and deliver wrong
 //! results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each space. With
 //! [`Tasks::trusting`], other clients can still stop tasks, but cannot forge results. With
-//! [`Tasks::checked`], several owners run each task, and you need to trust none of them alone.
+//! [`Tasks::checked`], several attesters run each task, and you need to trust none of them alone.
 //!
 //! # Submitters
 //!

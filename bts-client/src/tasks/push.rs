@@ -16,7 +16,7 @@ use super::settings::Tasks;
 use super::store::files::Scanned;
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
-use super::submit::{self, Owner, Prerequisites, Rivals};
+use super::submit::{self, Heartbeat, Prerequisites, Rivals};
 use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::Field;
@@ -60,7 +60,7 @@ impl<R> From<&Handle<R>> for Dependency {
 impl Push {
     /// Chooses the id of the task. While the queue has a task with this id, even a finished one, a push adds nothing. This also
     /// holds for pushes on several hosts at once. Such a push takes five round trips instead of one. It fails if the
-    /// tasks are [checked](Tasks::checked), and differ in their input, owners or threshold. With [`Tasks::trusting`], it fails
+    /// tasks are [checked](Tasks::checked), and differ in their input, attesters or threshold. With [`Tasks::trusting`], it fails
     /// unless the older task has the same input and a trusted signature.
     ///
     /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and `._-:@+=,`.
@@ -153,18 +153,18 @@ impl<T, R> Tasks<T, R> {
     /// is dropped, or when the process has been dead, asleep or cut off for 75 minutes.
     /// [`with_lease_ttl`](crate::Space::with_lease_ttl) shortens this time. Until then their results stay, so
     /// [remove](Handle::remove) those that you have used. [`results`](Self::results) omits them.
-    pub async fn owned(&self) -> Result<Self, Error> {
-        self.owned_with(host::random()).await
+    pub async fn ephemeral(&self) -> Result<Self, Error> {
+        self.ephemeral_with(host::random()).await
     }
 
-    /// A local worker finds the tasks of all owners with this token.
-    pub(super) async fn owned_with(&self, token: u64) -> Result<Self, Error> {
-        let owner = calls::run(Owner::create(&self.queue, token)).await?;
-        let mut owned = self.clone();
-        owned.terms.parent = Some(Parent::Owner(owner.entry.clone()));
-        owned.terms.group = Some(Group::Owner(owner.token));
-        owned.owner = Some(Arc::new(owner));
-        Ok(owned)
+    /// A local worker finds the tasks of all heartbeats with this token.
+    pub(super) async fn ephemeral_with(&self, token: u64) -> Result<Self, Error> {
+        let heartbeat = calls::run(Heartbeat::create(&self.queue, token)).await?;
+        let mut ephemeral = self.clone();
+        ephemeral.terms.parent = Some(Parent::Heartbeat(heartbeat.entry.clone()));
+        ephemeral.terms.group = Some(Group::Heartbeat(heartbeat.token));
+        ephemeral.heartbeat = Some(Arc::new(heartbeat));
+        Ok(ephemeral)
     }
 
     /// Returns a new task with the settings of this handle.
@@ -212,7 +212,7 @@ impl<T, R> Tasks<T, R> {
                 return Ok(vec![self.older(older, &task).await?]);
             }
         }
-        self.check_owner()?;
+        self.check_heartbeat()?;
         self.queue.check_destinations(&inputs).await?;
         let prerequisites = Box::pin(self.prerequisites(&options.after, inputs.len())).await?;
         let push = |input| {
@@ -237,8 +237,8 @@ impl<T, R> Tasks<T, R> {
     }
 
     async fn write(&self, task: &Task, files: &[Scanned]) -> Result<Target, Error> {
-        let entry = match self.owner {
-            Some(_) => submit::write_owned(&self.queue, task, files).await?,
+        let entry = match self.heartbeat {
+            Some(_) => submit::write_ephemeral(&self.queue, task, files).await?,
             None => submit::write(&self.queue, task.clone(), files).await?,
         };
         Ok(Target::Ordinary(entry))
@@ -316,13 +316,17 @@ impl<T, R> Tasks<T, R> {
     fn new_handle(&self, id: String, target: Target) -> Handle<R> {
         let mut handle = Handle::new(&self.queue, id, target);
         handle.pushed = Some(self.terms.last_phase());
-        handle.owner = self.owner.as_ref().map(Arc::downgrade).unwrap_or_default();
+        handle.heartbeat = self
+            .heartbeat
+            .as_ref()
+            .map(Arc::downgrade)
+            .unwrap_or_default();
         handle
     }
 
-    fn check_owner(&self) -> Result<(), Error> {
-        match &self.owner {
-            Some(owner) if owner.is_lost() => Err(Error::LeaseLost),
+    fn check_heartbeat(&self) -> Result<(), Error> {
+        match &self.heartbeat {
+            Some(heartbeat) if heartbeat.is_lost() => Err(Error::LeaseLost),
             _ => Ok(()),
         }
     }

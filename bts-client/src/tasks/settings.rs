@@ -13,7 +13,7 @@ use super::handle::Handle;
 use super::record::Terms;
 use super::store::files::Files;
 use super::store::{Command, Queue};
-use super::submit::Owner;
+use super::submit::Heartbeat;
 use super::work::{self, Worker};
 use crate::access::millis;
 #[cfg(feature = "checked")]
@@ -32,7 +32,7 @@ pub struct Tasks<T, R> {
     pub(super) queue: Queue,
     /// The terms of new tasks.
     pub(super) terms: Terms,
-    pub(super) owner: Option<Arc<Owner>>,
+    pub(super) heartbeat: Option<Arc<Heartbeat>>,
     pub(super) check: Option<Check>,
     /// Whether readers see only the checked tasks of this client.
     pub(super) is_only_checked: bool,
@@ -47,7 +47,7 @@ impl Space {
         Tasks {
             queue: Queue::new(self, name),
             terms: Terms::default(),
-            owner: None,
+            heartbeat: None,
             check: None,
             is_only_checked: false,
             command: None,
@@ -169,7 +169,7 @@ impl<T, R> Tasks<T, R> {
     /// The dependencies of this handle's tasks count as done only with a result that this handle would accept.
     ///
     /// Other clients of the space can still read, delay, cancel and remove a task, forge its errors, and let it run again. An
-    /// [owned](Self::owned) task cannot run again once its owner has been gone for a few seconds. Because its owner waits for it,
+    /// [ephemeral](Self::ephemeral) task cannot run again once its heartbeat has been gone for a few seconds. Because its submitter waits for it,
     /// such a task fails when all workers of the queue have declined it.
     #[must_use]
     pub fn trusting(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
@@ -178,16 +178,16 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Returns a handle whose tasks, also those of [`map`](Self::map), run once for each of several owners. An *owner* is a client
-    /// key, which may run any number of ordinary workers. A task succeeds when enough owners deliver equal results. It fails as
+    /// Returns a handle whose tasks, also those of [`map`](Self::map), run once for each of several attesters. An *attester* is a client
+    /// key, which may run any number of ordinary workers. A task succeeds when enough attesters deliver equal results. It fails as
     /// *disputed* when that has become impossible, or at its deadline.
     ///
-    /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer owners collude than must agree.
+    /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer attesters collude than must agree.
     /// Only this client key can read results, and learn from the [`Verdict`](super::Verdict) who agrees. So a task ends only when a client with this
     /// key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a
     /// cheat can get their result by pushing the same input.
     ///
-    /// Fails with [`Error::Invalid`] if an owner is named twice, or if less than a majority has to agree.
+    /// Fails with [`Error::Invalid`] if an attester is named twice, or if less than a majority has to agree.
     ///
     /// ```
     /// use bts_client::tasks::Check;
@@ -196,18 +196,18 @@ impl<T, R> Tasks<T, R> {
     /// # let cluster = bts_cluster::Cluster::start_with_faulty(4, 1, &["alice", "paris", "oslo", "lima"])?;
     /// # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
     /// # let (alice, paris, oslo, lima) = (connect("alice").await?, connect("paris").await?, connect("oslo").await?, connect("lima").await?);
-    /// for (owner, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {
-    ///     let squares = owner.space("default")?.tasks::<u64, u64>("squares");
+    /// for (attester, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {
+    ///     let squares = attester.space("default")?.tasks::<u64, u64>("squares");
     ///     let worker = squares.trusting([alice.public_key()]).worker();
     ///     tokio::spawn(worker.run(move |number, _| async move { number * number + error }));
     /// }
-    /// let owners = [&paris, &oslo, &lima].map(|it| it.public_key());
-    /// let squares = alice.space("default")?.tasks::<u64, u64>("squares").checked(Check::by(owners))?;
+    /// let attesters = [&paris, &oslo, &lima].map(|it| it.public_key());
+    /// let squares = alice.space("default")?.tasks::<u64, u64>("squares").checked(Check::by(attesters))?;
     /// let ended = squares.push(7).await?.ended().await?;
     /// assert_eq!(ended.result?, 49);
     ///
     /// let receipt = ended.verdict.and_then(|it| it.receipt).expect("the task has succeeded");
-    /// receipt.verify(&owners, None, &7, &49)?;
+    /// receipt.verify(&attesters, None, &7, &49)?;
     /// # Ok(()) }
     /// ```
     #[cfg(feature = "checked")]
@@ -250,7 +250,7 @@ impl<T, R> Tasks<T, R> {
         // Another client may have begun an ordinary job, whose submitter and inputs the worker compares instead.
         let trusts_only_itself = match scope {
             work::Scope::All => false,
-            work::Scope::Owner(_) => true,
+            work::Scope::Heartbeat(_) => true,
             work::Scope::Job { .. } => self.check.is_some(),
         };
         if trusts_only_itself {
@@ -270,7 +270,7 @@ impl<T, R> Tasks<T, R> {
         Tasks {
             queue: self.queue.clone(),
             terms: self.terms.clone(),
-            owner: self.owner.clone(),
+            heartbeat: self.heartbeat.clone(),
             check: self.check.clone(),
             is_only_checked: self.is_only_checked,
             command: self.command.clone(),

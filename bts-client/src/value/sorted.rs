@@ -1,4 +1,4 @@
-//! Sorts maps and hash sets while they are serialized. Their order differs between processes, but the owners of a checked task must
+//! Sorts maps and hash sets while they are serialized. Their order differs between processes, but the attesters of a checked task must
 //! deliver equal bytes for equal values. Canonical JSON (RFC 8785) would not do: it rounds large integers, and knows no sets.
 
 use serde::ser::{self, Error as _, Serialize, SerializeMap, Serializer};

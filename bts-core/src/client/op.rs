@@ -105,7 +105,7 @@ pub enum Op {
     Settle,
     /// Reads the current version of a key. `id` names its version 0.
     Get { id: VersionId },
-    /// Waits in line until the replicas offer a version of a key that the client may replace. Ends with
+    /// Stays in the wait queue until the replicas offer a version of a key that the client may replace. Ends with
     /// [`Outcome::Current`]. The replicas reserve the version for a short time. They never offer version 0.
     Turn {
         /// Version 0 of the first key that the caller can use.
@@ -113,7 +113,7 @@ pub enum Op {
         /// How many keys with this name and the following indexes the caller can use.
         keys: u64,
         template: Template,
-        /// When the caller began to wait, in microseconds since 1970. It determines the place in the line.
+        /// When the caller began to wait, in microseconds since 1970. It determines the place in the wait queue.
         since_us: u64,
     },
     /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is removed.

@@ -87,7 +87,7 @@ impl EntryPayload {
         if self.id.is_key() {
             return Err(Malformed::TupleAmongKeys);
         }
-        key::check_owner(self.id.space(), signer, &self.tuple)?;
+        key::check_author(self.id.space(), signer, &self.tuple)?;
         check_body(&self.tuple, self.attributes.as_ref())
     }
 }
@@ -181,7 +181,7 @@ impl TakeRequest {
             };
         };
         key::check(&self.id, tuple, attributes.as_ref())?;
-        key::check_owner(self.id.space(), &self.client, tuple)?;
+        key::check_author(self.id.space(), &self.client, tuple)?;
         check_body(tuple, attributes.as_ref())
     }
 

@@ -22,7 +22,7 @@ pub enum Kind {
     Entry = 0,
     /// A take request, by its client.
     Take = 1,
-    /// The wish of a replica to stop, for a change or a renewal.
+    /// The wish of a replica to stop, for a change or a checkpoint.
     Wish = 2,
     /// A first vote, by a replica.
     First = 3,

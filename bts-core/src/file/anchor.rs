@@ -39,7 +39,7 @@ pub enum AnchorState {
 }
 
 /// A replica's statement that it has synced a file, and keeps the file while one entry names it. Like a vote, the signature counts
-/// only until the next full change or renewal.
+/// only until the next full change or checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageSignature(#[serde(with = "serde_bytes")] pub [u8; 64]);
 

@@ -1,5 +1,5 @@
 //! Files: large values that replicas keep on their disks, outside the [`Replica`](crate::replica::Replica).
-//! The [`keeper`](crate::keeper) decides which of them a replica has.
+//! The [`replicator`](crate::replicator) decides which of them a replica has.
 //!
 //! | module | contents |
 //! |---|---|

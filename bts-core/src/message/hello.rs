@@ -65,7 +65,7 @@ pub enum HelloReply {
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The replica is starting, or on standby. The connecting side should try again.
     Changing,
-    /// The replica has stopped for a change or a renewal. It repeats this reply to a client every second, and sends another one
+    /// The replica has stopped for a change or a checkpoint. It repeats this reply to a client every second, and sends another one
     /// after the pause.
     Paused(Pause),
 }

@@ -25,7 +25,7 @@ pub struct StatusReport {
     pub entries: u64,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,
-    /// The charged bytes that renewals could free.
+    /// The charged bytes that checkpoints could free.
     pub forgettable_bytes: u64,
     /// Number of `rd`, `in` and watches that wait for a match.
     pub waiters: u64,
@@ -80,22 +80,22 @@ pub struct Pause {
 pub enum PauseCause {
     /// A full change by the operators.
     Change,
-    Renewal,
+    Checkpoint,
 }
 
 impl PauseCause {
-    pub const ALL: [Self; 2] = [Self::Change, Self::Renewal];
+    pub const ALL: [Self; 2] = [Self::Change, Self::Checkpoint];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Change => "change",
-            Self::Renewal => "renewal",
+            Self::Checkpoint => "checkpoint",
         }
     }
 }
 
 impl fmt::Display for Pause {
-    /// `1.5 s for a renewal`
+    /// `1.5 s for a checkpoint`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.duration_ms as f64 / 1000.0;
         write!(f, "{seconds:.1} s for a {}", self.cause.name())

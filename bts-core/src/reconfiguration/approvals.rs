@@ -7,7 +7,7 @@ use crate::hash::Digest;
 use crate::ids::PublicKey;
 use crate::verified::Verifier;
 
-/// The approvals for one configuration. They outlast renewals, and stops that are given up.
+/// The approvals for one configuration. They outlast checkpoints, and stops that are given up.
 #[derive(Debug, Default)]
 pub(super) struct Approvals {
     /// The last change that each operator has approved, with only its own approval.

@@ -286,7 +286,7 @@ impl Attempt {
         self.valid.as_ref() == Some(successor)
     }
 
-    /// Returns whether a value is only a renewal, although operators have approved a change.
+    /// Returns whether a value is only a checkpoint, although operators have approved a change.
     fn evades_change(&self, successor: &Successor) -> bool {
         self.change.is_some() && successor.change.is_none()
     }

@@ -54,7 +54,7 @@ pub enum StopOutcome {
 /// The next configuration, and the state with which it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
-    /// `None` for a renewal or a backup, in which only the generation changes.
+    /// `None` for a checkpoint or a backup, in which only the generation changes.
     pub change: Option<SignedChange>,
     /// The signed headers of the snapshots whose merge gives `genesis`.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
@@ -68,7 +68,7 @@ pub struct Successor {
 pub struct Transition {
     /// The number of the generation that begins.
     pub generation: u64,
-    /// The genesis of the generation that ended. With it, a process can skip the renewals and backups before this transition.
+    /// The genesis of the generation that ended. With it, a process can skip the checkpoints and backups before this transition.
     pub ended: Option<Genesis>,
     /// The number of the stop within that generation, from 0.
     pub stop: u64,
@@ -287,7 +287,7 @@ impl Successor {
 }
 
 impl Transition {
-    /// Returns the change, or `None` for a renewal or a backup.
+    /// Returns the change, or `None` for a checkpoint or a backup.
     pub fn change(&self) -> Option<&ConfigurationChange> {
         self.successor.change.as_ref().map(|it| &it.change)
     }

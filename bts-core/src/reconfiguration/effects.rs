@@ -47,7 +47,7 @@ pub enum ChangeRequest {
 /// What a replica wishes for. This is the payload of a wish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Wish {
-    /// A stop, for a full change or a renewal.
+    /// A stop, for a full change or a checkpoint.
     Full,
     /// The agreement of that stop, while the replicas keep serving: for a light change or a backup.
     Light,
@@ -64,7 +64,7 @@ pub struct Wishes {
     pub change: Option<SignedChange>,
 }
 
-/// Why a replica cannot complete a change or a renewal.
+/// Why a replica cannot complete a change or a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Obstacle {
     #[error("the disk has no room for the snapshots: free up disk space")]
@@ -201,8 +201,8 @@ pub struct Condition {
     pub lacks_capacity: bool,
     /// The replica has yet to copy files that it has inherited. It wishes for no change of the replicas.
     pub is_copying_files: bool,
-    /// The generation has lasted long enough, and a renewal would free enough bytes.
-    pub wants_renewal: bool,
+    /// The generation has lasted long enough, and a checkpoint would free enough bytes.
+    pub wants_checkpoint: bool,
     /// The replica runs, and operations of the previous generation have had time to end.
     pub allows_stop: bool,
     /// For how many milliseconds the replica expects to pause in a full change.

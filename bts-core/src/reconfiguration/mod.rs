@@ -2,7 +2,7 @@
 //!
 //! | step | file |
 //! |---|---|
-//! | Operators approve a change, or a renewal is due. Replicas wish for a stop. | `change.rs`, `selection.rs`, `approvals.rs`, `wishes.rs` |
+//! | Operators approve a change, or a checkpoint is due. Replicas wish for a stop. | `change.rs`, `selection.rs`, `approvals.rs`, `wishes.rs` |
 //! | The replicas stop, and exchange snapshots of their state. | `snapshot.rs`, `snapshots.rs`, `archive.rs` |
 //! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `held_entries.rs`, `forget.rs`, `initial_state.rs` |
 //! | The replicas agree on one change and one initial state, or on giving up. | `agreement.rs`, `attempt.rs`, `bounded_merge.rs` |
@@ -59,7 +59,7 @@ pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;
 pub use reconfigurer::{Reconfigurer, Stored};
 pub use rescue::{
-    DataDirectory, Doubts, Finding, LogOwner, LogSummary, Rescue, RescuedState, rescue,
+    DataDirectory, Doubts, Finding, LogSummary, LogWriter, Rescue, RescuedState, rescue,
 };
 pub use restore::{RestoreError, restore};
 pub use saved::{Census, SavedState};

@@ -181,7 +181,7 @@ impl Reconfigurer {
         Some(if is_change {
             PauseCause::Change
         } else {
-            PauseCause::Renewal
+            PauseCause::Checkpoint
         })
     }
 
@@ -395,7 +395,7 @@ impl Reconfigurer {
         let has_light_change = self.light_change().is_some();
         let has_full_change = self.approvals.approved.is_some() && !has_light_change;
         let wants_light = has_light_change || self.is_backup_requested;
-        let wants_full = (has_full_change || condition.wants_renewal)
+        let wants_full = (has_full_change || condition.wants_checkpoint)
             && !condition.lacks_capacity
             && !self.waits_for_files()
             && now >= self.stop.not_before;
@@ -652,7 +652,7 @@ impl Reconfigurer {
         if transition.change().is_some() {
             self.approvals = Approvals::default();
         }
-        // A light transition may follow a renewal that this replica has missed.
+        // A light transition may follow a checkpoint that this replica has missed.
         let keeps_state = next.genesis() == self.configuration().genesis();
         let transition = Box::new(transition);
         match self.phase {

@@ -21,7 +21,7 @@ pub struct Outputs {
     pub obsolete: Vec<Lsn>,
     /// Messages to send. Losing, repeating or reordering them is safe, but may delay operations.
     pub send: Vec<Outgoing>,
-    /// Events to report to operators, or to the keeper of files.
+    /// Events to report to operators, or to the file replicator.
     pub events: Vec<Event>,
 }
 

@@ -102,7 +102,7 @@ fn enter(harness: &mut Harness, number: u64) {
         state: FileId::of(&[]),
     };
     harness.input(Input::Reconfigured(
-        Keys::of_four().renewed(genesis).configuration,
+        Keys::of_four().after_checkpoint(genesis).configuration,
     ));
 }
 

@@ -6,7 +6,7 @@ use bts_core::file::{
     FileReport, FileRequest, FileSummary, Lack, Lacking, Root, StorageSignature,
 };
 use bts_core::ids::{ClusterId, PublicKey};
-use bts_core::keeper::Limits;
+use bts_core::replicator::Limits;
 
 use crate::samples::{Named, Samples};
 

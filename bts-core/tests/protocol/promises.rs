@@ -10,7 +10,9 @@ use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{WRITER, edited, entry_id, id_in, keys_after_a_renewal, some_hash, swap_by};
+use crate::support::{
+    WRITER, edited, entry_id, id_in, keys_after_a_checkpoint, some_hash, swap_by,
+};
 
 /// A cluster, a take request of the instance that all promises here are about, and some take requests of other instances.
 struct Fixture {
@@ -83,7 +85,7 @@ fn promise_of_another_signer_is_refused() {
     let as_vote = fixture.cluster.replicas[2].sign(Kind::Commit, payload.clone());
     let bad = InvalidMessage::BadSignature(fixture.cluster.key(2));
     assert_eq!(verifier.signed_promise(as_vote).err(), Some(bad.clone()));
-    let elsewhere = keys_after_a_renewal();
+    let elsewhere = keys_after_a_checkpoint();
     let elsewhere = elsewhere.replicas[2].sign(Kind::Promise, payload);
     assert_eq!(verifier.signed_promise(elsewhere).err(), Some(bad));
 }

@@ -208,7 +208,7 @@ impl Samples {
             run: 5,
         };
         let pause = Pause {
-            cause: PauseCause::Renewal,
+            cause: PauseCause::Checkpoint,
             duration_ms: 1500,
         };
         vec![

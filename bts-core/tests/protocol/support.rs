@@ -32,7 +32,7 @@ pub(crate) fn keys_of(n: u8, faults: usize, number: u64, cluster: [u8; 32]) -> K
 }
 
 /// Creates the keys of the replicas of [`Keys::of_four`] for a configuration with another genesis.
-pub(crate) fn keys_after_a_renewal() -> Keys {
+pub(crate) fn keys_after_a_checkpoint() -> Keys {
     let root = Some(Digest([1; 32]));
     Keys::of(0..4, 1, ClusterId([9; 32]), 1, open_policy(), root)
 }

@@ -11,7 +11,7 @@ use bts_core::limits::MERKLE_PATH_MAX;
 use bts_test_signing::{Keys, statement};
 
 use crate::support::{
-    WRITER, assert_flips_are_refused, edited, entry_id, id_in, keys_after_a_renewal, keys_of,
+    WRITER, assert_flips_are_refused, edited, entry_id, id_in, keys_after_a_checkpoint, keys_of,
     some_hash,
 };
 
@@ -94,7 +94,7 @@ fn vote_of_another_cluster_or_configuration_is_refused() {
     let here = Keys::of_four();
     let elsewhere = [
         keys_of(4, 1, 1, [8; 32]),
-        keys_after_a_renewal(),
+        keys_after_a_checkpoint(),
         Keys::new(0..4, 0),
         Keys::new(0..5, 1),
     ];

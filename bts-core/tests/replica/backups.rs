@@ -47,7 +47,7 @@ impl Fixture {
         let BackupProgress::Complete(genesis) = self.merge.merge(&self.files).ok()? else {
             return None;
         };
-        let saved = Arc::new(self.next.renewed(Some(genesis)));
+        let saved = Arc::new(self.next.after_checkpoint(Some(genesis)));
         let mut records = self.files.initial_records(&saved);
         records.retain(|it| matches!(it, Record::Entry(..)));
         Some(records)
@@ -120,6 +120,6 @@ fn backup_r916_does_not_alter_an_expiry_request() {
 #[test]
 fn backup_r98_makes_no_request_old() {
     let after_backups = Keys::of_four().at(5);
-    let renewed = MergedState::default().forget(&after_backups.verifier, &[]);
-    assert!(!renewed.is_old(0));
+    let merged = MergedState::default().forget(&after_backups.verifier, &[]);
+    assert!(!merged.is_old(0));
 }

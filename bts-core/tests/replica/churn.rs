@@ -76,7 +76,7 @@ fn churn_r99_leaves_nothing_behind() {
         let next = state.forget(&world.keys.verifier, &[]);
         let initial = state.initial_state(&world.keys.configuration, next);
         lengths.push(initial.records.len() as u64);
-        let keys = world.keys.renewed(initial.genesis);
+        let keys = world.keys.after_checkpoint(initial.genesis);
         world = World::with_keys(plan(), keys, Some((&initial, &[])));
     }
     println!(

@@ -179,7 +179,7 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
 
 /// The limit also applies if a client registers short templates, and then repeats each request with a long one.
 #[test]
-fn flooding_renewed_reads_are_limited_by_their_bytes() {
+fn flooding_reissued_reads_are_limited_by_their_bytes() {
     let (mut world, client) = World::with_client(&[0]);
     let exact = |bytes| Template::new(vec![Pattern::Exact(Field::Bytes(bytes))]);
     let requests: Vec<_> = (0..1000)
@@ -190,15 +190,15 @@ fn flooding_renewed_reads_are_limited_by_their_bytes() {
         let long = read(exact(vec![7; 60_000]), ReadMode::Rd);
         world.send_as(&client, 0, request, long);
     }
-    let renewed = world.replies.iter();
-    let renewed = renewed.filter(|(_, _, _, body)| matches!(body, ReplyBody::Found { .. }));
-    assert!((100..=280).contains(&renewed.count()));
+    let reissued = world.replies.iter();
+    let reissued = reissued.filter(|(_, _, _, body)| matches!(body, ReplyBody::Found { .. }));
+    assert!((100..=280).contains(&reissued.count()));
 }
 
 /// A blocked read that has got its maximum of notifications does not count until the client repeats it. Meanwhile the client can
 /// register other reads, so the limit applies to repeated reads too.
 #[test]
-fn flooding_h3_shapes_are_limited_for_renewed_reads_too() {
+fn flooding_h3_shapes_are_limited_for_reissued_reads_too() {
     let (mut world, [client, writer]) = World::with_clients(&[0]);
     let limit = WAITING_SHAPES_PER_CLIENT_MAX;
     let register = |world: &mut World, numbers: std::ops::Range<usize>| -> Vec<_> {

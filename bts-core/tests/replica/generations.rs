@@ -32,12 +32,12 @@ impl World {
         let mut state = merged.expect("nobody lies");
         let generation = state.forget(&self.keys.verifier, drops);
         let initial = state.initial_state(&self.keys.configuration, generation);
-        let keys = self.keys.renewed(initial.genesis);
+        let keys = self.keys.after_checkpoint(initial.genesis);
         *self = Self::with_keys(plan, keys, Some((&initial, &[])));
         self.client(1)
     }
 
-    fn renew(&mut self) -> Client {
+    fn make_checkpoint(&mut self) -> Client {
         self.drop_data(&[])
     }
 
@@ -72,22 +72,22 @@ fn with_present_and_taken() -> (World, Target, Target) {
 #[test]
 fn generation_r99_keeps_an_outcome_while_it_is_recent_and_then_only_what_is_present() {
     let (mut world, present, taken) = with_present_and_taken();
-    let client = world.renew();
+    let client = world.make_checkpoint();
     assert_eq!(world.state(&client, 0, &taken), State::Decided);
     assert!(world.report(&client, 0).forgettable_bytes > 0);
-    let client = world.renew();
+    let client = world.make_checkpoint();
     assert_eq!(world.records(0).len(), 1);
     assert_eq!(world.report(&client, 0).forgettable_bytes, 0);
     assert_eq!(world.state(&client, 0, &present), State::Present);
 }
 
-/// Renews the generation as a process does: the timers pause until the new replicas serve.
-fn renew_with_timers(world: &mut World, pause: Span) {
+/// Makes a checkpoint as a process does: the timers pause until the new replicas serve.
+fn make_checkpoint_with_timers(world: &mut World, pause: Span) {
     let ttls = ALL.map(|i| {
         world.step(i, Input::Tick);
         (i, world.replica(i).remaining_ttls())
     });
-    world.renew();
+    world.make_checkpoint();
     let (now, out) = (world.now + pause, &mut Outputs::default());
     world.now = now;
     for (i, ttls) in ttls {
@@ -96,7 +96,7 @@ fn renew_with_timers(world: &mut World, pause: Span) {
 }
 
 #[test]
-fn generation_r84_timers_continue_after_renewals_and_the_pauses_do_not_count() {
+fn generation_r84_timers_continue_after_checkpoints_and_the_pauses_do_not_count() {
     let (mut world, client) = World::with_client(&ALL);
     let [taken, present] = [1, 2].map(|n| world.out(&client, n, task(n), &ALL));
     let parents = [(3, None), (4, Some(&taken.id)), (5, Some(&present.id))];
@@ -111,7 +111,7 @@ fn generation_r84_timers_continue_after_renewals_and_the_pauses_do_not_count() {
     world.submit(&client, &client.take(&taken, 0), &ALL);
     for _ in 0..2 {
         world.pass(SECOND);
-        renew_with_timers(&mut world, SECOND.times(60));
+        make_checkpoint_with_timers(&mut world, SECOND.times(60));
     }
     for (ms, expected) in [(990, [false; 3]), (20, [true, true, false])] {
         world.pass_ms(ms);
@@ -126,8 +126,8 @@ fn generation_r98_forgotten_entry_cannot_be_replayed() {
     let Some(entry @ Record::Entry(signed, _)) = &world.records(0).get(1).cloned() else {
         panic!("the second record is the entry");
     };
-    world.renew();
-    let client = world.renew();
+    world.make_checkpoint();
+    let client = world.make_checkpoint();
     world.send_copies(3, 0, [signed.clone()]);
     world.ask(&client, 0, taken.write_back());
     world.ask_out(&client, signed.clone());
@@ -143,7 +143,7 @@ fn generation_r910_the_last_one_never_ends() {
         (last - 1, None),
         (last, Some(InvalidChange::LastGeneration)),
     ] {
-        let keys = Keys::of_four().renewed(Genesis {
+        let keys = Keys::of_four().after_checkpoint(Genesis {
             generation: Generation {
                 number,
                 ..Generation::default()
@@ -155,12 +155,12 @@ fn generation_r910_the_last_one_never_ends() {
             Generation::of(keys.configuration.generation().first_seq()),
             number
         );
-        let renewal = Successor {
+        let checkpoint = Successor {
             change: None,
             snapshots: Vec::new(),
             genesis: keys.configuration.genesis(),
         };
-        assert_eq!(renewal.verify(&keys.verifier).err(), expected);
+        assert_eq!(checkpoint.verify(&keys.verifier).err(), expected);
     }
 }
 
@@ -171,11 +171,11 @@ fn generation_r98_only_recent_messages_are_accepted() {
     let (take, future) = (client.take(&present, 1), client.entry(1 << 40, task(3)));
     let invalid = world.keys.verifier.entry(future.clone());
     assert_eq!(invalid.err(), Some(InvalidMessage::NotRecent(1)));
-    world.renew();
+    world.make_checkpoint();
     assert!(
         world.keys.verifier.entry(future).is_ok() && world.keys.verifier.take(take.clone()).is_ok()
     );
-    let client = world.renew();
+    let client = world.make_checkpoint();
     assert_refused!(world.ask_vote(&client, 0, &take), Forged(_));
     world.submit(&client, &client.take(&present, 2), &ALL);
     world.pass(SECOND);
@@ -189,8 +189,8 @@ fn generation_r98_old_entry_gets_no_further_content() {
     let present = world.out(&client, 1, task(1), &ALL);
     let signed = client.entry(1, task(2));
     let second = world.target(signed.clone());
-    world.renew();
-    let client = world.renew();
+    world.make_checkpoint();
+    let client = world.make_checkpoint();
     world.send_copies(3, 0, [signed.clone()]);
     world.ask(&client, 0, second.write_back());
     world.ask_out(&client, signed);
@@ -202,8 +202,8 @@ fn generation_r98_old_entry_gets_no_further_content() {
 #[test]
 fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
     let (mut world, present, _) = with_present_and_taken();
-    world.renew();
-    let (swapper, taker) = (world.renew(), world.client(2));
+    world.make_checkpoint();
+    let (swapper, taker) = (world.make_checkpoint(), world.client(2));
     let (id, hash) = world.submit(
         &swapper,
         &swapper.take_and_replace(&present, 1, task(7)),
@@ -214,9 +214,9 @@ fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
     world.send_settled(&taker, &ALL);
     world.pass(SECOND.times(10));
     assert_eq!(world.report(&taker, 0).kept_decisions, 1);
-    let client = world.renew();
+    let client = world.make_checkpoint();
     assert!(world.is_removed(&client, 0, &id));
-    world.renew();
+    world.make_checkpoint();
     assert_eq!(world.records(0), []);
 }
 
@@ -225,9 +225,9 @@ fn generation_r99_forgotten_key_begins_above_all_its_versions() {
     let (mut world, client) = World::with_client(&ALL);
     let set = world.submit(&client, &client.put(&unwritten(0), 0, None), &ALL);
     let deleted = world.delete(&client, &set, 1);
-    let client = world.renew();
+    let client = world.make_checkpoint();
     world.assert_current(&client, &deleted);
-    let client = world.renew();
+    let client = world.make_checkpoint();
     assert_eq!(
         (world.records(0), world.generation().key_floor),
         (vec![], 3)
@@ -250,8 +250,8 @@ fn generation_r99_deleted_key_stays_below_a_higher_index() {
         .map(|index| world.submit(&client, &client.put(&unwritten(index), index, None), &ALL));
     world.delete(&client, &set[0], 3);
     world.delete(&client, &set[2], 4);
-    world.renew();
-    let client = world.renew();
+    world.make_checkpoint();
+    let client = world.make_checkpoint();
     assert_eq!(set.map(|it| world.knows(&client, &it)), [true, true, false]);
 }
 
@@ -324,7 +324,7 @@ fn drop_r911_of_a_space_leaves_nothing_of_old_data() {
     let (mut world, ..) = with_present_and_taken();
     let client = world.client(1);
     world.submit(&client, &client.put(&unwritten(0), 1, None), &ALL);
-    world.renew();
+    world.make_checkpoint();
     world.drop_data(&[Selection::Space(jobs())]);
     assert_eq!(
         (world.records(0), world.generation().key_floor),
@@ -342,8 +342,8 @@ fn drop_r911_trims_a_log_whose_indexes_are_never_reused() {
         name_hash,
         below: 2,
     }]);
-    world.renew();
-    let client = world.renew();
+    world.make_checkpoint();
+    let client = world.make_checkpoint();
     assert_eq!(world.records(0).len(), 2);
     world.submit(&client, &client.append(0), &ALL);
     let answer = world.ask(&client, 0, ClientBody::Get { id: log_index(0).0 });

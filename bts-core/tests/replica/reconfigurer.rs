@@ -155,7 +155,7 @@ fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
     }
 }
 
-/// Otherwise a faulty replica could multiply the size of the data with each renewal.
+/// Otherwise a faulty replica could multiply the size of the data with each checkpoint.
 #[test]
 fn reconfigurer_r915_lets_one_snapshot_add_only_a_margin() {
     for (added_mib, fits) in [(2, true), (3, false)] {
@@ -293,7 +293,7 @@ fn reconfigurer_r91_wishes_only_with_room_for_a_change() {
     for lacks_capacity in [true, false] {
         let condition = Condition {
             lacks_capacity,
-            wants_renewal: true,
+            wants_checkpoint: true,
             allows_stop: true,
             ..Condition::default()
         };

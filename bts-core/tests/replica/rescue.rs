@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bts_core::configuration::Configuration;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId, VersionId};
 use bts_core::peer_wals::KnownWal;
-use bts_core::reconfiguration::{DataDirectory, Doubts, Finding, LogOwner, LogSummary, rescue};
+use bts_core::reconfiguration::{DataDirectory, Doubts, Finding, LogSummary, LogWriter, rescue};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
@@ -35,7 +35,7 @@ fn wal_of(world: &World, replica: u16) -> KnownWal {
 }
 
 fn disk(world: &World, replica: u16) -> MemoryDirectory {
-    let owner = LogOwner {
+    let writer = LogWriter {
         key: world.keys.key(replica),
         context: *world.keys.configuration.signing_context(),
         wal: wal_of(world, replica),
@@ -47,7 +47,7 @@ fn disk(world: &World, replica: u16) -> MemoryDirectory {
     MemoryDirectory {
         log: Some(LogSummary {
             generation: 0,
-            owner: Some(owner),
+            writer: Some(writer),
             is_intact: true,
         }),
         records: world.records(replica),
@@ -66,7 +66,7 @@ fn try_rescue(
     let Some(state) = rescue.state else {
         return Err(rescue.findings);
     };
-    let records = files.initial_records(&Arc::new(given.renewed(Some(state.genesis))));
+    let records = files.initial_records(&Arc::new(given.after_checkpoint(Some(state.genesis))));
     let id_of = |record: &Record| match record {
         Record::Entry(entry, _) => Some(world.target(entry.clone()).id),
         _ => None,
@@ -183,21 +183,21 @@ fn rescue_r917_counts_only_whole_logs_of_distinct_replicas() {
         (older, Finding::Unreadable),
         (disk(&world, 1), Finding::Repeated),
         (edited(|log| log.is_intact = false), Finding::Damaged),
-        (edited(|log| log.owner = None), Finding::Damaged),
+        (edited(|log| log.writer = None), Finding::Damaged),
         (edited(|log| log.generation = 1), Finding::Unproven),
         (
             edited(|log| {
-                log.owner
+                log.writer
                     .iter_mut()
-                    .for_each(|owner| owner.is_accepted = false)
+                    .for_each(|writer| writer.is_accepted = false)
             }),
             Finding::Unaccepted,
         ),
         (
             edited(|log| {
-                log.owner
+                log.writer
                     .iter_mut()
-                    .for_each(|owner| owner.wal.position = Lsn(0))
+                    .for_each(|writer| writer.wal.position = Lsn(0))
             }),
             Finding::OlderCopy,
         ),
@@ -216,8 +216,8 @@ fn rescue_r917_makes_nothing_of_new_or_foreign_logs() {
     let mut new = disk(&world, 0);
     new.log
         .iter_mut()
-        .flat_map(|log| &mut log.owner)
-        .for_each(|owner| owner.is_accepted = false);
+        .flat_map(|log| &mut log.writer)
+        .for_each(|writer| writer.is_accepted = false);
     let found = try_rescue(&world, &world.keys.configuration, &[new]);
     assert_eq!(found.err(), Some(vec![Finding::Unaccepted]));
     world.out(&client, 1, task(1), &ALL);

@@ -18,10 +18,10 @@ fn assert_can_reserve(world: &mut World, worker: &Client, writer: &Client) {
 /// A client writes an entry and takes it back while another one has reserved it. The other one does not lose its turn for that.
 #[test]
 fn reservation_h7_holder_is_not_penalized_if_the_writer_takes() {
-    let (mut world, [owner, worker, writer]) = World::with_clients(&[0]);
-    let entry = world.out(&owner, 1, task(1), &[0]);
+    let (mut world, [creator, worker, writer]) = World::with_clients(&[0]);
+    let entry = world.out(&creator, 1, task(1), &[0]);
     world.find_tasks(&worker, ReadMode::Inp);
-    world.receive_decision(&owner.take(&entry, 1));
+    world.receive_decision(&creator.take(&entry, 1));
     assert_can_reserve(&mut world, &worker, &writer);
 }
 

@@ -27,7 +27,7 @@ fn backup() -> (Keys, MemoryFiles) {
     }
     let merged = merge_logs(&world, &[]);
     let genesis = merged.unforgotten(&world.keys.configuration).genesis;
-    (world.keys.renewed(genesis), merged.files)
+    (world.keys.after_checkpoint(genesis), merged.files)
 }
 
 fn restored(seconds: u64) -> Result<World, RestoreError> {
@@ -39,7 +39,7 @@ fn restored(seconds: u64) -> Result<World, RestoreError> {
         &backup,
         &files,
     )?;
-    let keys = saved.renewed(genesis);
+    let keys = saved.after_checkpoint(genesis);
     let records = files.initial_records(&keys.configuration);
     let initial = InitialState { genesis, records };
     Ok(World::with_keys(

@@ -253,7 +253,7 @@ fn secrets_report_is_complete_for_operators_only() {
 
 /// Templates contain data. So a client sees only its own, and an operator only those in spaces that it may read.
 #[test]
-fn secrets_report_shows_blocked_operations_only_to_their_owner_and_to_operators() {
+fn secrets_report_shows_blocked_operations_only_to_their_client_and_to_operators() {
     let [alice, bob, reader, outsider] = [1, 2, 3, 4].map(key_of);
     let mut policy = readable_by(&[alice, bob, reader]);
     policy.operators = [reader, outsider].into();

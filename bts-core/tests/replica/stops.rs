@@ -38,7 +38,7 @@ struct Cluster {
     /// Whether replica 3 delivers only short files, such as its manifest.
     withholds_chunks: bool,
     condition: Condition,
-    /// Only this many replicas wish for a renewal.
+    /// Only this many replicas wish for a checkpoint.
     wishing: usize,
     store_bytes: u64,
     /// The speed of each link.
@@ -60,7 +60,7 @@ struct Host {
 }
 
 impl Cluster {
-    /// Returns replicas that wish for a renewal.
+    /// Returns replicas that wish for a checkpoint.
     fn new() -> Self {
         let keys = with_operator();
         let host = |number| Host {
@@ -79,7 +79,7 @@ impl Cluster {
             relays_discarded: true,
             withholds_chunks: false,
             condition: Condition {
-                wants_renewal: true,
+                wants_checkpoint: true,
                 allows_stop: true,
                 ..Condition::default()
             },
@@ -159,8 +159,8 @@ impl Cluster {
             }
             for replica in 0..4 {
                 let mut condition = self.condition;
-                condition.wants_renewal &= replica < self.wishing;
-                condition.wants_renewal &= self.hosts[replica]
+                condition.wants_checkpoint &= replica < self.wishing;
+                condition.wants_checkpoint &= self.hosts[replica]
                     .machine
                     .configuration()
                     .genesis()
@@ -584,7 +584,7 @@ fn stop_r914_is_given_up_by_replicas_that_keep_restarting() {
 #[test]
 fn stop_r916_is_not_needed_for_a_new_client_even_with_full_disks() {
     let mut cluster = Cluster::new();
-    cluster.condition.wants_renewal = false;
+    cluster.condition.wants_checkpoint = false;
     cluster.condition.lacks_capacity = true;
     cluster.approve(cluster.grant());
     cluster.until_all_serve(1, 0);
@@ -631,7 +631,7 @@ fn stop_r916_is_needed_for_all_changes_but_grants() {
     }
 }
 
-/// One operator asks for a backup, and the faulty replica proposes it in the place of each renewal.
+/// One operator asks for a backup, and the faulty replica proposes it in the place of each checkpoint.
 #[test]
 fn stop_r916_is_not_displaced_by_a_backup() {
     let mut cluster = Cluster::with_faulty_first_proposer();

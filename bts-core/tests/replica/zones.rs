@@ -138,13 +138,13 @@ fn zones_r72_limits_follow_the_disk() {
 #[test]
 fn zones_r72_whoever_keeps_a_gap_open_pays_for_it() {
     let mut world = zoned(1000, 1_000_000);
-    let (victim, keeper) = (world.client(1), world.client(2));
+    let (victim, taker) = (world.client(1), world.client(2));
     for seq in 0..41 {
         let target = world.out(&victim, seq, task(seq), &[0]);
         if seq % 2 == 1 {
-            world.receive_decision(&keeper.take_and_replace(&target, seq, task(0)));
+            world.receive_decision(&taker.take_and_replace(&target, seq, task(0)));
         } else {
-            world.receive_decision(&keeper.take(&target, seq));
+            world.receive_decision(&taker.take(&target, seq));
             world.receive_collected(&target.id);
         }
         world.pass_ms(2000);
@@ -177,10 +177,10 @@ fn zones_r49_pages_list_every_space_with_the_bytes_of_the_reader() {
 }
 
 #[test]
-fn zones_r812_only_its_owner_writes_an_owned_name() {
+fn zones_r812_only_its_author_writes_an_owned_name() {
     let mut world = zoned(100, 1000);
-    let (owner, other) = (world.client(1), world.client(2));
-    let name = key::owned(&owner.at.key, "k");
+    let (author, other) = (world.client(1), world.client(2));
+    let name = key::owned(&author.at.key, "k");
     let put = |client: &Client| {
         let new = NewTuple::from(key::tuple(&name, Some(1.into())));
         client
@@ -191,7 +191,7 @@ fn zones_r812_only_its_owner_writes_an_owned_name() {
         world.ask_vote(&other, 0, &put(&other)),
         Some(ReplyBody::Refused(_))
     ));
-    assert_eq!(world.ask_vote(&owner, 0, &put(&owner)), VOTED);
+    assert_eq!(world.ask_vote(&author, 0, &put(&author)), VOTED);
     let outside_keys = other.entry_in("jobs", 1, Tuple(vec![name.as_str().into()]));
     assert_eq!(world.ask_out(&other, outside_keys), ACK);
 }

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
-use bts_core::keeper;
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::precheck::Prechecked;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, RemainingTtls, Unreplayable};
+use bts_core::replicator;
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::{Span, Time};
 use bts_link::SendError;
@@ -365,7 +365,7 @@ where
                         "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
-                    self.start_keeper();
+                    self.start_replicator();
                     self.observed.monitor.end_pause(self.observed.usage.bytes);
                     if let Some(ttls) = self.paused_ttls.take() {
                         self.supervisor.on_input(Input::ResumeTtls(ttls));
@@ -450,7 +450,7 @@ where
             Event::AnchorChanged(entry, timeliness) => {
                 if let Some(replica) = self.machine.replica() {
                     let anchors = replica.anchors_in(&entry);
-                    self.tell_keeper(keeper::Input::Changed(anchors, timeliness));
+                    self.tell_replicator(replicator::Input::Changed(anchors, timeliness));
                 }
             }
             Event::Refused { by, why } => {
@@ -474,17 +474,17 @@ where
         }
     }
 
-    /// Passes all anchors of a machine that has just been restored to the keeper of files.
-    fn start_keeper(&self) {
+    /// Passes all anchors of a machine that has just been restored to the file replicator.
+    fn start_replicator(&self) {
         if self.machine.lies_about_files() {
             self.files.iter().for_each(|files| files.begin_lying());
         } else if let Some(replica) = self.machine.replica() {
             let configuration = &self.factory.options.configuration;
-            self.tell_keeper(keeper::Input::started(configuration, replica));
+            self.tell_replicator(replicator::Input::started(configuration, replica));
         }
     }
 
-    fn tell_keeper(&self, input: keeper::Input) {
+    fn tell_replicator(&self, input: replicator::Input) {
         if let Some(files) = &self.files {
             files.handle(input);
         }
@@ -530,11 +530,11 @@ where
 
 fn is_current<K: Ord>(
     connections: &BTreeMap<K, Connection>,
-    owner: &K,
+    peer: &K,
     connection: ConnectionId,
 ) -> bool {
     connections
-        .get(owner)
+        .get(peer)
         .is_some_and(|current| current.id == connection)
 }
 

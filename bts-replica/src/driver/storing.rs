@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bts_core::ids::Incarnation;
-use bts_core::keeper;
 use bts_core::peer_wals::Peers;
 use bts_core::replica::{Outputs, Unreplayable};
+use bts_core::replicator;
 use bts_core::supervisor::Job;
 use bts_core::time::Span;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ where
                     self.observed.monitor.on_wal_sync(began.elapsed());
                 }
                 if let Some(last) = last {
-                    self.tell_keeper(keeper::Input::Synced(last));
+                    self.tell_replicator(replicator::Input::Synced(last));
                 }
                 self.supervisor.on_synced(self.now(), last, disk);
             }
@@ -90,7 +90,7 @@ where
         let (machine, position) = self.factory.make(&mut *store, now, &mut self.out)?;
         self.machine = machine;
         if self.takes_part() {
-            self.start_keeper();
+            self.start_replicator();
         }
         self.writer = Writer::start(store)?;
         self.supervisor

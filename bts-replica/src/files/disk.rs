@@ -11,7 +11,7 @@ use bts_core::file::{
     Block, Chain, FileRef, FileRefusal, LINK_BYTES, Root, VerifiedBlock, stored_offset,
 };
 use bts_core::hash::Digest;
-use bts_core::keeper::{Disk, Held, Listed, Listing};
+use bts_core::replicator::{Disk, Held, Listed, Listing};
 
 use crate::store::{StoreError, evict, io_error, sync_dir};
 
@@ -220,7 +220,7 @@ fn unverified_block(stored: &mut impl Read, root: Root, index: u64) -> Option<Bl
     Some(block)
 }
 
-/// Returns the function that logs a failed access to a file, and tells the keeper about it.
+/// Returns the function that logs a failed access to a file, and tells the replicator about it.
 fn refusal(name: &Digest) -> impl Fn(io::Error) -> FileRefusal {
     move |error| match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => FileRefusal::DiskFull,

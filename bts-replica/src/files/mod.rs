@@ -1,7 +1,7 @@
-//! The driver of the [`Keeper`], which decides what happens to the files of large values. The driver runs beside the replica for the
+//! The driver of the [`Replicator`], which decides what happens to the files of large values. The driver runs beside the replica for the
 //! whole life of the process.
 //!
-//! `serve` passes requests to the keeper, `work` runs its jobs and fetches, and `disk` has the directory.
+//! `serve` passes requests to the replicator, `work` runs its jobs and fetches, and `disk` has the directory.
 
 mod disk;
 mod serve;
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_core::file::{FileRefusal, FileReply, FileSummary};
 use bts_core::ids::PublicKey;
-use bts_core::keeper::{Action, Connection, Input, Keeper, Limits, Listing};
+use bts_core::replicator::{Action, Connection, Input, Limits, Listing, Replicator};
 use bts_core::time::Time;
 use tempfile::TempDir;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -52,7 +52,7 @@ pub(crate) struct Files {
 
 #[derive(Debug)]
 struct State {
-    keeper: Keeper,
+    replicator: Replicator,
     history: Arc<History>,
     /// The jobs and fetches that have not begun.
     tasks: Vec<Action>,
@@ -65,7 +65,7 @@ struct State {
 }
 
 impl Files {
-    /// Lists the directory of files, and creates the keeper. Blocks.
+    /// Lists the directory of files, and creates the replicator. Blocks.
     pub(crate) fn open(history: Arc<History>, host: watch::Receiver<Host>) -> Arc<Self> {
         let data_dir = history.dir().map(|dir| dir.0);
         let scratch = match data_dir {
@@ -84,7 +84,7 @@ impl Files {
         Arc::new(Self {
             connections: SessionRegistry::new(settings.connections),
             state: Mutex::new(State {
-                keeper: Keeper::new(key, configuration, listing, limits),
+                replicator: Replicator::new(key, configuration, listing, limits),
                 history,
                 tasks: Vec::new(),
                 waiting: BTreeMap::new(),
@@ -109,12 +109,12 @@ impl Files {
         self.handle(Input::Reconfigured(next));
     }
 
-    /// Passes an input to the keeper, and delivers its replies. Does not wait for the disk.
+    /// Passes an input to the replicator, and delivers its replies. Does not wait for the disk.
     pub(crate) fn handle(&self, input: Input) {
         let mut state = self.state();
-        let deadline = state.keeper.deadline();
+        let deadline = state.replicator.deadline();
         let mut actions = Vec::new();
-        state.keeper.handle(self.now(), input, &mut actions);
+        state.replicator.handle(self.now(), input, &mut actions);
         for action in actions {
             let Action::Reply(connection, reply) = action else {
                 state.tasks.push(action);
@@ -125,13 +125,13 @@ impl Files {
                 let _ = waiting.send(reply);
             }
         }
-        if !state.tasks.is_empty() || state.keeper.deadline() != deadline {
+        if !state.tasks.is_empty() || state.replicator.deadline() != deadline {
             self.has_work.notify_one();
         }
     }
 
     pub(crate) fn summary(&self) -> FileSummary {
-        self.state().keeper.summary()
+        self.state().replicator.summary()
     }
 
     pub(crate) fn begin_lying(&self) {

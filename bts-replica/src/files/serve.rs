@@ -1,4 +1,4 @@
-//! Passes the requests on a connection for files to the keeper, one at a time.
+//! Passes the requests on a connection for files to the replicator, one at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use bts_core::file::{
     BLOCK_BYTES, Block, FRAME_BYTES_MAX, FileReply, FileReport, FileRequest, StorageSignature,
 };
 use bts_core::ids::{ClientId, PublicKey, Session};
-use bts_core::keeper::{Connection, Input};
 use bts_core::message::Hello;
+use bts_core::replicator::{Connection, Input};
 use bts_link::Link;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -50,7 +50,7 @@ impl Files {
             let Ok(request) = codec::decode_client(&frame) else {
                 break "you sent an invalid message";
             };
-            if !self.state().keeper.admits(&key) {
+            if !self.state().replicator.admits(&key) {
                 break "the cluster does not admit your public key";
             }
             if wide.is_none() && index_of(&request) >= WIDE_FROM {

@@ -1,4 +1,4 @@
-//! Runs the jobs and the fetches of the keeper. Two more loops show it what is on the disk: the *audit* lists the directory, and the
+//! Runs the jobs and the fetches of the replicator. Two more loops show it what is on the disk: the *audit* lists the directory, and the
 //! *scrub* reads all files again.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bts_core::file::{BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, Lacking};
 use bts_core::ids::PublicKey;
-use bts_core::keeper::{Action, Disk, Input, Job};
+use bts_core::replicator::{Action, Disk, Input, Job};
 use bts_link::{Download, FileLink};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -53,7 +53,7 @@ impl Files {
             for task in tasks {
                 self.begin(task, &mut peers, &mut running);
             }
-            let deadline = self.state().keeper.deadline();
+            let deadline = self.state().replicator.deadline();
             let left = deadline.map(|at| Duration::from_micros(at.since(self.now()).as_micros()));
             tokio::select! {
                 Some(ended) = running.join_next() => {
@@ -178,12 +178,12 @@ impl Files {
         loop {
             sleep(pause).await;
             let began = Instant::now();
-            let files = self.state().keeper.whole_files();
+            let files = self.state().replicator.whole_files();
             let has_files = !files.is_empty();
             for file in files {
                 self.scrub(file).await;
             }
-            // The keeper knows no file until the replica serves.
+            // The replicator knows no file until the replica serves.
             if has_files {
                 pause = scrub::pause_after(began.elapsed());
             }

@@ -115,7 +115,7 @@ impl Metrics<'_> {
         self.family("bts_pause_seconds", help, by_cause(pauses.current()))?;
         let help = "How long the last pause took";
         self.family("bts_last_pause_seconds", help, by_cause(pauses.last))?;
-        let help = "Pauses for changes and renewals that have ended";
+        let help = "Pauses for changes and checkpoints that have ended";
         self.one("bts_pauses", help, &ConstCounter::new(pauses.count))?;
         let total = ConstCounter::new(pauses.total.as_secs_f64());
         self.one("bts_paused_seconds", "Duration of these pauses", &total)

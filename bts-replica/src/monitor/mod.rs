@@ -74,7 +74,7 @@ impl Monitor {
             .collect()
     }
 
-    /// Returns the bytes that renewals could free, according to the last sample.
+    /// Returns the bytes that checkpoints could free, according to the last sample.
     pub(crate) fn forgettable_bytes(&self) -> u64 {
         match &self.status().phase {
             Phase::Running(sample) => sample.report.forgettable_bytes,

@@ -90,7 +90,7 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
         warn(Warning::DiskFilling, text);
     }
     if host.lacks_room_for_change {
-        let text = "other programs have left too little disk space for a change of the cluster or a renewal: free up disk space";
+        let text = "other programs have left too little disk space for a change of the cluster or a checkpoint: free up disk space";
         warn(Warning::TooLargeForChange, text);
     }
     let policy = configuration.policy();
@@ -116,7 +116,7 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
 /// Returns the warnings about past stops.
 pub(super) fn of_stops(report: &StopReport, cluster: &Cluster) -> Vec<(Warning, String)> {
     let given_up = report.given_up.map(|obstacle| {
-        let text = format!("the last change or renewal was given up, because {obstacle}");
+        let text = format!("the last change or checkpoint was given up, because {obstacle}");
         (Warning::StopGivenUp, text)
     });
     let faulty = cluster

@@ -323,7 +323,7 @@ impl DataDir {
     pub(crate) fn create_store(
         &self,
         configuration: &Arc<Configuration>,
-        owner: &StoreIdentity,
+        identity: &StoreIdentity,
     ) -> Result<(), StoreError> {
         let number = configuration.initial_generation();
         for older in numbers_in(&self.0, STORE_PREFIX)? {
@@ -335,7 +335,7 @@ impl DataDir {
         let (dir, new) = (self.store(number), self.0.join("generation.new"));
         if !dir.exists() {
             remove_dir(&new)?;
-            self.with_archives(|files| fill(&new, owner, configuration, files))?;
+            self.with_archives(|files| fill(&new, identity, configuration, files))?;
             fs::rename(new, &dir).map_err(io_error(&dir, "create"))?;
         }
         sync_dir(&self.0).map_err(io_error(&dir, "create"))
@@ -495,11 +495,11 @@ impl RestoredDir {
 /// Creates a store with the initial state of a configuration.
 fn fill(
     dir: &Path,
-    owner: &StoreIdentity,
+    identity: &StoreIdentity,
     configuration: &Arc<Configuration>,
     files: &dyn Files,
 ) -> Result<(), StoreError> {
-    let (store, _) = DiskStore::open(dir, owner)?;
+    let (store, _) = DiskStore::open(dir, identity)?;
     store.fill(|log| read_initial_state(configuration, files, log))
 }
 

@@ -192,8 +192,8 @@ impl ReconfigurerThread {
         inputs: &mut VecDeque<Input>,
     ) -> Result<Option<ChangeReply>, Shutdown> {
         let settings = &self.history.settings;
-        let owner = settings.store_identity();
-        let owner = || owner.expect("only a replica of the configuration has a store");
+        let identity = settings.store_identity();
+        let identity = || identity.expect("only a replica of the configuration has a store");
         match action {
             Action::Reply(reply) => return Ok(Some(reply)),
             Action::ReplyPart {
@@ -218,12 +218,12 @@ impl ReconfigurerThread {
                 }
             }
             Action::Stop => {
-                let owner = owner();
-                inputs.push_back(self.stop(&owner)?);
+                let identity = identity();
+                inputs.push_back(self.stop(&identity)?);
             }
             Action::Resume => {
                 tracing::warn!(
-                    "the replica serves again: if the replicas have given up a change or a renewal, they will try again later"
+                    "the replica serves again: if the replicas have given up a change or a checkpoint, they will try again later"
                 );
                 self.pollers.clear();
                 self.instruct(Instruction::Serve)?;
@@ -233,12 +233,14 @@ impl ReconfigurerThread {
                 inputs.extend(self.continue_after(&transition, saves)?);
             }
             Action::Start => {
-                let (owner, next) = (owner(), settings.cluster.configuration());
+                let (identity, next) = (identity(), settings.cluster.configuration());
                 self.pollers.clear();
                 retry(&self.instructions, || {
                     self.dir.mend(&self.history.transitions)
                 })?;
-                retry(&self.instructions, || self.dir.create_store(next, &owner))?;
+                retry(&self.instructions, || {
+                    self.dir.create_store(next, &identity)
+                })?;
                 self.instruct(Instruction::Serve)?;
             }
         }
@@ -256,14 +258,14 @@ impl ReconfigurerThread {
     }
 
     /// Stops the replica, and stores its snapshot if the disk allows it.
-    fn stop(&mut self, owner: &StoreIdentity) -> Result<Input, Shutdown> {
-        tracing::info!("the replica pauses, for a change by the operators or for a renewal");
+    fn stop(&mut self, identity: &StoreIdentity) -> Result<Input, Shutdown> {
+        tracing::info!("the replica pauses, for a change by the operators or for a checkpoint");
         let (sender, copied) = oneshot::channel();
         self.instruct(Instruction::Snapshot(sender))?;
         let records = match copied.blocking_recv() {
             Ok(records) => Ok(records),
             Err(_) if self.instructions.is_closed() => return Err(Shutdown),
-            Err(_) => self.records_from_log(owner),
+            Err(_) => self.records_from_log(identity),
         };
         let snapshot = self.snapshot(records);
         self.dir
@@ -302,8 +304,9 @@ impl ReconfigurerThread {
     }
 
     /// Restores the stopped replica from its store, and returns its live records.
-    fn records_from_log(&self, owner: &StoreIdentity) -> Result<LiveRecords, StoreError> {
-        let (mut store, _) = DiskStore::open(&self.dir.store(self.history.store_number()), owner)?;
+    fn records_from_log(&self, identity: &StoreIdentity) -> Result<LiveRecords, StoreError> {
+        let (mut store, _) =
+            DiskStore::open(&self.dir.store(self.history.store_number()), identity)?;
         let mut factory = MachineFactory {
             options: options(&self.history.settings),
             make: crate::restore::replica,

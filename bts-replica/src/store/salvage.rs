@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use bts_core::codec;
 use bts_core::crypto::sign::SigningContext;
 use bts_core::peer_wals::KnownWal;
-use bts_core::reconfiguration::LogOwner;
+use bts_core::reconfiguration::LogWriter;
 use bts_core::replica::Record;
 
 use super::StoreError;
@@ -41,11 +41,11 @@ impl StoppedLog {
         (!files.is_empty()).then_some(Self { wal_dir, files })
     }
 
-    /// Checks the log as a replica does when it starts. Returns its owner, if that is readable, and its first damage.
-    pub(crate) fn check(&self) -> (Option<LogOwner>, Option<StoreError>) {
+    /// Checks the log as a replica does when it starts. Returns its writer, if that is readable, and its first damage.
+    pub(crate) fn check(&self) -> (Option<LogWriter>, Option<StoreError>) {
         match examine(&self.wal_dir) {
             Ok(Some(examined)) => (
-                Some(owner_of(&examined.state)),
+                Some(writer_of(&examined.state)),
                 self.verify(&examined).err(),
             ),
             Ok(None) => (
@@ -119,8 +119,8 @@ fn add_records(mut reader: FrameReader, records: &mut BTreeMap<u64, Vec<u8>>) {
     }
 }
 
-fn owner_of(state: &State) -> LogOwner {
-    LogOwner {
+fn writer_of(state: &State) -> LogWriter {
+    LogWriter {
         key: state.identity.key,
         context: SigningContext {
             cluster: state.identity.cluster,

@@ -117,10 +117,10 @@ impl Cluster {
 
     /// Returns the same replicas and policy at the start of another genesis.
     #[must_use]
-    pub fn renewed(&self, genesis: Genesis) -> Self {
+    pub fn after_checkpoint(&self, genesis: Genesis) -> Self {
         Self {
             replicas: self.replicas.clone(),
-            configuration: Arc::new(self.configuration.renewed(Some(genesis))),
+            configuration: Arc::new(self.configuration.after_checkpoint(Some(genesis))),
         }
     }
 
@@ -387,7 +387,7 @@ fn render(
     }
     if let Some(genesis) = history.and_then(|it| it.genesis) {
         text.push_str(&format!(
-            "\n# The state after the last full change or renewal. Do not edit this table.\n\
+            "\n# The state after the last full change or checkpoint. Do not edit this table.\n\
              [history.genesis]\ngeneration = {}\nfirst_recent = {}\nkey_floor = {}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",
             genesis.generation.number,
             genesis.generation.first_recent,

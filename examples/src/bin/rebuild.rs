@@ -1,6 +1,6 @@
-//! `rebuild`: four owners compile a small C program, and three must get the same bytes.
+//! `rebuild`: four attesters compile a small C program, and three must get the same bytes.
 //!
-//! One owner adds a back door, one worker is killed, and one of the four replicas lies. The honest program wins, and its receipt is
+//! One attester adds a back door, one worker is killed, and one of the four replicas lies. The honest program wins, and its receipt is
 //! verified after the cluster has stopped. The files are in the directory `rebuild`.
 
 use std::fs;
@@ -15,7 +15,7 @@ use bts_examples::Result;
 use bts_examples::workers::{Worker, settings_of_worker};
 
 const SUBMITTER: &str = "alice";
-const OWNERS: [&str; 4] = ["paris", "oslo", "lima", "kyoto"];
+const ATTESTERS: [&str; 4] = ["paris", "oslo", "lima", "kyoto"];
 const AGREE: usize = 3;
 const CLAIM_TTL: Duration = Duration::from_secs(2);
 
@@ -83,21 +83,22 @@ fn build(name: &str, attempt: &Attempt) -> Result<String> {
 }
 
 async fn rebuild() -> Result {
-    let cluster = Cluster::start_with_faulty(4, 1, &[&[SUBMITTER], &OWNERS[..]].concat())?;
+    let cluster = Cluster::start_with_faulty(4, 1, &[&[SUBMITTER], &ATTESTERS[..]].concat())?;
     let client = Client::connect(Config::load(cluster.settings(SUBMITTER))?).await?;
-    let owners = Vec::from_iter(OWNERS.iter().filter_map(|it| client.public_key_of(it)));
+    let attesters = Vec::from_iter(ATTESTERS.iter().filter_map(|it| client.public_key_of(it)));
     println!("four replicas run, and one of them lies");
 
     fs::create_dir_all("rebuild")?;
     fs::write("rebuild/login.c", SOURCE)?;
-    let checked = builds(&client)?.checked(Check::by(owners.clone()).agree(AGREE))?;
+    let checked = builds(&client)?.checked(Check::by(attesters.clone()).agree(AGREE))?;
     let task = checked
         .with_files(files())
         .push_with("login".to_owned(), Push::default().id("login"))
         .await?;
     let program = std::env::current_exe()?;
-    let start =
-        |owner, how| Worker::start_program(&program, Path::new("."), &cluster.settings(owner), how);
+    let start = |attester, how| {
+        Worker::start_program(&program, Path::new("."), &cluster.settings(attester), how)
+    };
     let mut workers = vec![
         start("paris", "")?,
         start("oslo", "")?,
@@ -105,7 +106,7 @@ async fn rebuild() -> Result {
     ];
     println!(
         "{} build login.c; kyoto adds a back door",
-        OWNERS.join(", ")
+        ATTESTERS.join(", ")
     );
 
     let mut doomed = start("lima", "hangs")?;
@@ -127,27 +128,30 @@ async fn rebuild() -> Result {
     ended.result?;
     let verdict = ended.verdict.ok_or("the task is checked")?;
     println!("{verdict}");
-    save(&verdict.receipt.ok_or("the task has succeeded")?, &owners)?;
+    save(
+        &verdict.receipt.ok_or("the task has succeeded")?,
+        &attesters,
+    )?;
     client.close().await;
     drop((workers, cluster));
 
     let receipt = Receipt::from_json(&fs::read("rebuild/login.json")?)?;
-    let verified = receipt.verify_with_files(&owners, Some(AGREE), ("login", ""), &files())?;
+    let verified = receipt.verify_with_files(&attesters, Some(AGREE), ("login", ""), &files())?;
     println!(
-        "the cluster has stopped; {} owners have signed the receipt of rebuild/login",
+        "the cluster has stopped; {} attesters have signed the receipt of rebuild/login",
         verified.signers.len()
     );
     println!(
-        "to verify it yourself: cd rebuild; bts verify login.json --workers owners.toml --task login --file login.c --return login"
+        "to verify it yourself: cd rebuild; bts verify login.json --attesters attesters.toml --task login --file login.c --return login"
     );
     Ok(())
 }
 
-fn save(receipt: &Receipt, owners: &[PublicKey]) -> Result {
+fn save(receipt: &Receipt, attesters: &[PublicKey]) -> Result {
     let line = |(name, key): (&&str, &PublicKey)| format!("{name} = \"{key}\"\n");
     fs::write(
-        "rebuild/owners.toml",
-        String::from_iter(OWNERS.iter().zip(owners).map(line)),
+        "rebuild/attesters.toml",
+        String::from_iter(ATTESTERS.iter().zip(attesters).map(line)),
     )?;
     fs::write("rebuild/login.json", receipt.to_json())?;
     #[cfg(unix)]

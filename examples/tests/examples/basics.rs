@@ -41,7 +41,7 @@ fn rebuild_names_the_cheat_and_keeps_the_honest_program() {
         shown.contains("agreed: paris, oslo, lima; differed: kyoto"),
         "{shown}"
     );
-    assert!(shown.contains("3 owners have signed"), "{shown}");
+    assert!(shown.contains("3 attesters have signed"), "{shown}");
     let login =
         |password| succeed(Command::new(directory.path().join("rebuild/login")).arg(password));
     assert_eq!(

@@ -203,7 +203,7 @@ impl Merged {
     /// Returns the initial state of a generation that follows `ending`.
     pub fn initial_state(&self, ending: &Configuration, generation: Generation) -> InitialState {
         let genesis = (self.state.clone()).store(generation, ending.signing_context(), &self.files);
-        let next = Arc::new(ending.renewed(Some(genesis)));
+        let next = Arc::new(ending.after_checkpoint(Some(genesis)));
         let records = self.files.initial_records(&next);
         InitialState { genesis, records }
     }

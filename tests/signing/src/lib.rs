@@ -63,8 +63,11 @@ impl Keys {
     }
 
     /// Returns the same replicas in another generation.
-    pub fn renewed(&self, genesis: Genesis) -> Self {
-        Self::with(self.first_seed, self.configuration.renewed(Some(genesis)))
+    pub fn after_checkpoint(&self, genesis: Genesis) -> Self {
+        Self::with(
+            self.first_seed,
+            self.configuration.after_checkpoint(Some(genesis)),
+        )
     }
 
     /// Returns the same replicas after backups have led to this generation.

@@ -42,7 +42,7 @@ enum Lie {
     Huge,
     /// Proposes different valid values in one ballot, also against a prepared certificate.
     Equivocate,
-    /// Proposes a wrong genesis, a change that only the stolen operator key approves, a renewal or a backup instead of
+    /// Proposes a wrong genesis, a change that only the stolen operator key approves, a checkpoint or a backup instead of
     /// a change, or a full change without a new state.
     ProposeInvalid,
     /// Shows transitions that were not decided.

@@ -1,4 +1,4 @@
-//! Schedules for back pressure and for the lines of waiters. `tests/cost/overload.rs` has longer ones.
+//! Schedules for back pressure and for wait queues. `tests/cost/overload.rs` has longer ones.
 
 use bts_core::client::{Handle, Op, Outcome};
 use bts_core::ids::ReplicaId;
@@ -14,7 +14,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     r74_different_windows_do_not_block_each_other,
     r74_backlog_causes_no_recovery,
     r811_release_wakes_the_oldest_waiter,
-    r811_frozen_waiter_leaves_the_line
+    r811_frozen_waiter_leaves_the_wait_queue
 ];
 
 fn with_window_of_one() -> Cluster {
@@ -70,7 +70,7 @@ fn r74_backlog_causes_no_recovery() {
 
 /// Creates a key that is held, and lets these clients wait for it, one after the other. The first client holds the key, and
 /// releases it at the end. Returns the operations of the waiters.
-fn line_up(c: &mut Cluster, holder: usize, waiters: &[usize]) -> Vec<Handle> {
+fn fill_wait_queue(c: &mut Cluster, holder: usize, waiters: &[usize]) -> Vec<Handle> {
     let (id, held) = (key::id(&space(), "lock", 0), Some(true.into()));
     let op = compare_and_swap(id.clone(), key::UNWRITTEN, key::tuple("lock", held));
     let write = c.start(holder, op);
@@ -99,7 +99,7 @@ fn r811_release_wakes_the_oldest_waiter() {
     let mut c = Cluster::new(4, 1, &[]);
     let [holder, a, b, d] = c.clients();
     let sibling = c.sibling(d);
-    let turns = line_up(&mut c, holder, &[d, b, sibling, a]);
+    let turns = fill_wait_queue(&mut c, holder, &[d, b, sibling, a]);
     c.run_ms(10);
     let newcomer = Op::Turn {
         id: key::id(&space(), "lock", 0),
@@ -118,11 +118,11 @@ fn r811_release_wakes_the_oldest_waiter() {
     c.check_history();
 }
 
-/// A frozen waiter delays the line only once.
-fn r811_frozen_waiter_leaves_the_line() {
+/// A frozen waiter delays the wait queue only once.
+fn r811_frozen_waiter_leaves_the_wait_queue() {
     let mut c = Cluster::new(4, 1, &[]);
     let [holder, frozen, next, last] = c.clients();
-    let turns = line_up(&mut c, holder, &[frozen, next, last]);
+    let turns = fill_wait_queue(&mut c, holder, &[frozen, next, last]);
     c.world.pause(Node::Client(frozen), 10_000_000);
     let Outcome::Current(offered) = c.finish(turns[1]) else {
         panic!("the offer moves on");

@@ -6,7 +6,7 @@
 //! * [`verify`]: signatures and certificates, which the fuzzer may have signed
 //! * [`files`]: tuples as text, configurations, certificates and keys
 //! * [`machines`]: a replica or a client among malicious processes
-//! * [`keeper`]: the files of a replica, with any requests about them
+//! * [`replicator`]: the files of a replica, with any requests about them
 //! * [`reconfigurer`], [`snapshot`]: the messages and the snapshots of a change of the configuration
 //! * [`cluster`]: a whole cluster with malicious replicas and clients
 //! * [`faulty`]: the malicious processes of these targets, and their messages
@@ -16,9 +16,9 @@ pub mod cluster;
 pub mod decode;
 pub mod faulty;
 pub mod files;
-pub mod keeper;
 pub mod machines;
 pub mod reconfigurer;
+pub mod replicator;
 pub mod seeds;
 pub mod snapshot;
 pub mod verify;
@@ -49,7 +49,7 @@ pub const TARGETS: &[Target] = &[
     target("snapshot", snapshot::snapshot),
     target("cluster", cluster::cluster),
     target("file_message", decode::file_message),
-    target("keeper", keeper::keeper),
+    target("replicator", replicator::replicator),
 ];
 
 const fn target(name: &'static str, run: fn(&[u8])) -> Target {

@@ -14,7 +14,7 @@ use quinn::rustls::pki_types::CertificateDer;
 use quinn::rustls::pki_types::pem::PemObject;
 
 use super::faulty::message_from;
-use super::{files, keeper, reconfigurer};
+use super::{files, reconfigurer, replicator};
 use crate::kit::node::Message;
 use crate::kit::parts::{self, Part};
 use crate::kit::rng::Rng;
@@ -40,7 +40,7 @@ pub fn all() -> Seeds {
     seeds.extend(hellos());
     let of_change = reconfigurer::messages().into_iter();
     seeds.extend(of_change.map(|(kind, bytes)| ("reconfigurer", kind.to_owned(), bytes)));
-    let about_files = keeper::messages().into_iter();
+    let about_files = replicator::messages().into_iter();
     seeds.extend(about_files.map(|(kind, bytes)| ("file_message", kind.to_owned(), bytes)));
     seeds.extend(frames());
     seeds.extend(signed());
@@ -247,7 +247,7 @@ fn scripts() -> Seeds {
     let mut rng = Rng::new(7);
     let mut script = |number: usize| {
         let bytes: Vec<u8> = (0..4 * number).flat_map(|_| rng.bytes()).collect();
-        ["replica", "client", "snapshot", "cluster", "keeper"]
+        ["replica", "client", "snapshot", "cluster", "replicator"]
             .map(|target| (target, format!("chance-{number}"), bytes.clone()))
     };
     (1..=8).flat_map(&mut script).collect()

@@ -205,7 +205,7 @@ impl Fixture {
     /// Asserts that a replica can start from this state, and then holds all present entries.
     fn start_replica(&self, merged: &Merged) {
         let initial = merged.unforgotten(&self.configuration);
-        let next = Arc::new(self.configuration.renewed(Some(initial.genesis)));
+        let next = Arc::new(self.configuration.after_checkpoint(Some(initial.genesis)));
         let options = self.setup.replica_options(&next, 0);
         let log = (1..).map(Lsn).zip(initial.records);
         let replica = Replica::restore(options, Time::ZERO, log, &mut Outputs::default());

@@ -1,4 +1,4 @@
-//! A submitter of checked tasks, and the workers of their owners. Two of the three owners are honest.
+//! A submitter of checked tasks, and the workers of their attesters. Two of the three attesters are honest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use super::workers::{self, CHEAT};
 /// An answer that is ready this long before the deadline counts, unless its worker was silent.
 const MARGIN: Duration = Duration::from_secs(3);
 
-/// Runs the worker of one owner until the collection has ended.
-pub(super) async fn owner(lab: Arc<Lab>, name: &'static str) {
+/// Runs the worker of one attester until the collection has ended.
+pub(super) async fn attester(lab: Arc<Lab>, name: &'static str) {
     let program = async |program: Program| {
         let queue = program
             .space
@@ -60,10 +60,10 @@ async fn run_one(program: &Program) -> Result<(), Error> {
         is_checked: true,
         ..Input::default()
     });
-    let owners = WORKERS.map(|name| lab.key_of(name));
+    let attesters = WORKERS.map(|name| lab.key_of(name));
     let queue: Queue = program.space.without_timeout().tasks(CHECKED);
     let queue = queue.keep_results(Duration::from_secs(7 * 24 * 3600));
-    let queue = queue.checked(Check::by(owners).deadline(time))?;
+    let queue = queue.checked(Check::by(attesters).deadline(time))?;
     let id = format!("checked-{number}");
     let value = lab.ledger().value_of(number);
     let earliest = lab.now() + time;
@@ -87,7 +87,7 @@ async fn run_one(program: &Program) -> Result<(), Error> {
     let receipt = ended.verdict.and_then(|it| it.receipt);
     match &ended.result {
         Ok(result)
-            if receipt.is_none_or(|it| it.verify(&owners, None, &value, result).is_err()) =>
+            if receipt.is_none_or(|it| it.verify(&attesters, None, &value, result).is_err()) =>
         {
             lab.ledger()
                 .violate(format!("a checked result has a receipt: input {number}"));
@@ -111,7 +111,7 @@ fn check_end(
     let mut ledger = lab.ledger();
     ledger.note_progress();
     let input = &ledger.inputs[number];
-    let owners_with = |holds: &dyn Fn(&Attempt, Duration) -> bool| {
+    let attesters_with = |holds: &dyn Fn(&Attempt, Duration) -> bool| {
         let honest = WORKERS
             .into_iter()
             .filter(|it| *it != CHEAT || !lab.plan.has_hostile_client);
@@ -121,9 +121,10 @@ fn check_end(
         };
         honest.filter(has_answered).count()
     };
-    let possibly = owners_with(&|_, at| at <= latest);
-    let certainly =
-        owners_with(&|it, at| at + MARGIN < earliest && !ledger.was_silent(it.process, it.began));
+    let possibly = attesters_with(&|_, at| at <= latest);
+    let certainly = attesters_with(&|it, at| {
+        at + MARGIN < earliest && !ledger.was_silent(it.process, it.began)
+    });
     let broken = match result {
         Some(result) if *result != ledger.result_of(number, 0) => Some("a checked result is right"),
         Some(_) if possibly < 2 => {

@@ -17,7 +17,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which replicas and clients connect again.
 const RECOVERY: Duration = Duration::from_secs(2);
 /// A generation lasts at least five seconds.
-const RENEWAL_TIME: Duration = Duration::from_secs(8);
+const CHECKPOINT_TIME: Duration = Duration::from_secs(8);
 
 /// Causes the faults, and returns when all of them have ended.
 pub(super) async fn cause(lab: Arc<Lab>) {
@@ -41,15 +41,15 @@ async fn cause_one(lab: &Lab) {
         }
         (0..=3, Some((process, _))) => sleep_for(lab, &process, time).await,
         (4, Some((process, _))) => {
-            let renewing = async {
-                renew(lab).await;
-                renew(lab).await;
+            let checkpoints = async {
+                make_checkpoint(lab).await;
+                make_checkpoint(lab).await;
             };
             tokio::join!(
-                sleep_for(lab, &process, time.max(3 * RENEWAL_TIME)),
-                renewing
+                sleep_for(lab, &process, time.max(3 * CHECKPOINT_TIME)),
+                checkpoints
             );
-            lab.ledger().mark("sleep through two renewals");
+            lab.ledger().mark("sleep through two checkpoints");
         }
         (5, Some((process, _))) => {
             note(lab, "cut", Some(&process), time);
@@ -58,7 +58,7 @@ async fn cause_one(lab: &Lab) {
         }
         (6, _) => restart(lab, (0..REPLICAS).collect(), time).await,
         (7 | 8, _) => restart(lab, vec![rng.below(LIAR.into()) as u16], time).await,
-        _ => renew(lab).await,
+        _ => make_checkpoint(lab).await,
     }
 }
 
@@ -90,9 +90,9 @@ async fn restart(lab: &Lab, mut replicas: Vec<u16>, time: Duration) {
     sleep(time).await;
 }
 
-pub(super) async fn renew(lab: &Lab) {
-    lab.ledger().trace(|| "FAULT renewal".into());
-    lab.ledger().mark("renewal");
-    lab.order(Order::Renew);
-    sleep(RENEWAL_TIME).await;
+pub(super) async fn make_checkpoint(lab: &Lab) {
+    lab.ledger().trace(|| "FAULT checkpoint".into());
+    lab.ledger().mark("checkpoint");
+    lab.order(Order::Checkpoint);
+    sleep(CHECKPOINT_TIME).await;
 }

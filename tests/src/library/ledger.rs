@@ -56,7 +56,7 @@ pub(super) struct Input {
     pub(super) submission: Submission,
     pub(super) cancellation: Cancellation,
     pub(super) is_removed: bool,
-    /// Whether each owner runs it.
+    /// Whether each attester runs it.
     pub(super) is_checked: bool,
     pub(super) attempts: Vec<Attempt>,
     /// How often its job was started. Each run repeats a failure.

@@ -4,7 +4,7 @@
 //! A run has three stages:
 //!
 //! 1. *Faults*: programs push tasks, map inputs, work and lock. Processes crash, sleep and cancel their calls. Replicas lie, restart
-//!    and renew, quotas fill, and a hostile client imitates records.
+//!    and make checkpoints, quotas fill, and a hostile client imitates records.
 //! 2. *Collection*: the faults have ended. All work must finish, and each outcome is checked.
 //! 3. *Tidying*: all programs end. Only what was asked to stay may remain in the space.
 //!

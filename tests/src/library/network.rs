@@ -10,8 +10,8 @@ use bts_client::host::LinkEvent;
 use bts_core::client::{Input, Outputs};
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
-use bts_core::keeper::Limits;
 use bts_core::message::ClientRequest;
+use bts_core::replicator::Limits;
 use bts_core::time::{Span, Time};
 use bts_link::Exchange;
 use bts_link::cluster::Cluster;
@@ -43,7 +43,7 @@ pub(super) enum Order {
     Crash(usize),
     /// Crashes a replica, and restarts it after this time.
     Restart(ReplicaId, Duration),
-    Renew,
+    Checkpoint,
 }
 
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl Network {
             world.add_replica_machine(number, machine, false);
             world.add_change_liar(number, kind);
         }
-        world.add_keepers(file_setup(plan), BTreeMap::new());
+        world.add_replicators(file_setup(plan), BTreeMap::new());
         if plan.liar.is_some() {
             world.add_file_liar(ReplicaId(LIAR), FileLiar::draw(&mut Rng::new(plan.seed)));
         }
@@ -170,7 +170,7 @@ impl Network {
                 }
             }
             Order::Restart(id, time) => self.world.crash_for(id, micros(time)),
-            Order::Renew => self.world.renew(),
+            Order::Checkpoint => self.world.make_checkpoint(),
         }
     }
 
@@ -193,8 +193,8 @@ impl ClientMachine for Proxy {
             Input::Disconnected(replica) => LinkEvent::Disconnected(replica),
             Input::Reply(replica, reply) => LinkEvent::Reply(replica, Box::new(reply)),
             Input::Reconfigured(next) => {
-                let genesis = next.genesis().expect("a renewal has a genesis");
-                LinkEvent::Reconfigured(self.cluster.renewed(genesis))
+                let genesis = next.genesis().expect("a checkpoint has a genesis");
+                LinkEvent::Reconfigured(self.cluster.after_checkpoint(genesis))
             }
             other => unreachable!("only the library makes the input {other:?}"),
         };

@@ -21,7 +21,7 @@ use super::{checked, faults, files, hostile, locks, maps, pushes, workers};
 const IDLE_MAX: Duration = Duration::from_secs(150);
 /// What dead processes leave behind expires within this time, except for the tasks of a map.
 const LEFT_OVER_TIME: Duration = Duration::from_secs(100);
-const OWNER_TIME: Duration = Duration::from_secs(80 * 60);
+const HEARTBEAT_TIME: Duration = Duration::from_secs(80 * 60);
 
 pub(super) async fn run(lab: &Arc<Lab>) {
     let mut workers = JoinSet::new();
@@ -33,7 +33,7 @@ pub(super) async fn run(lab: &Arc<Lab>) {
         workers.spawn(workers::ordinary(Arc::clone(lab), index));
     }
     for name in WORKERS.into_iter().filter(|_| lab.plan.checked > 0) {
-        workers.spawn(checked::owner(Arc::clone(lab), name));
+        workers.spawn(checked::attester(Arc::clone(lab), name));
     }
     if lab.plan.with_files > 0 {
         workers.spawn(files::work(Arc::clone(lab)));
@@ -103,14 +103,14 @@ async fn busy_worker(lab: Arc<Lab>) {
 async fn standstill(lab: &Lab) {
     lab.after_faults().await;
     let idle_max = lab.plan.scaled(IDLE_MAX / 5).max(IDLE_MAX);
-    // After a renewal, the last swaps of a crashed process may fill a small quota. Real replicas then renew by themselves.
-    let has_renewed_after_crash = ["crash", "renewal"]
+    // After a checkpoint, the last swaps of a crashed process may fill a small quota. Real replicas then make checkpoints by themselves.
+    let has_checkpoint_after_crash = ["crash", "checkpoint"]
         .iter()
         .all(|it| lab.ledger().coverage.contains(it));
-    if lab.plan.pressure != Pressure::None && has_renewed_after_crash {
+    if lab.plan.pressure != Pressure::None && has_checkpoint_after_crash {
         sleep(IDLE_MAX).await;
-        faults::renew(lab).await;
-        faults::renew(lab).await;
+        faults::make_checkpoint(lab).await;
+        faults::make_checkpoint(lab).await;
         lab.ledger().note_progress();
     }
     loop {
@@ -208,9 +208,9 @@ async fn check_what_is_left(program: Program) {
             Ok(Some(tuple)) => tuple,
             Err(error) => error.to_string(),
         };
-        // If a client sleeps through the write of an owner, it writes another one.
-        if left.contains("task owner") {
-            deadline = deadline.max(began + OWNER_TIME);
+        // If a client sleeps through the write of a heartbeat, it writes another one.
+        if left.contains("task heartbeat") {
+            deadline = deadline.max(began + HEARTBEAT_TIME);
         }
         if lab.now() > deadline {
             return lab.ledger().violate(format!(

@@ -11,7 +11,7 @@ use super::lab::{Faults, Lab, Program};
 use super::ledger::{Behavior, End};
 use super::plan::WORKERS;
 
-/// The only owner that may cheat.
+/// The only attester that may cheat.
 pub(super) const CHEAT: &str = "w3";
 
 /// Runs the worker with this index until the collection has ended.
@@ -128,7 +128,7 @@ async fn behave(program: &Program, number: usize) -> End {
     match behavior {
         Behavior::DeclinedBy(name) if name == program.process.name => return End::Declined,
         Behavior::Endless if program.process.name != "bob" => return End::Declined,
-        // The owners differ in speed.
+        // The attesters differ in speed.
         _ if is_checked => sleep(duration / lab.rng().between(1, 4) as u32).await,
         _ => sleep(duration).await,
     }

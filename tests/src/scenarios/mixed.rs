@@ -23,8 +23,8 @@ const CLAIM_TTL: Duration = Duration::from_secs(3);
 const FILE_BYTES: usize = 200_000;
 /// The longest time between two steps of the faults. Each step also takes a sample.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// The replicas may renew this many times in a run.
-const RENEWALS: u64 = 30;
+/// The replicas may make this many checkpoints in a run.
+const CHECKPOINTS: u64 = 30;
 /// Shorter runs end before memory and disk have settled.
 const JUDGED_SECONDS_MIN: u64 = 600;
 /// By how much the peak of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
@@ -102,7 +102,7 @@ impl Scenario for Mixed {
     type Round = Round;
 
     async fn deployment(&mut self) -> Deployment {
-        let generation_ms = 1000 * (self.seconds / RENEWALS).max(2);
+        let generation_ms = 1000 * (self.seconds / CHECKPOINTS).max(2);
         Deployment::new(4, 1, 3)
             .durable()
             .with_limits("store_bytes = 268435456")
@@ -158,7 +158,7 @@ impl Scenario for Mixed {
         let memory = peaks(&samples, |it| it.memory);
         let disk = peaks(&samples, |it| it.disk);
         let figures = format!(
-            "{} chores, {} faults and repairs, {} renewals; peaks of the second and the last third in MiB: memory {memory:.1?}, \
+            "{} chores, {} faults and repairs, {} checkpoints; peaks of the second and the last third in MiB: memory {memory:.1?}, \
              disk {disk:.1?}",
             round.chores_done.get(),
             samples.len(),

@@ -101,7 +101,7 @@ impl World {
     fn check_merged(&mut self, backup: &Backup, genesis: Genesis) -> Result<(), String> {
         self.observer.coverage.mark("backup merged");
         let next = backup.next.generation().number;
-        let saved = Arc::new(backup.next.renewed(Some(genesis)));
+        let saved = Arc::new(backup.next.after_checkpoint(Some(genesis)));
         let records = backup.files.initial_records(&saved);
         if records.iter().any(|it| generation_of(it) >= Some(next)) {
             return Err("has a later entry or take request".into());

@@ -1,6 +1,6 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
-//! * Correct replicas stop only for an approved full change or a wished renewal, and a restart does not undo that.
+//! * Correct replicas stop only for an approved full change or a wished checkpoint, and a restart does not undo that.
 //! * No stop is both given up and completed, and faulty replicas alone cannot make the others give up.
 //! * Correct replicas fetch no snapshot that exceeds their stores, and discard none of a correct replica.
 //! * An initial state has every acknowledged entry that was not taken, and none that was removed or is forbidden.
@@ -36,7 +36,11 @@ impl World {
         let check = &self.changes.check;
         let mut approved = check.approved.iter();
         let is_approved = approved.any(|it| it.after == ending.terms() && !it.is_light(ending));
-        if !is_approved && !check.renewed.contains(&ending.initial_generation()) {
+        if !is_approved
+            && !check
+                .checkpoint_wishes
+                .contains(&ending.initial_generation())
+        {
             self.violation(format!("{id} stops without an approved full change"));
         }
     }
@@ -215,7 +219,7 @@ impl World {
         let marks = [
             ("snapshot of a faulty replica merged", has_lie),
             ("configuration changed", transition.change().is_some()),
-            ("generation renewed", transition.change().is_none()),
+            ("checkpoint made", transition.change().is_none()),
             (
                 "key forgotten",
                 next.generation().key_floor > ending.generation().key_floor,

@@ -84,8 +84,8 @@ impl Changes {
 #[derive(Debug, Default)]
 pub(super) struct ChangeCheck {
     pub(super) approved: Vec<ConfigurationChange>,
-    /// The initial generations of the stores that correct replicas have wished to renew.
-    pub(super) renewed: Vec<u64>,
+    /// The initial generations of the stores for which correct replicas have wished for a checkpoint.
+    pub(super) checkpoint_wishes: Vec<u64>,
     /// The decided successors, by the generation that each begins.
     pub(super) decided: BTreeMap<u64, Successor>,
     /// The generations in which there was a hardship, or a replica that restarted too often.

@@ -1,4 +1,4 @@
-//! The stage of a run in which operators change the configuration or make backups, and replicas renew it
+//! The stage of a run in which operators change the configuration or make backups, and replicas make checkpoints
 //! 1 to 5 times in all. Clients work meanwhile, and faults continue.
 
 use std::num::NonZeroU16;
@@ -88,7 +88,7 @@ impl Run {
         });
     }
 
-    /// Plans changes, a renewal or a backup, or several of them, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
+    /// Plans changes, a checkpoint or a backup, or several of them, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);
@@ -104,13 +104,13 @@ impl Run {
         if backs_up {
             self.world.keep_asking_for_backup(ending.id());
         }
-        let renews = rng.chance(if backs_up { 300 } else { 550 });
-        if renews {
+        let makes_checkpoint = rng.chance(if backs_up { 300 } else { 550 });
+        if makes_checkpoint {
             let store = ending.initial_generation();
-            self.world.changes.check.renewed.push(store);
+            self.world.changes.check.checkpoint_wishes.push(store);
             self.world.keep_wishing(store);
         }
-        let groups = usize::from(!renews && !backs_up) + usize::from(rng.chance(300));
+        let groups = usize::from(!makes_checkpoint && !backs_up) + usize::from(rng.chance(300));
         for group in GROUPS.iter().take(groups) {
             let change = if rng.chance(300) {
                 self.draw_light_change(rng)
@@ -119,12 +119,12 @@ impl Run {
             };
             self.world.plan_approvals(*group, &change, unreliable, rng);
         }
-        // Approvals outlast a renewal, and the wish for a renewal outlasts a light change.
+        // Approvals outlast a checkpoint, and the wish for a checkpoint outlasts a light change.
         let has_ended = |world: &World| {
             let current = &world.configuration;
             current.hash() != ending.hash()
                 && (groups == 0 || current.number() > ending.number())
-                && (!renews || current.genesis() != ending.genesis())
+                && (!makes_checkpoint || current.genesis() != ending.genesis())
         };
         self.run(rng.below(FAULTS_US), has_ended);
         self.world.check_rescue();
@@ -269,7 +269,7 @@ impl World {
             Hardship::SlowLinks { bytes_per_second },
         ]);
         self.changes.hardship = Some(hardship);
-        // Approvals outlast a renewal, so the next stop may follow at once.
+        // Approvals outlast a checkpoint, so the next stop may follow at once.
         let generation = self.configuration.generation().number;
         self.changes.check.hard.extend([generation, generation + 1]);
         if let Hardship::FullDisks = hardship {
@@ -289,12 +289,12 @@ impl World {
         }
     }
 
-    /// Lets the replicas renew the cluster as soon as they can. Other faults may force them to give up some stops.
-    pub fn renew(&mut self) {
+    /// Lets the replicas make a checkpoint as soon as they can. Other faults may force them to give up some stops.
+    pub fn make_checkpoint(&mut self) {
         let store = self.configuration.initial_generation();
         let generation = self.configuration.generation().number;
         self.changes.check.hard.insert(generation);
-        self.changes.check.renewed.push(store);
+        self.changes.check.checkpoint_wishes.push(store);
         self.keep_wishing(store);
     }
 

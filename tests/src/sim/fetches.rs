@@ -1,10 +1,10 @@
-//! The fetches of keepers. A fetch asks one peer after another, and all fetches of a replica share its link.
+//! The fetches of replicators. A fetch asks one peer after another, and all fetches of a replica share its link.
 
 use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest, Lacking};
 use bts_core::ids::ReplicaId;
-use bts_core::keeper::{Connection, Input};
+use bts_core::replicator::{Connection, Input};
 
-use super::file_hosts::Keepers;
+use super::file_hosts::Replicators;
 use super::world::World;
 
 /// The time for a request and a reply without a block, in microseconds.
@@ -26,7 +26,7 @@ struct Fetch<P> {
 impl World {
     pub(super) fn begin_fetch(&mut self, id: ReplicaId, file: FileRef, chain: Chain) {
         self.trace(|| format!("{id} fetches {} from {}", file.name(), chain.index()));
-        self.keepers_mut().fetched.insert(file.name());
+        self.replicators_mut().fetched.insert(file.name());
         let fetch = Fetch {
             id,
             still_runs: self.process_of(id),
@@ -43,8 +43,8 @@ impl World {
     fn suppliers_of(&mut self, id: ReplicaId) -> Vec<ReplicaId> {
         let current = self.replicas[&id].host.reconfigurer.configuration();
         let mut peers = self.members(current);
-        let summary = self.keepers().hosts[&id].keeper.summary();
-        let mut earlier = self.keepers().configurations.range(..current.number());
+        let summary = self.replicators().hosts[&id].replicator.summary();
+        let mut earlier = self.replicators().configurations.range(..current.number());
         let previous = earlier.rfind(|(_, earlier)| earlier.keys() != current.keys());
         if let Some((_, previous)) = previous.filter(|_| summary.needs_previous_replicas()) {
             peers.extend(self.members(previous));
@@ -52,7 +52,7 @@ impl World {
         peers.sort();
         peers.dedup();
         peers.retain(|peer| *peer != id);
-        self.keepers_mut().rng.shuffle(&mut peers);
+        self.replicators_mut().rng.shuffle(&mut peers);
         peers
     }
 }
@@ -106,7 +106,7 @@ impl<P: Fn(&World) -> bool + Send + 'static> Fetch<P> {
     /// Occupies the link with a block. Returns the microseconds until it has arrived.
     fn receive(&self, world: &mut World) -> u64 {
         let now_us = world.now_us();
-        let block_us = world.keepers().setup.block_us;
+        let block_us = world.replicators().setup.block_us;
         let until_us = &mut world.file_host(self.id).receives_until_us;
         *until_us = now_us.max(*until_us) + block_us;
         *until_us - now_us
@@ -118,7 +118,7 @@ impl<P: Fn(&World) -> bool + Send + 'static> Fetch<P> {
         self.lacking = Lacking::default();
         self.peers = world.suppliers_of(id);
         let on_reply = move |world: &mut World, reply| {
-            let Keepers { rng, .. } = world.keepers_mut();
+            let Replicators { rng, .. } = world.replicators_mut();
             let wants_more = matches!(reply, Some(FileReply::Has(blocks)) if blocks > index);
             if wants_more && !rng.once_in(BLOCKS_PER_FETCH) {
                 self.later(world, ROUND_TRIP_US, Self::ask);
@@ -126,11 +126,11 @@ impl<P: Fn(&World) -> bool + Send + 'static> Fetch<P> {
                 self.later(world, 0, Self::end);
             }
         };
-        world.ask_keeper(id, connection, fetched, on_reply);
+        world.ask_replicator(id, connection, fetched, on_reply);
     }
 
     fn end(self, world: &mut World) {
         let ended = Input::FetchEnded(self.file.name(), self.lacking);
-        world.tell_keeper(self.id, ended);
+        world.tell_replicator(self.id, ended);
     }
 }

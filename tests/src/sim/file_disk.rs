@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bts_core::file::{Block, Chain, FileRef, FileRefusal, LINK_BYTES, VerifiedBlock};
 use bts_core::hash::Digest;
-use bts_core::keeper::{Disk, Held, Listed, Listing};
+use bts_core::replicator::{Disk, Held, Listed, Listing};
 
 use crate::kit::rng::Rng;
 

@@ -1,4 +1,4 @@
-//! The simulator's state for files: the keeper and the directory of each process.
+//! The simulator's state for files: the replicator and the directory of each process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,13 +8,13 @@ use bts_core::configuration::Configuration;
 use bts_core::file::FileReply;
 use bts_core::hash::Digest;
 use bts_core::ids::ReplicaId;
-use bts_core::keeper::{Connection, Keeper, Limits};
+use bts_core::replicator::{Connection, Limits, Replicator};
 
 use super::file_disk::FileDisk;
 use crate::adversary::file_liar::FileLiar;
 use crate::kit::rng::Rng;
 
-/// The environment of the keepers. Times are in microseconds.
+/// The environment of the replicators. Times are in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct FileSetup {
     pub limits: Limits,
@@ -28,9 +28,9 @@ pub struct FileSetup {
     pub audit_us: u64,
 }
 
-/// The keepers in a simulated cluster of type `W`.
+/// The replicators in a simulated cluster of type `W`.
 #[derive(Debug)]
-pub(super) struct Keepers<W> {
+pub(super) struct Replicators<W> {
     pub(super) setup: FileSetup,
     pub(super) hosts: BTreeMap<ReplicaId, FileHost<W>>,
     /// All configurations so far, by their numbers.
@@ -41,15 +41,15 @@ pub(super) struct Keepers<W> {
     pub(super) connections: u64,
 }
 
-/// The keeper of one process, and its directory.
+/// The replicator of one process, and its directory.
 #[derive(Debug)]
 pub(super) struct FileHost<W> {
-    pub(super) keeper: Keeper,
+    pub(super) replicator: Replicator,
     pub(super) disk: FileDisk,
     pub(super) liar: Option<FileLiar>,
     /// The number of the configuration in which this process last began to serve, and when it first did so.
     pub(super) started: Option<(u64, u64)>,
-    /// The damaged files that the keeper has not reported yet.
+    /// The damaged files that the replicator has not reported yet.
     pub(super) unnoticed: BTreeSet<Digest>,
     /// The link to the peers is busy until this time.
     pub(super) receives_until_us: u64,

@@ -101,7 +101,7 @@ impl World {
     pub(super) fn on_wal_accepted(&mut self, id: ReplicaId) {
         self.trace(|| format!("{id}: Accepted"));
         self.check_remembered(id);
-        self.start_keeper(id);
+        self.start_replicator(id);
         let all = std::mem::take(&mut self.unserved);
         let (these, others) = all
             .into_iter()

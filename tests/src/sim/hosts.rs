@@ -121,7 +121,10 @@ impl World {
     }
 
     fn drive_host(&mut self, id: ReplicaId, input: Input) {
-        let (now_us, renewed) = (self.now_us(), self.changes.check.renewed.last().copied());
+        let (now_us, wished_store) = (
+            self.now_us(),
+            self.changes.check.checkpoint_wishes.last().copied(),
+        );
         let is_copying_files = self.is_copying_files(id);
         let node = self.node(id);
         let asker = match &input {
@@ -141,7 +144,7 @@ impl World {
             is_copying_files,
             expected_pause_ms: 0,
             allows_stop: true,
-            wants_renewal: renewed
+            wants_checkpoint: wished_store
                 == Some(node.host.reconfigurer.configuration().initial_generation()),
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
@@ -233,7 +236,7 @@ impl World {
             }
             Action::Enter(_) => {
                 self.stop_replica(id);
-                self.reconfigure_keeper(id);
+                self.reconfigure_replicator(id);
                 self.dial_all_of(id);
             }
             Action::Continue { saves, .. } => self.continue_replica(id, saves),
@@ -297,7 +300,7 @@ impl World {
         self.trace(|| format!("{id} continues"));
         self.end_links_of(Node::Replica(id));
         self.supervise(id, replica::Input::Reconfigured(next));
-        self.reconfigure_keeper(id);
+        self.reconfigure_replicator(id);
         if saves && is_correct {
             let snapshot = self.snapshot(id);
             self.on_saved(id, snapshot);
@@ -379,7 +382,7 @@ impl World {
         };
         let next = Arc::new(next);
         if transition.ended != self.clients[number].configuration.genesis() {
-            self.observer.coverage.mark("renewal skipped");
+            self.observer.coverage.mark("checkpoint skipped");
         }
         self.check_transition(client, transition);
         self.trace(|| format!("{client} is reconfigured"));

@@ -39,7 +39,7 @@ impl World {
         if let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) {
             node.alive = false;
             self.lose_some_unsynced(id);
-            self.crash_keeper(id);
+            self.crash_replicator(id);
         }
         self.end_links_of(Node::Replica(id));
     }
@@ -74,7 +74,7 @@ impl World {
         node.host = Host::start(key, &self.first, files, node.host.newest_store);
         node.alive = true;
         self.check_restart(id);
-        self.restart_keeper(id);
+        self.restart_replicator(id);
         self.recover(id, run);
         self.arm_host(id);
         let coverage = &mut self.observer.coverage;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bts_core::ids::VersionId;
 use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
-    DataDirectory, FileName, Finding, LogOwner, LogSummary, RescuedState, rescue,
+    DataDirectory, FileName, Finding, LogSummary, LogWriter, RescuedState, rescue,
 };
 use bts_core::replica::Record;
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
@@ -56,7 +56,7 @@ impl World {
         else {
             return Ok(());
         };
-        let saved = Arc::new(self.configuration.renewed(Some(genesis)));
+        let saved = Arc::new(self.configuration.after_checkpoint(Some(genesis)));
         let records = files.initial_records(&saved);
         let present = BTreeSet::from_iter(records.iter().filter_map(entry_in).map(|(_, id)| id));
         let Some(doubts) = doubts else {
@@ -104,7 +104,7 @@ fn copy_of(node: &ReplicaNode) -> MemoryDirectory {
     let ReplicaNode { disk, host, .. } = node;
     let configuration = host.reconfigurer.configuration();
     let is_member = configuration.replica_of(&host.key).is_some();
-    let owner = LogOwner {
+    let writer = LogWriter {
         key: host.key,
         context: *configuration.signing_context(),
         wal: KnownWal {
@@ -118,7 +118,7 @@ fn copy_of(node: &ReplicaNode) -> MemoryDirectory {
     let log = LogSummary {
         generation: host.newest_store,
         // The simulated disk does not remember an earlier configuration.
-        owner: is_current.then_some(owner),
+        writer: is_current.then_some(writer),
         is_intact: true,
     };
     let transitions = host.files.range(..FileName::Status);

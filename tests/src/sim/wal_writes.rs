@@ -5,9 +5,9 @@
 //! at once for a handshake, because simulated handshakes take no time.
 
 use bts_core::ids::{Lsn, ReplicaId};
-use bts_core::keeper;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{DiskState, Input, Outputs, Record};
+use bts_core::replicator;
 use bts_core::supervisor::{Job, Supervisor};
 use bts_core::time::{Span, Time};
 
@@ -54,8 +54,8 @@ impl World {
             self.on_write_failed(id);
         } else if node.batch.is_some() {
             node.end_batch();
-            let synced = keeper::Input::Synced(node.disk.position());
-            self.tell_keeper(id, synced);
+            let synced = replicator::Input::Synced(node.disk.position());
+            self.tell_replicator(id, synced);
             self.run_supervisor(id);
         } else if position > Lsn(0) {
             // The event was planned before a crash or a stop. The replica must tolerate a repeated `Synced`.
@@ -86,7 +86,7 @@ impl World {
         }
         if let Some(out) = self.replay(id, run) {
             if self.node(id).wal_verdict() == WalVerdict::Accepted {
-                self.start_keeper(id);
+                self.start_replicator(id);
             }
             self.carry_out(id, out);
         }

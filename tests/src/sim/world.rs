@@ -3,7 +3,7 @@
 //!
 //! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `wal_writes` stores their records,
 //! `links` changes connections, `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the
-//! reconfigurers, `keepers` and `fetches` handle files, and `operations` records what clients do.
+//! reconfigurers, `replicators` and `fetches` handle files, and `operations` records what clients do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +25,7 @@ use super::contents::Contents;
 use super::cpu::Cpu;
 use super::disk::Disk;
 use super::events::{Event, EventQueue, Notice};
-use super::file_hosts::Keepers;
+use super::file_hosts::Replicators;
 use super::guards::state::Guards;
 use super::host::Host;
 use super::intercepts::Intercepts;
@@ -98,7 +98,7 @@ pub struct World {
     pub(super) first: Arc<Configuration>,
     pub(super) changes: Changes,
     /// `None` if the world has no files.
-    pub(super) keepers: Option<Keepers<Self>>,
+    pub(super) replicators: Option<Replicators<Self>>,
     pub network: Network,
     pub observer: Observer,
     pub trace: Trace,
@@ -160,7 +160,7 @@ impl World {
             healing: false,
             first: Arc::clone(&configuration),
             changes: Changes::default(),
-            keepers: None,
+            replicators: None,
             configuration,
             rng,
             setup,

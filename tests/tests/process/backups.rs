@@ -81,7 +81,7 @@ async fn backup_continues_after_a_light_change() -> Outcome {
     Ok(())
 }
 
-/// The stop of a full change deletes the snapshots, as that of a renewal does.
+/// The stop of a full change deletes the snapshots, as that of a checkpoint does.
 #[tokio::test]
 async fn backup_begins_again_after_a_full_change() -> Outcome {
     let replace_tuples = async |cluster: &mut Cluster, operator: &mut Operator| {

@@ -1,4 +1,4 @@
-//! Renewals and drops with real processes.
+//! Checkpoints and drops with real processes.
 
 use bts_client::admin::{ApprovalOutcome, Operator};
 use bts_client::{Error, template};
@@ -19,7 +19,7 @@ const NAMES: usize = 600;
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
 #[tokio::test]
-async fn renewals_free_the_quota_of_released_locks_while_a_replica_is_down() -> Outcome {
+async fn checkpoints_free_the_quota_of_released_locks_while_a_replica_is_down() -> Outcome {
     let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 5000";
     let deployment = Deployment::new(4, 1, 1).durable().with_limits(limits);
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
@@ -193,7 +193,7 @@ async fn changes_r914_are_given_up_without_loss_and_finish_later() -> Outcome {
 }
 
 #[tokio::test]
-async fn renewals_free_a_client_whose_live_data_nearly_fills_its_quota() -> Outcome {
+async fn checkpoints_free_a_client_whose_live_data_nearly_fills_its_quota() -> Outcome {
     let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 2000";
     let deployment = Deployment::new(1, 0, 1).durable().with_limits(limits);
     let cluster = Cluster::start(NODE, deployment, &[]).await;
@@ -206,7 +206,7 @@ async fn renewals_free_a_client_whose_live_data_nearly_fills_its_quota() -> Outc
         let mutex = space.mutex(&format!("job-{name}"));
         match async { mutex.lock().await?.release().await }.await {
             Ok(_) => released += 1,
-            // Only the second renewal frees garbage. A write that has waited for both is old by then.
+            // Only the second checkpoint frees garbage. A write that has waited for both is old by then.
             Err(Error::Forgotten) => {}
             Err(error) => return Err(error.into()),
         }

@@ -25,7 +25,7 @@ const OTHER_ACTIONS: [&[&str]; 4] = [
     ],
     // The merge.
     &["merge", "forget_decision", "forget_tombstone", "forget_key"],
-    // The keeper.
+    // The replicator.
     &["delete_file", "say_ready"],
 ];
 

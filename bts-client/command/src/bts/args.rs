@@ -127,7 +127,7 @@ pub(crate) enum Command {
     Seal(SealCommand),
     /// Save the conflicting signed statements of replicas that have lied, or check saved ones
     Evidence(Evidence),
-    /// Check that enough owners vouch for the output of a checked task. Needs no cluster
+    /// Check that enough attesters vouch for the output of a checked task. Needs no cluster
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),
     /// Save all data of the cluster, as of one instant, in a new file. Or verify such a file

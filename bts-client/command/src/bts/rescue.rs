@@ -80,9 +80,9 @@ impl Rescue {
 
 /// Returns words such as ` (node0, last written 2026-10-01 12:00:00 UTC)`.
 fn describe_origin(dir: &StoppedDir, cluster: &Cluster) -> String {
-    let owner = dir.log().and_then(|log| log.owner);
-    let name = owner
-        .and_then(|owner| cluster.name_of(&owner.key))
+    let writer = dir.log().and_then(|log| log.writer);
+    let name = writer
+        .and_then(|writer| cluster.name_of(&writer.key))
         .map(String::from);
     let time = dir
         .modified()
@@ -108,7 +108,7 @@ fn describe_doubts(doubts: Doubts) -> Vec<String> {
         "WARNING: the last writes may be missing, and taken tuples may return, so tasks may run again".to_owned(),
     ];
     if may_lack_a_change {
-        lines.push("all that happened after a change or a renewal may be missing: look for later directories, or a later cluster file".into());
+        lines.push("all that happened after a change or a checkpoint may be missing: look for later directories, or a later cluster file".into());
     } else if whole < needed {
         lines.push(format!(
             "only {needed} whole directories would rule that out, and there are {whole}"

@@ -17,11 +17,11 @@ use crate::tasks::args::FileOptions;
 use crate::value;
 
 pub(crate) const EXAMPLE: &str = r#"Example:
-  bts verify hello.json --workers owners.toml --agree 3 --task hello.tar.gz --output hello.deb --queue builds
+  bts verify hello.json --attesters attesters.toml --agree 3 --task hello.tar.gz --output hello.deb --queue builds
 
-owners.toml has a line for each owner, like [policy.names] in the cluster file:
+attesters.toml has a line for each attester, like [policy.names] in the cluster file:
   paris = "PUBLIC KEY IN HEXADECIMAL"
-Get the keys from the owners themselves: `bts certs show paris.crt` prints one.
+Get the keys from the attesters themselves: `bts certs show paris.crt` prints one.
 
 With --space, the receipt must come from this space. The exit code is 1 if the receipt does not prove this output."#;
 
@@ -29,10 +29,10 @@ With --space, the receipt must come from this space. The exit code is 1 if the r
 pub(crate) struct Verify {
     /// The file that `bts tasks wait --receipt` has written
     receipt: PathBuf,
-    /// A file with the names and public keys of the owners
+    /// A file with the names and public keys of the attesters
     #[arg(long, value_name = "FILE")]
-    workers: PathBuf,
-    /// How many of the owners must have signed [default and minimum: a majority]
+    attesters: PathBuf,
+    /// How many of the attesters must have signed [default and minimum: a majority]
     #[arg(long, value_name = "NUMBER")]
     agree: Option<usize>,
     /// The task itself: the line that was pushed, not its id
@@ -49,7 +49,7 @@ pub(crate) struct Verify {
     /// The type of the result [default: text if it is UTF-8, or else bytes]
     #[arg(long, value_name = "TYPE")]
     output_type: Option<Type>,
-    /// Refuse a receipt from another queue, where the owners may run another program
+    /// Refuse a receipt from another queue, where the attesters may run another program
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
     /// Refuse the receipt of a task with another id
@@ -74,7 +74,7 @@ enum Type {
 
 impl Verify {
     pub(crate) fn run(&self, space: Option<String>, output: &Output) -> Result<Exit, Failure> {
-        let owners = read_owners(&self.workers)?;
+        let attesters = read_attesters(&self.attesters)?;
         let task = typed("task", self.task.as_encoded_bytes().into(), self.task_type)?;
         let result = self.output.as_deref().map(read).transpose()?;
         let result = typed("output", result.unwrap_or_default(), self.output_type)?;
@@ -82,7 +82,7 @@ impl Verify {
         let file = File::open(&self.receipt).map(|it| it.take(Receipt::BYTES_MAX as u64 + 1));
         let was_read = file.and_then(|mut it| it.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
-        let keys = Vec::from_iter(owners.values().copied());
+        let keys = Vec::from_iter(attesters.values().copied());
         let verify = |it: Receipt| {
             it.verify_with_files(&keys, self.agree, (&task, &result), &self.files.files())
         };
@@ -118,7 +118,7 @@ impl Verify {
                 ),
                 _ => Failure::new(Exit::NotFound, format!("refused: {error}")),
             })?;
-        let signers = owners
+        let signers = attesters
             .iter()
             .filter(|(_, key)| verified.signers.contains(key));
         let signers = Vec::from_iter(signers.map(|(name, _)| name.as_str()));
@@ -128,13 +128,13 @@ impl Verify {
                 json!({ "signers": signers, "id": id, "queue": queue, "space": space, "submitter": submitter, "cluster": cluster })
                     .to_string(),
             ] } else { vec![
-                format!("verified: {} of {} owners vouch for this output: {}", signers.len(), keys.len(), signers.join(", ")),
+                format!("verified: {} of {} attesters vouch for this output: {}", signers.len(), keys.len(), signers.join(", ")),
                 format!("task       {id}, in the queue {queue:?} of the space {space}"),
                 format!("submitter  {submitter}"),
                 format!("cluster    {cluster}"),
             ] })?;
         if scope.queue.is_none() {
-            output.message("the owners may run other programs for other queues: check the queue above, or give --queue");
+            output.message("the attesters may run other programs for other queues: check the queue above, or give --queue");
         }
         Ok(Exit::Done)
     }
@@ -157,16 +157,16 @@ fn typed(what: &str, bytes: Vec<u8>, wanted: Option<Type>) -> Result<Field, Fail
     }
 }
 
-fn read_owners(path: &Path) -> Result<BTreeMap<String, PublicKey>, Failure> {
+fn read_attesters(path: &Path) -> Result<BTreeMap<String, PublicKey>, Failure> {
     const FORM: &str =
         r#"each line must have the form NAME = "PUBLIC KEY", with 64 hexadecimal digits"#;
     let unusable = |why: String| Failure::cannot("read", path, format!("{why}; {FORM}"));
     let text = String::from_utf8_lossy(&read(path)?).into_owned();
-    let owners = toml::from_str::<BTreeMap<String, String>>(&text);
-    let owners = owners.map_err(|error| unusable(error.message().into()))?;
+    let attesters = toml::from_str::<BTreeMap<String, String>>(&text);
+    let attesters = attesters.map_err(|error| unusable(error.message().into()))?;
     let with_key = |(name, key): (String, String)| match bts_link::from_hex(&key) {
         Some(key) => Ok((name, PublicKey(key))),
         None => Err(unusable(format!("the key of {name} is invalid"))),
     };
-    owners.into_iter().map(with_key).collect()
+    attesters.into_iter().map(with_key).collect()
 }

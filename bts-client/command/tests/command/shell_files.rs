@@ -93,7 +93,7 @@ fn shell_job_with_a_corrected_script_repeats_all_inputs() {
 fn shell_submitter_learns_which_option_a_worker_lacks() {
     let site = Site::start();
     let script = r#"echo text > in; mkdir home; start_bob() { env -C home bts --config $site/bob.toml tasks work "$@" -- cat in >> worked 2>> log & w=$!; }
-        start_bob q; echo a | push q --id a --file in; echo b | push q --id b --file in --workers bob
+        start_bob q; echo a | push q --id a --file in; echo b | push q --id b --file in --attesters bob
         echo c | bts tasks map q --file in > plain 2> plain.log & plain=$!
         echo d | bts tasks map q --job j --file in > job 2> job.log & job=$!
         bts tasks wait q a > a 2> a.log & a=$!; bts tasks wait q b > b 2> b.log & b=$!
@@ -126,7 +126,7 @@ fn shell_returned_file_replaces_only_what_bts_has_written_or_sent() {
         echo equal > a.out; map equal; map other; echo mine > a.out; chmod 600 a.out; map sent --file a.out; cat a.out; stat -c %a a.out
         echo mine > target; ln -sf target a.out; id=$(bts --json tasks ls q --state done | grep -o 'j:[0-9a-f]*')
         code bts tasks wait q $id --return a.out 2> errors; cat a.out
-        echo mine > receipt; echo a | push c --id a --workers alice; bts tasks work c --until-empty -- true > worked
+        echo mine > receipt; echo a | push c --id a --attesters alice; bts tasks work c --until-empty -- true > worked
         wait_for() { code bts tasks wait c a --receipt receipt "$@" 2> errors; }
         wait_for; cat receipt; wait_for --overwrite; cmp receipt receipt.bts-new
         wait_for --return ./receipt; grep -c 'returns a file with this name' errors
@@ -162,15 +162,15 @@ fn shell_receipt_covers_files_and_only_the_submitter_reads_the_log() {
     let site = Site::with_processes(1, "", "");
     let script = r#"echo source > in; for it in alice bob; do worker $it q -- sh -c 'echo private >&2; rev in > out; echo ok'; done
         worker eve q -- sh -c 'echo back door > out; echo ok'; worker bob bad -- sh -c 'echo private >&2; exit 3'
-        echo x | push q --id a --workers alice,bob,eve --file in --return out
+        echo x | push q --id a --attesters alice,bob,eve --file in --return out
         bts tasks wait q a --return out --receipt receipt > result 2> errors; cat out
         eventually 'bts tasks show q a | grep differed | grep eve'
-        sed -n 's/^"\?\(alice\|bob\|eve\)"\? = /\1 = /p' $site/cluster.toml > owners
-        verify() { code bts verify receipt --workers owners --task x --output result "$@" 2> errors | tail -1; }
+        sed -n 's/^"\?\(alice\|bob\|eve\)"\? = /\1 = /p' $site/cluster.toml > attesters
+        verify() { code bts verify receipt --attesters attesters --task x --output result "$@" 2> errors | tail -1; }
         verify --file in --return out; verify --file in; verify --return out
         echo >> out; verify --file in --return out; rev in > out; echo >> in; verify --file in --return out
         bts tasks logs q a | sort; code bob tasks logs q a 2> errors
-        echo x | push bad --id b --workers bob --attempts 1; code bts tasks wait bad b 2> errors; bts tasks logs bad b
+        echo x | push bad --id b --attesters bob --attempts 1; code bts tasks wait bad b 2> errors; bts tasks logs bad b
         for fields in 6 15; do eve --raw rdp --all "($(yes _ | head -$fields | paste -sd,))"; done | grep -c 'private\|70726976617465' || :"#;
     let printed = "ecruos\ncode 0\ncode 1\ncode 1\ncode 1\ncode 1\n[alice, attempt 1]\n[bob, attempt 1]\nprivate\nprivate\n\
                    code 4\ncode 1\n[bob, attempt 1]\nprivate\n0\n";

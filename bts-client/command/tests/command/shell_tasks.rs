@@ -103,7 +103,7 @@ fn shell_line_arrives_as_a_line() {
         seq 100 >> lines; bts tasks map m -- sh -c "$loop" < lines | cmp - lines
         printf 'a\0b\0' | bts tasks map m -0 -- cat; echo c | bts tasks map m -- printf %s {}"#;
     step(&site, script, "abc");
-    let script = r#"checked() { bts tasks map c --workers alice --attempts 1 "$@" -- wc -c; }
+    let script = r#"checked() { bts tasks map c --attesters alice --attempts 1 "$@" -- wc -c; }
         echo a | checked; printf a | checked -0; printf '\377' | checked -0; printf '\377\n' | code checked"#;
     step(&site, script, "2\n2\n1\ncode 1\n");
 }
@@ -113,7 +113,7 @@ fn shell_map_runs_only_its_own_inputs() {
     let site = Site::start();
     let script = r#"echo secret | push q --priority high --id bob --config ../bob.toml
         echo other | push q --priority high --id alice
-        for options in '' '--workers alice'; do echo own | bts tasks map q -j 1 $options -- sh -c 'echo $0 >> ran' {}; done
+        for options in '' '--attesters alice'; do echo own | bts tasks map q -j 1 $options -- sh -c 'echo $0 >> ran' {}; done
         cat ran; code has q bob 'worker.*@'; code has q alice 'worker.*@'"#;
     step(&site, script, "own\nown\ncode 1\ncode 1\n");
 }
@@ -124,8 +124,8 @@ fn shell_map_warns_of_a_worker_with_another_command() {
     for (options, argument, warnings) in [
         ("", "same", "0\n"),
         ("", "other", "1\n"),
-        ("--workers bob", "same", "0\n"),
-        ("--workers bob", "other", "1\n"),
+        ("--attesters bob", "same", "0\n"),
+        ("--attesters bob", "other", "1\n"),
     ] {
         // The local worker cannot finish before the other one has got an input.
         let script = format!(
@@ -162,7 +162,7 @@ fn shell_map_that_is_interrupted_leaves_nothing_behind() {
     step(&site, script, "1code 130\n");
     // A push that was under way ends with the lease, which must not be left to expire.
     let script =
-        r#"code bts rdp '("task owner", _)'; eventually 'bts tasks ls 2>&1 | grep "no tasks"'"#;
+        r#"code bts rdp '("task heartbeat", _)'; eventually 'bts tasks ls 2>&1 | grep "no tasks"'"#;
     step(&site, script, "code 1\n");
 }
 

@@ -1,4 +1,4 @@
-//! How an owner answers, and how the submitter reads the answer (docs/wire.md).
+//! How an attester answers, and how the submitter reads the answer (docs/wire.md).
 //!
 //! A run that is done has two ciphertexts: the output, and a short one with its fingerprint and the signature for the receipt. So the
 //! submitter reads only one of the outputs.
@@ -20,20 +20,20 @@ use crate::tuple::Field;
 use crate::value::shortened;
 use encryption::{decrypt_large_with, decrypt_with, encrypt_for, encrypt_large_for};
 
-/// The length as JSON of the error of an owner.
+/// The length as JSON of the error of an attester.
 const ERROR_BYTES: usize = 280;
 
-/// How the run of an owner has ended.
+/// How the run of an attester has ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Answer {
     pub(super) reply: Reply,
-    /// Whether it was delivered after the deadline, by the clock of its owner. It then decides nothing.
+    /// Whether it was delivered after the deadline, by the clock of its attester. It then decides nothing.
     pub(super) is_late: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Reply {
-    /// The fingerprint of the output, and the owner's signature of the statement.
+    /// The fingerprint of the output, and the attester's signature of the statement.
     Signed(Fingerprint, Vec<u8>),
     Failed(String),
 }
@@ -63,12 +63,12 @@ impl Secret {
 }
 
 impl Answer {
-    /// Returns the answer in the run of one owner of this client's task, unless the run is unfinished.
+    /// Returns the answer in the run of one attester of this client's task, unless the run is unfinished.
     pub(super) fn read(
         queue: &Queue,
         task: &Checked,
         run: &Stored,
-        owner: &PublicKey,
+        attester: &PublicKey,
     ) -> Option<Self> {
         let history = &run.task.history;
         let signed = || {
@@ -76,13 +76,13 @@ impl Answer {
             let bytes = Secret::Signature.decrypt(queue, &run.version, &bytes)?;
             let (output, signature): (_, Vec<u8>) = codec::decode_payload(&bytes).ok()?;
             let statement = Statement::new(queue, &task.id, queue.me(), task.roster.input, output);
-            let is_valid = statement.is_signed_by(owner, &signature);
+            let is_valid = statement.is_signed_by(attester, &signature);
             is_valid.then_some(Reply::Signed(output, signature))
         };
         let failed = |error: &str| Reply::Failed(shortened(error, ERROR_BYTES));
         let reply = match run.task.status {
-            Status::Done if !queue.admits(*owner) => {
-                failed("the cluster does not admit this owner")
+            Status::Done if !queue.admits(*attester) => {
+                failed("the cluster does not admit this attester")
             }
             Status::Done => {
                 signed().unwrap_or(failed("its answer has no valid signature for this task"))
@@ -137,7 +137,7 @@ pub(super) async fn read_output(
         let packed = decrypt_large_with(&queue.signing_key(), &info, bytes)?;
         let result = batch::unpack(&Field::Bytes(packed))?.pop()?.ok()?;
         let mut result = Parcel::open(form, result).ok()?;
-        // The owners have not agreed on this.
+        // The attesters have not agreed on this.
         for file in result
             .manifest
             .iter_mut()
@@ -149,7 +149,7 @@ pub(super) async fn read_output(
         (result.fingerprint() == wanted).then_some(result)
     };
     let stored = queue.download(&run.task.output).await?;
-    Ok(stored.and_then(|it| open(it).ok_or("it is not what its owner has signed".into())))
+    Ok(stored.and_then(|it| open(it).ok_or("it is not what its attester has signed".into())))
 }
 
 /// Without the feature, no task is this client's own, and workers decline all runs. So nothing is encrypted or decrypted.

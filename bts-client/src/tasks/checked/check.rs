@@ -6,31 +6,31 @@ use std::time::Duration;
 use bts_core::ids::PublicKey;
 
 /// So that the roster with all answers fits into a tuple.
-const OWNERS_MAX: usize = 32;
+const ATTESTERS_MAX: usize = 32;
 const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Who runs a [checked](crate::tasks::Tasks::checked) task, and when it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    pub(super) owners: Vec<PublicKey>,
+    pub(super) attesters: Vec<PublicKey>,
     agree: Option<usize>,
     pub(super) deadline: Duration,
 }
 
 impl Check {
     /// Lets each of these client keys run the task. There may be up to 32.
-    pub fn by(owners: impl IntoIterator<Item = PublicKey>) -> Self {
+    pub fn by(attesters: impl IntoIterator<Item = PublicKey>) -> Self {
         Self {
-            owners: owners.into_iter().collect(),
+            attesters: attesters.into_iter().collect(),
             agree: None,
             deadline: DEADLINE,
         }
     }
 
-    /// Sets how many owners must deliver equal results. The default and the minimum is a majority.
+    /// Sets how many attesters must deliver equal results. The default and the minimum is a majority.
     #[must_use]
-    pub fn agree(self, owners: impl Into<Option<usize>>) -> Self {
-        let agree = owners.into();
+    pub fn agree(self, attesters: impl Into<Option<usize>>) -> Self {
+        let agree = attesters.into();
         Self { agree, ..self }
     }
 
@@ -42,37 +42,37 @@ impl Check {
         Self { deadline, ..self }
     }
 
-    /// Returns the owners in a fixed order, and how many must agree.
+    /// Returns the attesters in a fixed order, and how many must agree.
     pub(crate) fn quorum(&self) -> (Vec<PublicKey>, Option<usize>) {
-        let mut owners = self.owners.clone();
-        owners.sort();
-        (owners, self.threshold().ok())
+        let mut attesters = self.attesters.clone();
+        attesters.sort();
+        (attesters, self.threshold().ok())
     }
 
-    pub(crate) fn owner_count(&self) -> usize {
-        self.owners.len()
+    pub(crate) fn attester_count(&self) -> usize {
+        self.attesters.len()
     }
 
-    /// Returns how many owners must agree, or why this check is not allowed.
+    /// Returns how many attesters must agree, or why this check is not allowed.
     pub(crate) fn threshold(&self) -> Result<usize, String> {
-        threshold(&self.owners, self.agree)
+        threshold(&self.attesters, self.agree)
     }
 }
 
-/// Returns how many of these owners must agree. With less than a majority, two different results could both succeed.
-pub(super) fn threshold(owners: &[PublicKey], agree: Option<usize>) -> Result<usize, String> {
-    let all = owners.len();
+/// Returns how many of these attesters must agree. With less than a majority, two different results could both succeed.
+pub(super) fn threshold(attesters: &[PublicKey], agree: Option<usize>) -> Result<usize, String> {
+    let all = attesters.len();
     let least = all / 2 + 1;
     match agree.unwrap_or(least) {
-        _ if !(1..=OWNERS_MAX).contains(&all) => {
-            Err(format!("name 1 to {OWNERS_MAX} owners, not {all}"))
+        _ if !(1..=ATTESTERS_MAX).contains(&all) => {
+            Err(format!("name 1 to {ATTESTERS_MAX} attesters, not {all}"))
         }
-        _ if BTreeSet::from_iter(owners).len() < all => Err("an owner is named twice".into()),
+        _ if BTreeSet::from_iter(attesters).len() < all => Err("an attester is named twice".into()),
         agree if agree > all => Err(format!(
-            "{agree} owners cannot agree if only {all} are named"
+            "{agree} attesters cannot agree if only {all} are named"
         )),
         agree if agree < least => Err(format!(
-            "a majority of the {all} owners must agree, which is at least {least}, not {agree}"
+            "a majority of the {all} attesters must agree, which is at least {least}, not {agree}"
         )),
         agree => Ok(agree),
     }

@@ -30,7 +30,7 @@ pub(crate) async fn push(
     let input =
         Parcel::open(task.terms.form, task.input.clone()).map_err(Error::invalid("task"))?;
     let roster = Roster {
-        owners: check.owners.clone(),
+        attesters: check.attesters.clone(),
         agree: check.threshold().map_err(Error::invalid("check"))?,
         time_ms: millis(check.deadline),
         input: input.fingerprint(),
@@ -52,14 +52,14 @@ pub(crate) async fn push(
         && !older.task.is_like(&new.task)
     {
         return Err(Error::invalid("id")(format!(
-            "{} is in use, and the task has another input, other files, other owners or another threshold: remove it, or choose another id",
+            "{} is in use, and the task has another input, other files, other attesters or another threshold: remove it, or choose another id",
             new.task.id
         )));
     }
     Ok(pushed)
 }
 
-/// Lets all owners run a task of this client again. Returns false if the version was gone.
+/// Lets all attesters run a task of this client again. Returns false if the version was gone.
 pub(crate) async fn retry(queue: &Queue, ended: &mut Entry) -> Result<bool, Error> {
     let next = with_runs(queue, ended, queue.next_place()).await?;
     ended.replace(queue, Some(next)).await
@@ -74,13 +74,13 @@ async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked
         is_trusting: false,
         ..task.terms.clone()
     };
-    let write = async |owner: &PublicKey| {
+    let write = async |attester: &PublicKey| {
         let mut run = queue.new_task(task.input.clone(), terms.clone());
         run.id = run_id.clone();
         run.status = Status::Blocked(current.version.clone());
         let access = Access {
             read: current.access.read.clone(),
-            take: Some(vec![*owner]),
+            take: Some(vec![*attester]),
         };
         let draft = queue.draft(run, access, Task::content);
         queue
@@ -89,7 +89,7 @@ async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked
             .await
             .map(|(entry, _)| entry)
     };
-    let runs = try_join_all(task.roster.owners.iter().map(write)).await?;
+    let runs = try_join_all(task.roster.attesters.iter().map(write)).await?;
     task.roster.round = Round {
         place,
         run_id,
@@ -106,12 +106,12 @@ struct New<'a> {
 }
 
 impl New<'_> {
-    /// Its owners may read the task, and only this client may take it.
+    /// Its attesters may read the task, and only this client may take it.
     fn access(&self) -> Access {
         let mut read = self.queue.entries().options.access.read.clone();
         if let Some(read) = &mut read {
-            let owners = self.task.roster.owners.iter();
-            let missing = Vec::from_iter(owners.filter(|it| !read.contains(it)));
+            let attesters = self.task.roster.attesters.iter();
+            let missing = Vec::from_iter(attesters.filter(|it| !read.contains(it)));
             read.extend(missing);
         }
         let take = Some(vec![self.queue.me()]);

@@ -1,4 +1,4 @@
-//! Receipts: an in-toto Statement v1 in a DSSE envelope, with an Ed25519 signature of each agreeing owner (docs/wire.md).
+//! Receipts: an in-toto Statement v1 in a DSSE envelope, with an Ed25519 signature of each agreeing attester (docs/wire.md).
 //!
 //! The signed bytes begin with `DSSEv1`. Everything else that a client key signs begins with `BTS`, with the spaces of a TLS
 //! handshake, or with the first byte of a certificate request. So no signature can pass for another kind.
@@ -23,8 +23,8 @@ const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
 const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
 const PREDICATE_TYPE: &str = "urn:bts:checked-task:1";
 
-/// The signatures by which owners vouch for the result of a [checked](crate::tasks::Tasks::checked) task. Anybody who knows their
-/// public keys can verify it, without a cluster. It does not prove that each owner has computed the result itself.
+/// The signatures by which attesters vouch for the result of a [checked](crate::tasks::Tasks::checked) task. Anybody who knows their
+/// public keys can verify it, without a cluster. It does not prove that each attester has computed the result itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Receipt {
@@ -36,7 +36,7 @@ pub struct Receipt {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Signed {
-    /// The owner's public key, in hexadecimal.
+    /// The attester's public key, in hexadecimal.
     keyid: String,
     sig: String,
 }
@@ -45,7 +45,7 @@ struct Signed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
-    /// The owners that have signed it.
+    /// The attesters that have signed it.
     pub signers: Vec<PublicKey>,
     /// The id of the cluster, in hexadecimal.
     pub cluster: String,
@@ -59,7 +59,7 @@ pub struct Verified {
     pub submitter: String,
 }
 
-/// Where a receipt must come from. Owners may serve several queues with different programs, and several submitters. `None` allows
+/// Where a receipt must come from. Attesters may serve several queues with different programs, and several submitters. `None` allows
 /// anything. The cluster and the submitter are given in hexadecimal.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -77,23 +77,23 @@ pub struct Scope {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError {
-    /// The caller's list of owners, threshold, task or output is not allowed.
+    /// The caller's list of attesters, threshold, task or output is not allowed.
     #[error("{0}")]
     InvalidCheck(String),
     /// The receipt is damaged, truncated or padded, or is no receipt at all.
     #[error("the receipt is malformed: {0}")]
     Malformed(String),
-    /// A signer is not among the caller's owners.
-    #[error("the receipt has a signature of {0}, which is not one of the owners")]
+    /// A signer is not among the caller's attesters.
+    #[error("the receipt has a signature of {0}, which is not one of the attesters")]
     UnknownSigner(String),
-    /// An owner has signed more than once.
+    /// An attester has signed more than once.
     #[error("the receipt repeats the signer {0}")]
     RepeatedSigner(String),
     /// A signature does not fit the statement.
     #[error("the signature of {0} is invalid: the receipt is damaged or forged")]
     BadSignature(String),
     /// The signatures are valid, but too few.
-    #[error("only {signed} of the owners have signed the receipt, but {agree} must agree")]
+    #[error("only {signed} of the attesters have signed the receipt, but {agree} must agree")]
     TooFew { signed: usize, agree: usize },
     /// The receipt is about something else. `what` is a field of [`Scope`], or else the task, the output or a list of files, with SHA-256 hashes.
     #[error("the receipt is for another {what}: it has {signed:?}, but you gave {given:?}")]
@@ -111,7 +111,7 @@ pub enum ReceiptError {
     },
 }
 
-/// What each owner signs. It names no owner and no time, so equal results give equal bytes.
+/// What each attester signs. It names no attester and no time, so equal results give equal bytes.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Statement {
@@ -181,36 +181,36 @@ impl Receipt {
         serde_json::to_string_pretty(self).expect("it has no maps") + "\n"
     }
 
-    /// Checks that at least `agree` of these owners, by default a majority, vouch that this task has this output. Every signature
-    /// must be valid, and come from another one of the owners. The types count too: `7` is not `"7"`. Also
-    /// [check the queue](Verified::within), which says what the owners have done with the task.
+    /// Checks that at least `agree` of these attesters, by default a majority, vouch that this task has this output. Every signature
+    /// must be valid, and come from another one of the attesters. The types count too: `7` is not `"7"`. Also
+    /// [check the queue](Verified::within), which says what the attesters have done with the task.
     pub fn verify(
         &self,
-        owners: &[PublicKey],
+        attesters: &[PublicKey],
         agree: Option<usize>,
         task: &(impl Serialize + ?Sized),
         output: &(impl Serialize + ?Sized),
     ) -> Result<Verified, ReceiptError> {
-        self.verify_with_files(owners, agree, (task, output), &Files::default())
+        self.verify_with_files(attesters, agree, (task, output), &Files::default())
     }
 
     /// Works like [`verify`](Self::verify), for a task with files. They must be exactly those that the task has brought and
     /// returned, with the same names and bytes. Blocks while it reads them.
     pub fn verify_with_files(
         &self,
-        owners: &[PublicKey],
+        attesters: &[PublicKey],
         agree: Option<usize>,
         (task, output): (&(impl Serialize + ?Sized), &(impl Serialize + ?Sized)),
         files: &Files,
     ) -> Result<Verified, ReceiptError> {
-        let agree = threshold(owners, agree).map_err(ReceiptError::InvalidCheck)?;
+        let agree = threshold(attesters, agree).map_err(ReceiptError::InvalidCheck)?;
         let statement = self.statement()?;
         let mut signers = Vec::new();
         for Signed { keyid, sig } in &self.signatures {
             let key = from_hex(keyid).map(PublicKey);
             let key = key.ok_or_else(|| malformed("a keyid is no public key"))?;
             let signature = BASE64.decode(sig.as_bytes()).unwrap_or_default();
-            if !owners.contains(&key) {
+            if !attesters.contains(&key) {
                 return Err(ReceiptError::UnknownSigner(key.to_string()));
             } else if signers.contains(&key) {
                 return Err(ReceiptError::RepeatedSigner(key.to_string()));
@@ -314,11 +314,13 @@ impl Statement {
         key.sign(&self.signed_bytes()).to_vec()
     }
 
-    pub(super) fn is_signed_by(&self, owner: &PublicKey, signature: &[u8]) -> bool {
+    pub(super) fn is_signed_by(&self, attester: &PublicKey, signature: &[u8]) -> bool {
         let verify = |key: VerifyingKey| {
             key.verify_strict(&self.signed_bytes(), &Signature::from_slice(signature)?)
         };
-        VerifyingKey::from_bytes(&owner.0).and_then(verify).is_ok()
+        VerifyingKey::from_bytes(&attester.0)
+            .and_then(verify)
+            .is_ok()
     }
 
     fn payload(&self) -> Vec<u8> {
@@ -337,7 +339,7 @@ impl Statement {
     }
 }
 
-/// Fails unless a value has the type and the hash that the owners have signed.
+/// Fails unless a value has the type and the hash that the attesters have signed.
 fn check_value(
     what: &'static str,
     value: &(impl Serialize + ?Sized),
@@ -363,7 +365,7 @@ fn check_value(
     Ok(())
 }
 
-/// Fails unless these are the files whose list the owners have signed.
+/// Fails unless these are the files whose list the attesters have signed.
 fn check_files(
     what: &'static str,
     files: &BTreeMap<FileName, [u8; 32]>,

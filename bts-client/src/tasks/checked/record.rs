@@ -41,7 +41,7 @@ pub(crate) struct Checked {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    pub(super) owners: Vec<PublicKey>,
+    pub(super) attesters: Vec<PublicKey>,
     pub(super) agree: usize,
     /// The time from the push, or from the end of its delay, until the deadline.
     pub(super) time_ms: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Roster {
 pub(crate) struct Round {
     /// When it began, as a place in the queue.
     pub(crate) place: u64,
-    /// The id that its runs share, and the entry of each owner's run. A proposal has none.
+    /// The id that its runs share, and the entry of each attester's run. A proposal has none.
     pub(super) run_id: String,
     pub(super) runs: Vec<VersionId>,
     /// The recorded answers, encrypted by the submitter for itself, and their number.
@@ -67,7 +67,7 @@ pub(crate) struct Round {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Decision {
-    /// No owner has begun.
+    /// No attester has begun.
     #[default]
     Waiting,
     Running,
@@ -97,8 +97,8 @@ impl Checked {
         };
         let roster = &task.roster;
         let is_well_formed = check_id(&task.id).is_ok()
-            && threshold(&roster.owners, Some(roster.agree)).is_ok()
-            && roster.round.runs.len() <= roster.owners.len();
+            && threshold(&roster.attesters, Some(roster.agree)).is_ok()
+            && roster.round.runs.len() <= roster.attesters.len();
         is_well_formed.then_some(task).ok_or(Junk::Malformed)
     }
 
@@ -171,9 +171,15 @@ impl Checked {
         start.saturating_add(self.roster.time_ms)
     }
 
-    /// Returns whether the other task has the same input, and needs the same owners to agree.
+    /// Returns whether the other task has the same input, and needs the same attesters to agree.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let terms = |it: &Roster| (it.input, it.agree, BTreeSet::from_iter(it.owners.clone()));
+        let terms = |it: &Roster| {
+            (
+                it.input,
+                it.agree,
+                BTreeSet::from_iter(it.attesters.clone()),
+            )
+        };
         terms(&self.roster) == terms(&other.roster)
     }
 }

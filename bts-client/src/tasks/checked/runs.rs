@@ -57,8 +57,9 @@ async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
         return Ok(Wanted::No);
     };
     let round = &task.roster.round;
-    let mut seats = task.roster.owners.iter().zip(&round.runs);
-    let is_listed = seats.any(|(owner, entry)| *owner == queue.me() && *entry == run.version.at(0));
+    let mut seats = task.roster.attesters.iter().zip(&round.runs);
+    let is_listed =
+        seats.any(|(attester, entry)| *attester == queue.me() && *entry == run.version.at(0));
     if is_listed && run.task.run_of() == Some(&task.id) && round.decision != Decision::Cancelled {
         Ok(Wanted::Yes)
     } else {

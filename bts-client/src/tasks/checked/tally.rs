@@ -29,7 +29,7 @@ use crate::tuple::Field;
 /// If a run is still running at the deadline, its answer may be on its way. The submitter waits this long for it.
 const DELIVERY_MS: u64 = 10_000;
 
-/// A checked task with its answers. The lists have one element for each owner.
+/// A checked task with its answers. The lists have one element for each attester.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     pub(crate) entry: Entry,
@@ -68,7 +68,7 @@ impl Tally {
         entry: &VersionId,
     ) -> Result<Option<Self>, Error> {
         let began = Instant::now();
-        // Each run ends the pause only once, so a malicious owner cannot keep this client busy.
+        // Each run ends the pause only once, so a malicious attester cannot keep this client busy.
         let mut awaited = HashSet::new();
         let mut ends = FuturesUnordered::new();
         while let Some(current) = entry::current(queue, entry).await?
@@ -81,7 +81,7 @@ impl Tally {
             for (run, answer) in task.roster.round.runs.iter().zip(&tally.answers) {
                 if answer.is_none() && awaited.insert(run.clone()) {
                     let run = run.clone();
-                    ends.push(async move { queue.until_in(&run, Phase::Owned).await });
+                    ends.push(async move { queue.until_in(&run, Phase::Kept).await });
                 }
             }
             let left = Duration::from_millis(tally.end_ms().saturating_sub(now_ms()));
@@ -93,7 +93,7 @@ impl Tally {
         Ok(None)
     }
 
-    /// Returns the output on which the owners have agreed, from the first one that has stored it properly, and saves its files. The inner error says why
+    /// Returns the output on which the attesters have agreed, from the first one that has stored it properly, and saves its files. The inner error says why
     /// there is none.
     pub(crate) async fn agreed_output(
         &self,
@@ -118,29 +118,33 @@ impl Tally {
         Ok(output)
     }
 
-    /// Returns the output of one owner. The inner error says why there is none.
+    /// Returns the output of one attester. The inner error says why there is none.
     pub(crate) async fn output_of(
         &self,
         queue: &Queue,
-        owner: PublicKey,
+        attester: PublicKey,
     ) -> Result<Result<Field, String>, Error> {
         match self
             .entry
             .task
             .roster
-            .owners
+            .attesters
             .iter()
-            .position(|it| *it == owner)
+            .position(|it| *it == attester)
         {
             Some(seat) => Ok(self.output_at(queue, seat).await?.map(|it| it.value)),
-            None => Ok(Err("it is no owner of this task".into())),
+            None => Ok(Err("it is no attester of this task".into())),
         }
     }
 
-    /// Returns the name of the runs' log, and each owner with the entry of its run.
+    /// Returns the name of the runs' log, and each attester with the entry of its run.
     pub(crate) fn logs(&self) -> (String, Vec<(PublicKey, VersionId)>) {
         let roster = &self.entry.task.roster;
-        let runs = roster.owners.iter().copied().zip(roster.round.runs.clone());
+        let runs = roster
+            .attesters
+            .iter()
+            .copied()
+            .zip(roster.round.runs.clone());
         (log::name_of(&self.entry.version), runs.collect())
     }
 
@@ -149,7 +153,7 @@ impl Tally {
         Secret::Log.decrypt(queue, run, bytes)
     }
 
-    /// Reads the runs that their owners have not removed.
+    /// Reads the runs that their attesters have not removed.
     pub(crate) async fn all_runs(&self, queue: &Queue) -> Result<Vec<Stored>, Error> {
         let entries = self.entry.task.roster.round.runs.iter();
         let runs = try_join_all(entries.map(|it| queue.current(it))).await?;
@@ -166,7 +170,7 @@ impl Tally {
             .flatten()
             .and_then(|it| codec::decode_payload(&it).ok());
         let mut answers: Vec<Option<Answer>> = recorded.unwrap_or_default();
-        answers.resize(task.roster.owners.len(), None);
+        answers.resize(task.roster.attesters.len(), None);
         let read = async |(seat, answer): (usize, &Option<Answer>)| match round.runs.get(seat) {
             Some(run) if answer.is_none() => queue.current(run).await,
             _ => Ok(None),
@@ -174,7 +178,7 @@ impl Tally {
         let runs = try_join_all(answers.iter().enumerate().map(read)).await?;
         for (seat, run) in runs.iter().enumerate() {
             if let Some(run) = run.as_ref().filter(|_| is_own) {
-                answers[seat] = Answer::read(queue, task, run, &task.roster.owners[seat]);
+                answers[seat] = Answer::read(queue, task, run, &task.roster.attesters[seat]);
             }
         }
         Ok(Self {
@@ -238,7 +242,7 @@ impl Tally {
             Some(run) => {
                 answer::read_output(queue, &run, (self.entry.task.terms.form, signed)).await
             }
-            None => Ok(Err("its owner has removed it".into())),
+            None => Ok(Err("its attester has removed it".into())),
         }
     }
 }
@@ -280,7 +284,7 @@ pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
     }
     let has_news = |it: &Entry| {
         let round = &it.task.roster.round;
-        // An owner can remove a run whose answer is recorded, so any difference counts.
+        // An attester can remove a run whose answer is recorded, so any difference counts.
         let differs = |it: &u64| *it != round.answered || round.decision == Decision::Waiting;
         ready(finished.get(&round.run_id).is_some_and(differs) || now_ms() > it.task.deadline_ms())
     };

@@ -1,4 +1,4 @@
-//! What the owners of a checked task have answered, as callers see it.
+//! What the attesters of a checked task have answered, as callers see it.
 
 use std::fmt;
 
@@ -13,34 +13,34 @@ use super::tally::{Tally, leader};
 use crate::tasks::record::TaskState;
 use crate::tasks::store::Queue;
 
-/// The answers to a [checked](crate::tasks::Tasks::checked) task so far. Its text names the owners by their stances.
+/// The answers to a [checked](crate::tasks::Tasks::checked) task so far. Its text names the attesters by their stances.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// How many owners must agree.
+    /// How many attesters must agree.
     pub agree: usize,
     /// When the task is disputed unless they have agreed, in Unix seconds.
     pub deadline: u64,
     /// Whether the task has ended without agreement. Its state is then [`Failed`](TaskState::Failed).
     pub is_disputed: bool,
-    /// One for each owner.
+    /// One for each attester.
     pub votes: Vec<Vote>,
-    /// The signatures of all owners that agree, if the task has succeeded and this client is its submitter.
+    /// The signatures of all attesters that agree, if the task has succeeded and this client is its submitter.
     pub receipt: Option<Receipt>,
 }
 
-/// What one owner has answered.
+/// What one attester has answered.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Vote {
-    /// The owner's client key.
+    /// The attester's client key.
     #[serde(serialize_with = "as_hex")]
     pub key: PublicKey,
     /// Its name in the cluster file, or else its key in hexadecimal.
     pub name: String,
     /// How its answer relates to the others.
     pub stance: Stance,
-    /// The state of its run, if it is silent. `None` then means that the owner has removed its run.
+    /// The state of its run, if it is silent. `None` then means that the attester has removed its run.
     pub state: Option<TaskState>,
     /// The SHA-256 hash of its result, in hexadecimal. With returned files, it covers these too. Only the submitter sees it.
     pub sha256: Option<String>,
@@ -48,12 +48,12 @@ pub struct Vote {
     pub error: Option<String>,
 }
 
-/// How the answer of an owner relates to the others.
+/// How the answer of an attester relates to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Stance {
-    /// It has delivered the result. If there is none, more owners have delivered its bytes than any others.
+    /// It has delivered the result. If there is none, more attesters have delivered its bytes than any others.
     Agreed,
     /// It has delivered something else.
     Differed,
@@ -81,7 +81,7 @@ impl Stance {
 }
 
 impl Verdict {
-    /// Returns the names of the owners with this stance.
+    /// Returns the names of the attesters with this stance.
     pub fn names(&self, stance: Stance) -> Vec<&str> {
         let votes = self.votes.iter().filter(|it| it.stance == stance);
         votes.map(|it| it.name.as_str()).collect()
@@ -107,7 +107,7 @@ impl Tally {
         let is_compared = task.state().is_finished() && (agreed.is_some() || leader.is_none());
         let mut votes = Vec::new();
         let mut signatures = Vec::new();
-        for (seat, key) in task.roster.owners.iter().enumerate() {
+        for (seat, key) in task.roster.attesters.iter().enumerate() {
             let answer = self.answers[seat].as_ref();
             let run = self.runs[seat].as_ref().map(|it| &it.task);
             let (stance, error) = match (answer.map(|it| &it.reply), run) {

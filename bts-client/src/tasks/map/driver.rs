@@ -41,7 +41,7 @@ pub(super) struct Driver {
     pub(super) intake: Option<Intake>,
     /// One future for each effect and each question that has no answer yet. It returns `None` if the submitter needs none.
     requests: FuturesUnordered<Request>,
-    /// What owned tasks need until their removal.
+    /// What ephemeral tasks need until their removal.
     held: BTreeMap<TaskNumber, Held>,
     /// The callers that wait for the withdrawal of the input at each position.
     withdrawing: BTreeMap<u64, Vec<oneshot::Sender<bool>>>,
@@ -124,13 +124,13 @@ impl Driver {
             if self.submitter.has_finished() {
                 return Ok(());
             }
-            let owner = self.tasks.owner.clone();
+            let heartbeat = self.tasks.heartbeat.clone();
             let mut commands = Vec::new();
             let intake = self.intake.as_mut();
             let receiving = intake.map(|intake| intake.commands.recv_many(&mut commands, CHUNK));
             tokio::select! {
                 biased;
-                Some(token) = OptionFuture::from(owner.as_ref().map(|owner| owner.lost().map(|()| owner.token))) => {
+                Some(token) = OptionFuture::from(heartbeat.as_ref().map(|heartbeat| heartbeat.lost().map(|()| heartbeat.token))) => {
                     self.begin_again(token).await?;
                 }
                 Ok(permit) = outputs.reserve(), if self.submitter.has_next_output() => {
@@ -220,9 +220,9 @@ impl Driver {
         let Some((event, held)) = answer else {
             return;
         };
-        match (&self.tasks.owner, &event) {
-            // A task that has ended with its owner is pushed again.
-            (Some(owner), _) if owner.is_lost() => return,
+        match (&self.tasks.heartbeat, &event) {
+            // A task that has ended with its heartbeat is pushed again.
+            (Some(heartbeat), _) if heartbeat.is_lost() => return,
             (Some(_), Event::Pushed(number, Ok(_))) => drop(self.held.insert(*number, held)),
             (Some(_), Event::Collected(number, _)) => {
                 self.held.entry(*number).or_default().finished = held.finished;
@@ -236,12 +236,12 @@ impl Driver {
     async fn begin_again(&mut self, token: u64) -> Result<(), Error> {
         self.log(
             "pushes its inputs again",
-            "they have ended with their owner",
+            "they have ended with their heartbeat",
         );
         self.requests.clear();
         self.held.clear();
-        self.handle(Event::OwnerLost);
-        self.tasks = self.tasks.owned_with(token).await?;
+        self.handle(Event::HeartbeatLost);
+        self.tasks = self.tasks.ephemeral_with(token).await?;
         Ok(())
     }
 
@@ -306,8 +306,8 @@ impl Driver {
                     Ok(Some((Event::Collected(number, report), held)))
                 };
                 let (collecting, abort) = abortable(collecting);
-                if let Some(owned) = self.held.get_mut(&number) {
-                    owned.collecting = Some(abort);
+                if let Some(ephemeral) = self.held.get_mut(&number) {
+                    ephemeral.collecting = Some(abort);
                 }
                 collecting.map(|ended| ended.unwrap_or(Ok(None))).boxed()
             }
@@ -320,8 +320,10 @@ impl Driver {
                 removing.boxed()
             }
             Effect::Withdraw(number, task) => {
-                let owned = self.held.get_mut(&number);
-                if let Some(collecting) = owned.and_then(|owned| owned.collecting.take()) {
+                let ephemeral = self.held.get_mut(&number);
+                if let Some(collecting) =
+                    ephemeral.and_then(|ephemeral| ephemeral.collecting.take())
+                {
                     collecting.abort();
                 }
                 let withdrawing = async move {

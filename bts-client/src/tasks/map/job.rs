@@ -63,7 +63,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// The name `CLIENT/NAME` uses the job of another client. This pushes nothing, so a missing input counts as failed.
     ///
     /// Fails with [`Error::Invalid`] if the named client's job has none of the inputs, if the job is checked and this handle is not, if
-    /// the name would be no good [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned)
+    /// the name would be no good [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [ephemeral](Self::ephemeral)
     /// or keeps no results.
     ///
     /// ```

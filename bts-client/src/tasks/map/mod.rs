@@ -10,12 +10,12 @@
 //! | `requests` | the I/O for one task |
 //! | `survey` | reads the tasks that a job has, for its plan |
 //! | `driver` | passes events to the submitter, and executes its effects |
-//! | `owned`, `job` | the start of a map whose tasks end with its process, and of one whose tasks stay |
+//! | `ephemeral`, `job` | the start of a map whose tasks end with its process, and of one whose tasks stay |
 
 mod driver;
+mod ephemeral;
 mod feed;
 mod job;
-mod owned;
 mod plan;
 mod requests;
 mod results;

@@ -26,7 +26,7 @@ use crate::tuple::Field;
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
 pub(super) const ID_HASH_BYTES: usize = 8;
 
-/// Adds a task, with these parts as its input if there are any. Also returns what an owned task needs until its removal.
+/// Adds a task, with these parts as its input if there are any. Also returns what an ephemeral task needs until its removal.
 pub(super) async fn push(
     tasks: &Tasks<Field, Field>,
     mut task: Task,
@@ -34,17 +34,17 @@ pub(super) async fn push(
 ) -> Result<(Queued, Holdings), Error> {
     let queue = &tasks.queue;
     let files = queue.pack(&mut task, tasks.check.is_some()).await?;
-    let holdings = match (&tasks.owner, parts) {
-        (Some(owner), Some(parts)) => {
-            let storing = owner.parts.store(parts, queue, &owner.entry);
+    let holdings = match (&tasks.heartbeat, parts) {
+        (Some(heartbeat), Some(parts)) => {
+            let storing = heartbeat.parts.store(parts, queue, &heartbeat.entry);
             let (input, holdings) = Box::pin(storing).await?;
             task.input = input;
             holdings
         }
-        (Some(owner), None) => {
+        (Some(heartbeat), None) => {
             let own = files.iter().filter(|file| !file.packed.is_shared);
             let bytes = own.map(|file| file.packed.root.charged_bytes()).sum();
-            owner.parts.room_for(queue, bytes).await?
+            heartbeat.parts.room_for(queue, bytes).await?
         }
         (None, _) => Holdings::default(),
     };
@@ -54,8 +54,8 @@ pub(super) async fn push(
     loop {
         match Box::pin(write(tasks, &task, &files)).await {
             Err(error) if is_interrupted(&error) => {}
-            // Owned tasks free their room as they end. Those of a job do not.
-            Err(error) if tasks.owner.is_some() && is_temporary(&error) => {}
+            // Ephemeral tasks free their room as they end. Those of a job do not.
+            Err(error) if tasks.heartbeat.is_some() && is_temporary(&error) => {}
             Err(error) => return Err(error),
             Ok(target) => {
                 let id = task.id;
@@ -101,13 +101,13 @@ pub(super) async fn collect(
         None => None,
     };
     let (Some(finished), Some(ended)) = (finished, ended) else {
-        if let Some(owner) = &tasks.owner {
-            owner.check(queue).await?;
+        if let Some(heartbeat) = &tasks.heartbeat {
+            heartbeat.check(queue).await?;
         }
         return Ok((Report::Whole(failure(removed())), None));
     };
     // The submitter learns nothing about the time of other tasks, and so makes no batches of them.
-    let may_share = tasks.owner.is_some() && queue.files.allows_batches();
+    let may_share = tasks.heartbeat.is_some() && queue.files.allows_batches();
     let report = match (&finished, ended.result) {
         (Found::Ordinary(stored), Ok(output)) if may_share => Report::Done(Box::new(Task {
             output,
@@ -138,7 +138,7 @@ pub(super) async fn remove(
         Removal::IfFailed => state == TaskState::Failed,
     };
     match found.change(queue, qualifies, Change::Remove).await {
-        // A task that is not removed here ends with its owner, or in the next run. Another client may have protected it.
+        // A task that is not removed here ends with its heartbeat, or in the next run. Another client may have protected it.
         Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(()),
         Err(error) => Err(error),
     }
@@ -190,9 +190,9 @@ async fn write(
             Pushed::Existing(older) => Target::Checked(older.version),
         });
     }
-    if tasks.owner.is_some() {
+    if tasks.heartbeat.is_some() {
         return Ok(Target::Ordinary(
-            submit::write_owned(queue, task, files).await?,
+            submit::write_ephemeral(queue, task, files).await?,
         ));
     }
     match submit::push_unique(queue, task, files, Rivals::Only(queue.me())).await? {

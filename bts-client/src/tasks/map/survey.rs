@@ -57,7 +57,7 @@ impl Survey {
         let (submitter, name) = tasks.queue.job_named(name)?;
         let some_id = format!("{name}:{}", "00".repeat(ID_HASH_BYTES));
         check_id(name).and(check_id(&some_id)).map_err(&invalid)?;
-        if tasks.owner.is_some() || tasks.terms.limits.keep_ms == Some(0) {
+        if tasks.heartbeat.is_some() || tasks.terms.limits.keep_ms == Some(0) {
             return Err(invalid("its tasks and their results must stay".into()));
         }
         tasks.terms.group = Some(Group::Job(name.into()));
@@ -83,7 +83,7 @@ impl Survey {
             is_own: self.is_own(),
             reuse,
         };
-        // The owners of a checked task run commands of their own.
+        // The attesters of a checked task run commands of their own.
         if let (Some(command), None) = (&self.tasks.command, &self.tasks.check) {
             run.command = Some(command.current(queue).await?);
         }
@@ -96,7 +96,7 @@ impl Survey {
                 .await?;
         }
         if self.tasks.check.is_none() && listed.iter().any(|task| task.older.is_checked) {
-            let reason = format!("{name:?} is a checked job: name its owners");
+            let reason = format!("{name:?} is a checked job: name its attesters");
             return Err(invalid(reason));
         }
         if listed.is_empty() && run.is_own {

@@ -43,7 +43,7 @@ pub(crate) struct Packed {
     /// The hash of its bytes, which their receiver must check.
     pub(crate) sha256: [u8; 32],
     pub(crate) root: Root,
-    /// Encrypts a file that an owner returns for a checked task.
+    /// Encrypts a file that an attester returns for a checked task.
     pub(crate) key: Option<FileKey>,
     pub(crate) is_executable: bool,
     /// The time of its last change, in Unix nanoseconds. The files of a checked task have none.

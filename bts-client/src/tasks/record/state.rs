@@ -26,7 +26,7 @@ pub enum TaskState {
     Scheduled,
     /// Waits for a worker.
     Waiting,
-    /// A worker has claimed it. For a checked task: one of its owners has begun.
+    /// A worker has claimed it. For a checked task: one of its attesters has begun.
     Running,
     /// Has a result.
     Done,

@@ -75,7 +75,7 @@ pub(crate) struct Terms {
 /// What decides, together with its files, whether a later run of its job can use a task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Recipe {
-    /// The hash of the input, of its number among equal inputs, and of the owners that check it.
+    /// The hash of the input, of its number among equal inputs, and of the attesters that check it.
     pub(crate) input: String,
     /// The hash of the command that its worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -107,7 +107,7 @@ pub(crate) struct Limits {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Parent {
     /// The process that waits for the task.
-    Owner(VersionId),
+    Heartbeat(VersionId),
     /// The task is a *run* for another task, which has this id. Listings and counts omit runs.
     Task(VersionId, String),
 }
@@ -116,8 +116,8 @@ pub(crate) enum Parent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Group {
-    /// Those of the owners with this token.
-    Owner(u64),
+    /// Those of the heartbeats with this token.
+    Heartbeat(u64),
     Job(String),
 }
 
@@ -404,7 +404,7 @@ impl fmt::Display for InputId {
 impl Parent {
     pub(crate) fn entry(&self) -> &VersionId {
         match self {
-            Self::Owner(entry) | Self::Task(entry, _) => entry,
+            Self::Heartbeat(entry) | Self::Task(entry, _) => entry,
         }
     }
 }

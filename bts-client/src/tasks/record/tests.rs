@@ -177,10 +177,10 @@ fn awaited_task_stays_until_its_dependants_are_told() {
 
 #[test]
 fn steps_of_a_task_with_a_short_result_do_not_lengthen_it() {
-    for parent in [None, Some(Parent::Owner(version(1)))] {
+    for parent in [None, Some(Parent::Heartbeat(version(1)))] {
         for length in 0..=100 {
             let mut task = new();
-            task.terms.group = parent.as_ref().map(|_| Group::Owner(u64::MAX));
+            task.terms.group = parent.as_ref().map(|_| Group::Heartbeat(u64::MAX));
             task.terms.parent = parent.clone();
             let running = claimed_by(&task, "w".repeat(length));
             let renewed = renewed(&running, "r".repeat(length));

@@ -75,7 +75,7 @@ pub(crate) enum Phase {
     Open,
     Finished,
     /// Finished, and kept for its parent.
-    Owned,
+    Kept,
 }
 
 /// What other clients are to do with a task.
@@ -126,7 +126,7 @@ impl From<Phase> for Field {
             Phase::Proposed => "proposed",
             Phase::Open => "open",
             Phase::Finished => "finished",
-            Phase::Owned => "owned",
+            Phase::Kept => "kept",
         })
     }
 }
@@ -146,7 +146,7 @@ impl From<Stage> for Field {
 pub(crate) fn group_field(group: Option<&Group>) -> Field {
     match group {
         None => false.into(),
-        Some(Group::Owner(token)) => Field::Bytes(token.to_be_bytes().into()),
+        Some(Group::Heartbeat(token)) => Field::Bytes(token.to_be_bytes().into()),
         Some(Group::Job(name)) => name.as_str().into(),
     }
 }
@@ -423,7 +423,7 @@ impl Terms {
     /// Returns the phase in which the task will be once it has finished.
     pub(crate) fn last_phase(&self) -> Phase {
         match self.parent {
-            Some(_) => Phase::Owned,
+            Some(_) => Phase::Kept,
             None => Phase::Finished,
         }
     }

@@ -27,7 +27,7 @@ pub(crate) mod unpack;
 
 pub(crate) use command::Command;
 pub(crate) use queue::{
-    Applied, CONCURRENT, OWNER, OWNER_FIELDS, Queue, Stored, check_owner, is_interrupted,
+    Applied, CONCURRENT, HEARTBEAT, HEARTBEAT_FIELDS, Queue, Stored, check_author, is_interrupted,
     is_temporary, next_step, patiently, recheck_after,
 };
 pub(crate) use returned::{Action, Overwrite};

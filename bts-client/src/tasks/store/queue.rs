@@ -32,8 +32,8 @@ use crate::{calls, host};
 /// Number of tasks that an operation on many tasks handles at the same time.
 pub(crate) const CONCURRENT: usize = 64;
 /// The first field of the entry with which the tasks of a process end. Its token follows.
-pub(crate) const OWNER: &str = "task owner";
-pub(crate) const OWNER_FIELDS: usize = 2;
+pub(crate) const HEARTBEAT: &str = "task heartbeat";
+pub(crate) const HEARTBEAT_FIELDS: usize = 2;
 /// A client that waits for an entry checks that it still exists after this part of its time so far, within these limits.
 const RECHECK_DIVISOR: u32 = 4;
 const RECHECK_MIN: Duration = Duration::from_secs(2);
@@ -253,8 +253,8 @@ impl Queue {
         junk::list(self.entries(), template, move |found| queue.verify(found))
     }
 
-    pub(crate) async fn has_owner(&self, entry: &VersionId) -> Result<bool, Error> {
-        let found = self.entries().find_entry(entry, OWNER_FIELDS).await?;
+    pub(crate) async fn has_heartbeat(&self, entry: &VersionId) -> Result<bool, Error> {
+        let found = self.entries().find_entry(entry, HEARTBEAT_FIELDS).await?;
         Ok(found.is_some())
     }
 
@@ -380,7 +380,7 @@ impl Queue {
         entry: &VersionId,
         field: &Field,
     ) -> Result<Result<Field, String>, Error> {
-        match check_owner(entry, field) {
+        match check_author(entry, field) {
             Ok(()) => self.download(field).await,
             Err(why) => Ok(Err(why)),
         }
@@ -388,7 +388,7 @@ impl Queue {
 }
 
 /// Fails if a field refers to a large value that the submitter of the task in this entry has not uploaded.
-pub(crate) fn check_owner(entry: &VersionId, field: &Field) -> Result<(), String> {
+pub(crate) fn check_author(entry: &VersionId, field: &Field) -> Result<(), String> {
     match Reference::parse(field) {
         Some(reference) if reference.author != *entry.origin() => {
             Err("it refers to a large value of another client".into())

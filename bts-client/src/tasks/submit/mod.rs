@@ -3,12 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `push`, `unique`, `dependencies` | new tasks, their ids, and the tasks that they wait for |
-//! | `owner`, `parts` | tasks that end with their process, and the large parts that they share |
+//! | `heartbeat`, `parts` | tasks that end with their process, and the large parts that they share |
 //! | `read`, `follow` | the end of one task, and the results of all |
 
 mod dependencies;
 mod follow;
-mod owner;
+mod heartbeat;
 pub(crate) mod parts;
 mod push;
 mod read;
@@ -16,6 +16,6 @@ pub(crate) mod unique;
 
 pub(crate) use dependencies::{Prerequisites, await_all};
 pub(crate) use follow::{Reported, follow};
-pub(crate) use owner::Owner;
-pub(crate) use push::{Rivals, check_same, push_unique, write, write_owned};
+pub(crate) use heartbeat::Heartbeat;
+pub(crate) use push::{Rivals, check_same, push_unique, write, write_ephemeral};
 pub(crate) use read::{change, result_of, until_ended};

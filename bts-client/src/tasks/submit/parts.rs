@@ -34,11 +34,11 @@ pub struct Part {
 
 pub(crate) type PartHash = [u8; 32];
 
-/// The reference and the file of a large part, once it is stored. The file stays until this is dropped, or its owner ends.
+/// The reference and the file of a large part, once it is stored. The file stays until this is dropped, or its heartbeat ends.
 #[derive(Debug, Default)]
 struct StoredPart(OnceCell<(Field, Attached)>);
 
-/// The large parts of an owner's tasks.
+/// The large parts of a heartbeat's tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Parts {
     by_hash: Mutex<HashMap<PartHash, Weak<StoredPart>>>,
@@ -94,7 +94,7 @@ impl Hash for Part {
 }
 
 impl Parts {
-    /// Waits until the owner's unfinished tasks may have further files with this many bytes.
+    /// Waits until the heartbeat's unfinished tasks may have further files with this many bytes.
     pub(crate) async fn room_for(&self, queue: &Queue, bytes: u64) -> Result<Holdings, Error> {
         if bytes == 0 {
             return Ok(Holdings::default());
@@ -116,12 +116,12 @@ impl Parts {
         })
     }
 
-    /// Waits for room, stores the new parts, and returns the field for their task. `owner` is the entry of the owner.
+    /// Waits for room, stores the new parts, and returns the field for their task. `heartbeat` is the entry of the heartbeat.
     pub(crate) async fn store(
         &self,
         Layout { parts, inputs }: Layout<Part>,
         queue: &Queue,
-        owner: &VersionId,
+        heartbeat: &VersionId,
     ) -> Result<(Field, Holdings), Error> {
         let (stored, new_bytes) = self.share(&parts);
         let mut holdings = self.room_for(queue, new_bytes).await?;
@@ -130,7 +130,7 @@ impl Parts {
             let (part, stored) = (&parts[index], &holdings.parts[index]);
             async move {
                 match stored {
-                    Some(stored) => stored.reference(part, queue, owner).await,
+                    Some(stored) => stored.reference(part, queue, heartbeat).await,
                     None => Ok(Field::Bytes(part.bytes().into())),
                 }
             }
@@ -168,14 +168,14 @@ impl StoredPart {
         &self,
         part: &Part,
         queue: &Queue,
-        owner: &VersionId,
+        heartbeat: &VersionId,
     ) -> Result<Field, Error> {
         let entries = queue.entries();
         let store = || async {
             let mut field = Field::Bytes(part.bytes().into());
             let readers = entries.options.access.read.clone();
             let upload = large::upload(entries, &mut field, readers, None).await?;
-            let attached = upload.attach(owner.at(u64::MAX)).await?;
+            let attached = upload.attach(heartbeat.at(u64::MAX)).await?;
             Ok((field, attached))
         };
         let storing = self.0.get_or_try_init(|| patiently(store));

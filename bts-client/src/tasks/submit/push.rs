@@ -48,9 +48,9 @@ pub(crate) async fn write(
     write_as(queue, task, files, Task::content).await
 }
 
-/// Works like [`write`], but outlasts long pauses. An owned task stays until its owner removes it, so a read shows whether the write
+/// Works like [`write`], but outlasts long pauses. An ephemeral task stays until its submitter removes it, so a read shows whether the write
 /// has happened.
-pub(crate) async fn write_owned(
+pub(crate) async fn write_ephemeral(
     queue: &Queue,
     task: &Task,
     files: &[Scanned],

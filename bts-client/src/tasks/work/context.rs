@@ -25,8 +25,8 @@ use crate::tasks::store::{Command, Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
 
-/// How long a worker relies on having seen an owner.
-const OWNER_SEEN_FOR: Duration = Duration::from_secs(5);
+/// How long a worker relies on having seen a heartbeat.
+const HEARTBEAT_SEEN_FOR: Duration = Duration::from_secs(5);
 /// Number of submitters that [`WorkerInfo::full_for`] names.
 const FULL_FOR_MAX: usize = 8;
 
@@ -46,7 +46,7 @@ pub(crate) struct Setup {
 pub(crate) enum Scope {
     All,
     /// Those that its own client has signed with this token.
-    Owner(u64),
+    Heartbeat(u64),
     /// Those that this submitter has pushed for this job, and that have one of these inputs, which are lines or not, and have files or not.
     Job {
         name: String,
@@ -102,8 +102,8 @@ pub(super) struct Context {
     pub(super) contact: Arc<Contact>,
     /// The tokens of the claims that the worker tries to get or holds.
     tokens: Mutex<BTreeSet<u64>>,
-    /// The owners that it has seen lately.
-    owners: Mutex<Vec<(VersionId, Instant)>>,
+    /// The heartbeats that it has seen lately.
+    heartbeats: Mutex<Vec<(VersionId, Instant)>>,
 }
 
 /// The token of a claim. The worker recognizes it until this is dropped.
@@ -121,7 +121,7 @@ impl Scope {
             .map(|group| (Position::Group, group_field(Some(&group))));
         let origin = match self {
             Self::All => Origin::Any,
-            Self::Owner(_) => Origin::Creator(queue.me()),
+            Self::Heartbeat(_) => Origin::Creator(queue.me()),
             Self::Job { submitter, .. } => Origin::Creator(*submitter),
         };
         queue
@@ -132,7 +132,7 @@ impl Scope {
     pub(crate) fn group(&self) -> Option<Group> {
         match self {
             Self::All => None,
-            Self::Owner(token) => Some(Group::Owner(*token)),
+            Self::Heartbeat(token) => Some(Group::Heartbeat(*token)),
             Self::Job { name, .. } => Some(Group::Job(name.clone())),
         }
     }
@@ -155,7 +155,7 @@ impl Context {
             workspaces: Workspaces::default(),
             contact: Arc::default(),
             tokens: Mutex::default(),
-            owners: Mutex::default(),
+            heartbeats: Mutex::default(),
         }
     }
 
@@ -240,15 +240,15 @@ impl Context {
         lock(&self.tokens).contains(&value)
     }
 
-    /// Returns whether an owner has existed a moment ago.
-    pub(super) async fn has_seen_owner(&self, entry: &VersionId) -> Result<bool, Error> {
-        lock(&self.owners).retain(|(_, at)| at.elapsed() < OWNER_SEEN_FOR);
-        if lock(&self.owners).iter().any(|(seen, _)| seen == entry) {
+    /// Returns whether a heartbeat has existed a moment ago.
+    pub(super) async fn has_seen_heartbeat(&self, entry: &VersionId) -> Result<bool, Error> {
+        lock(&self.heartbeats).retain(|(_, at)| at.elapsed() < HEARTBEAT_SEEN_FOR);
+        if lock(&self.heartbeats).iter().any(|(seen, _)| seen == entry) {
             return Ok(true);
         }
         let asked_at = Instant::now();
-        let exists = self.queue().has_owner(entry).await?;
-        lock(&self.owners).extend(exists.then(|| (entry.clone(), asked_at)));
+        let exists = self.queue().has_heartbeat(entry).await?;
+        lock(&self.heartbeats).extend(exists.then(|| (entry.clone(), asked_at)));
         Ok(exists)
     }
 }

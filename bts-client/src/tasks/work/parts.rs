@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::large::reference::{bytes_of, is_reference, referenced_bytes};
 use crate::mutex::lock;
 use crate::tasks::record::parts::Layout;
-use crate::tasks::store::{Queue, check_owner};
+use crate::tasks::store::{Queue, check_author};
 use crate::tuple::Field;
 
 /// A worker keeps this many bytes of parts, or else those of its latest task. Each part counts with at least [`PART_BYTES_MIN`].
@@ -70,7 +70,7 @@ impl PartCache {
             return Ok(Err("its list of parts is malformed".into()));
         };
         let items = &layout.parts;
-        if let Err(why) = items.iter().try_for_each(|item| check_owner(entry, item)) {
+        if let Err(why) = items.iter().try_for_each(|item| check_author(entry, item)) {
             return Ok(Err(why));
         }
         let size = size_of(&layout);

@@ -1,4 +1,4 @@
-//! `map`, and tasks that end with their owner.
+//! `map`, and tasks that end with their heartbeat.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -120,7 +120,11 @@ async fn local_worker_runs_no_imitation() {
     let changed = bob.swap(with_input(2), |it| with(it, vec![(INPUT, 20.into())]));
     changed.await.expect("a swap");
     let _other = tasks.map([30]).await.expect("a map");
-    let of_bob = bob.tasks::<u64, u64>("q").owned().await.expect("a lease");
+    let of_bob = bob
+        .tasks::<u64, u64>("q")
+        .ephemeral()
+        .await
+        .expect("a lease");
     of_bob.push(40).await.expect("a task");
     for input in [30, 40] {
         let group = genuine.0[GROUP].clone();
@@ -187,13 +191,13 @@ async fn closed_map_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn tasks_of_a_dead_owner_end_in_every_state() {
+async fn tasks_of_a_dead_submitter_end_in_every_state() {
     let (client, space) = connect("orphans").await;
     let ttl = Duration::from_secs(5);
-    let owned = space
+    let ephemeral = space
         .with_lease_ttl(ttl)
         .tasks::<u64, u64>("q")
-        .owned()
+        .ephemeral()
         .await
         .expect("a lease");
     let tasks = queue::<u64, u64>("orphans").await;
@@ -207,21 +211,21 @@ async fn tasks_of_a_dead_owner_end_in_every_state() {
                 _ => pending().await,
             }),
     );
-    owned
+    ephemeral
         .push(0)
         .await
         .expect("a task")
         .wait()
         .await
         .expect("a result");
-    let running = owned.push(1).await.expect("a task");
+    let running = ephemeral.push(1).await.expect("a task");
     until(async || state(&running).await == TaskState::Running).await;
     for options in [
         Push::default(),
         Push::default().delay(ttl),
         Push::default().after([running.id()]),
     ] {
-        owned.push_with(2, options).await.expect("a task");
+        ephemeral.push_with(2, options).await.expect("a task");
     }
     client.close().await;
     until(async || total(&tasks).await == 0).await;
@@ -253,14 +257,16 @@ async fn no_input_waits_in_a_batch_behind_a_slow_one() -> Tested {
 }
 
 #[tokio::test]
-async fn map_whose_owner_is_gone_pushes_its_inputs_again() -> Tested {
+async fn map_whose_heartbeat_is_gone_pushes_its_inputs_again() -> Tested {
     let (_, space) = connect("map-asleep").await;
     let tasks = space.tasks::<u64, u64>("q");
     let mut map = tasks.map([1, 2]).await?;
     until(async || total(&tasks).await == 2).await;
     // The replicas do this after a long sleep.
-    space.take(bts_client::template!["task owner", _]).await?;
-    space.rd(bts_client::template!["task owner", _]).await?;
+    space
+        .take(bts_client::template!["task heartbeat", _])
+        .await?;
+    space.rd(bts_client::template!["task heartbeat", _]).await?;
     tokio::spawn(tasks.worker().run(async |it, _| it));
     assert_eq!(map.next_outcome().await?, Some(Ok(1)));
     assert_eq!(map.next_outcome().await?, Some(Ok(2)));

@@ -129,23 +129,23 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
 }
 
 #[tokio::test]
-async fn task_cannot_be_replayed_after_its_owner_has_ended() {
+async fn task_cannot_be_replayed_after_its_heartbeat_has_ended() {
     let ((_, space), (_, bob)) = (
         connect("replayed").await,
         connect_as("bob", "replayed").await,
     );
     let tasks = space.tasks::<Field, Field>("q").trusting([]);
-    let owned = tasks.owned().await.expect("a lease");
-    let id = owned
+    let ephemeral = tasks.ephemeral().await.expect("a lease");
+    let id = ephemeral
         .push(Field::from(1))
         .await
         .expect("a task")
         .id()
         .to_owned();
-    let lease = || template!["task owner", _].template();
+    let lease = || template!["task heartbeat", _].template();
     let copy = bob.rd(lease()).await.expect("a lease");
     change(&bob, &id, |task| task).await.expect("a swap");
-    drop(owned);
+    drop(ephemeral);
     until_gone(&bob, &lease()).await;
     bob.out(copy).await.expect("a write");
     let runs = echo(&tasks);
@@ -186,27 +186,27 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
 async fn copies_of_a_lease_do_not_hide_it() {
     let ((_, space), (_, bob)) = (connect("decoys").await, connect_as("bob", "decoys").await);
     let tasks = space.tasks::<Field, Field>("q").trusting([]);
-    let owned = tasks.owned().await.expect("a lease");
-    let lease = bob.rd(template!["task owner", _].template()).await;
+    let ephemeral = tasks.ephemeral().await.expect("a lease");
+    let lease = bob.rd(template!["task heartbeat", _].template()).await;
     bob.out_all(vec![lease.expect("a lease"); 30])
         .await
         .expect("writes");
-    let task = owned.push(Field::from(1)).await.expect("a task");
+    let task = ephemeral.push(Field::from(1)).await.expect("a task");
     echo(&tasks);
     assert_eq!(task.wait().await.expect("a result"), 1.into());
 }
 
 #[tokio::test]
-async fn owned_task_fails_when_all_workers_have_declined_it() {
+async fn ephemeral_task_fails_when_all_workers_have_declined_it() {
     let ((_, space), (_, bob)) = (connect("refused").await, connect_as("bob", "refused").await);
     echo(&bob.tasks("q").trusting([]));
-    let owned = space
+    let ephemeral = space
         .tasks::<u8, u8>("q")
         .trusting([])
-        .owned()
+        .ephemeral()
         .await
         .expect("a lease");
-    let task = owned.push(1).await.expect("a task");
+    let task = ephemeral.push(1).await.expect("a task");
     let error = task.wait().await.expect_err("it fails").to_string();
     assert!(
         error.contains("no worker can run it: the task is signed by"),

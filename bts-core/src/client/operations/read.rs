@@ -30,8 +30,8 @@ pub(super) struct Reading {
     mode: ReadMode,
     /// Maximum number of versions that each replica reports.
     count: usize,
-    /// If the read waits in line for a key: since when.
-    in_line_since: Option<u64>,
+    /// If the read is in the wait queue of a key: since when.
+    queued_since: Option<u64>,
     answers: Answers,
     /// The replicas that have reported something since the client last repeated the read. Replies may overtake each other, so an
     /// empty answer of such a replica may be older than its report.
@@ -91,8 +91,8 @@ impl Reading {
         reading
     }
 
-    /// Begins a read that waits in line for a key.
-    pub(super) fn in_line(
+    /// Begins a read that joins the wait queue of a key.
+    pub(super) fn queued(
         step: &mut Step<'_>,
         space: SpaceName,
         template: Template,
@@ -100,7 +100,7 @@ impl Reading {
     ) -> Self {
         let candidates = Candidates::new(space, template, true);
         let mut reading = Self::with_candidates(step, candidates, ReadMode::In);
-        reading.in_line_since = Some(since_us);
+        reading.queued_since = Some(since_us);
         reading.ask(step);
         reading
     }
@@ -117,7 +117,7 @@ impl Reading {
             is_asked: false,
             mode,
             count: usize::from(step.shared.options.candidates),
-            in_line_since: None,
+            queued_since: None,
             answers: Answers::new(),
             has_reported: ReplicaSet::default(),
             absence: Absence::new(),
@@ -130,14 +130,14 @@ impl Reading {
     /// Begins the same read in the next configuration.
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
         let (space, template) = (&self.candidates.space, &self.candidates.template);
-        *self = match self.in_line_since {
-            Some(since_us) => Self::in_line(step, space.clone(), template.clone(), since_us),
+        *self = match self.queued_since {
+            Some(since_us) => Self::queued(step, space.clone(), template.clone(), since_us),
             None => Self::begin(step, space.clone(), template.clone(), self.mode),
         };
     }
 
     /// Replaces the read by a new one, which has the client's current window, and asks each replica for `count` versions.
-    pub(super) fn renew(&mut self, step: &mut Step<'_>, count: usize) {
+    pub(super) fn reissue(&mut self, step: &mut Step<'_>, count: usize) {
         self.close(step);
         let (space, template) = (&self.candidates.space, &self.candidates.template);
         *self = Self::begin_with(step, space.clone(), template.clone(), self.mode, count);
@@ -172,7 +172,7 @@ impl Reading {
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
         let start = self
-            .in_line_since
+            .queued_since
             .unwrap_or_else(|| read_start(step, self.request));
         let query = (
             self.candidates.space.clone(),
@@ -210,8 +210,8 @@ impl Reading {
             }))
         };
         let common = body(full);
-        // A whole line waits for this client, so it must not depend on one replica for the content.
-        let bodies = asked.into_iter().map(|to| match self.in_line_since {
+        // A whole wait queue waits for this client, so it must not depend on one replica for the content.
+        let bodies = asked.into_iter().map(|to| match self.queued_since {
             Some(_) => (to, body(to)),
             None => (to, Arc::clone(&common)),
         });

@@ -12,7 +12,7 @@ use crate::message::{ReadMode, Reply};
 
 /// How often an operation asks again because the replicas have reserved different versions. After that, it writes versions back like
 /// any read, because a malicious creator may have given each replica other entries.
-const RENEWALS_MAX: u32 = 3;
+const REISSUES_MAX: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Reserve {
@@ -20,7 +20,7 @@ pub(super) struct Reserve {
     mode: ReadMode,
     count: usize,
     reading: Reading,
-    renewals: u32,
+    reissues: u32,
     /// Whether the client has just handled a batch of inputs, and has sent its take requests.
     is_batch_over: bool,
 }
@@ -42,7 +42,7 @@ impl Reserve {
             query,
             mode,
             count,
-            renewals: 0,
+            reissues: 0,
             is_batch_over: false,
         }
     }
@@ -81,17 +81,17 @@ impl Operation for Reserve {
             return None;
         }
         let is_competing = 2 * found.len() < self.count && self.reading.has_differing_lists(step);
-        if is_competing && self.renewals < RENEWALS_MAX {
+        if is_competing && self.reissues < REISSUES_MAX {
             let listed = self.reading.candidates.views.len();
             step.shared.prefetch.widen(&self.query, step.now, listed);
             if found.is_empty() {
-                self.renewals += 1;
-                self.reading.renew(step, self.count);
+                self.reissues += 1;
+                self.reading.reissue(step, self.count);
                 return None;
             }
         }
         if !found.is_empty() {
-            let was_contended = is_competing || self.renewals > 0;
+            let was_contended = is_competing || self.reissues > 0;
             return self.finish(
                 step,
                 Outcome::Reserved(Reserved {

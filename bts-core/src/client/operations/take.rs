@@ -70,7 +70,7 @@ impl Take {
     /// Continues the read, because there is no candidate that the client could take.
     fn continue_reading(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         if self.reading.is_crowded_out(step) {
-            self.reading.renew(step, CANDIDATES_MAX);
+            self.reading.reissue(step, CANDIDATES_MAX);
         }
         let outcome = match self.reading.advance(step, wake) {
             Verdict::Refused(refused) => Outcome::Refused(refused),
@@ -126,7 +126,7 @@ impl Take {
             AttemptOutcome::Lost if is_ranked(&choice) && !self.is_cancelled => {
                 self.prefetch.widen(step);
                 let count = step.shared.options.candidates.into();
-                self.reading.renew(step, count);
+                self.reading.reissue(step, count);
                 self.reading.candidates.drop_removed(step, id);
             }
             AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),

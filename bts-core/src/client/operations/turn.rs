@@ -1,4 +1,4 @@
-//! Waits in line for a key. This is the read of a blocked swap. The caller then replaces the version by a compare-and-swap.
+//! Joins the wait queue of a key. This is the read of a blocked swap. The caller then replaces the version by a compare-and-swap.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ impl Turn {
         template: Template,
         since_us: u64,
     ) -> Self {
-        let reading = Reading::in_line(step, first.space().clone(), template, since_us);
+        let reading = Reading::queued(step, first.space().clone(), template, since_us);
         Self {
             reading,
             first,

@@ -35,14 +35,14 @@ pub struct LogSummary {
     /// The generation in which the log began.
     pub generation: u64,
     /// `None` if this part of the log is damaged.
-    pub owner: Option<LogOwner>,
+    pub writer: Option<LogWriter>,
     /// Whether all checksums are right, so that a replica would start with this log.
     pub is_intact: bool,
 }
 
 /// What a log says about its replica.
 #[derive(Clone, Debug)]
-pub struct LogOwner {
+pub struct LogWriter {
     pub key: PublicKey,
     /// What the replica's votes have signed.
     pub context: SigningContext,
@@ -68,7 +68,7 @@ pub enum Finding {
     Repeated,
     /// The replica has never served with this log, for example after it had lost its disk.
     Unaccepted,
-    /// The log is from before the last full change or renewal.
+    /// The log is from before the last full change or checkpoint.
     Behind,
     /// No transition leads from the given configuration to that of the log.
     Unproven,
@@ -98,7 +98,7 @@ impl fmt::Display for Finding {
             Self::OlderCopy => "an older copy: it is used, but lacks the last records",
             Self::Repeated => "a second copy of the same replica",
             Self::Unaccepted => "new: the replica has never served with it",
-            Self::Behind => "from before the last change or renewal: only its files are used",
+            Self::Behind => "from before the last change or checkpoint: only its files are used",
             Self::Unproven => {
                 "not used: it is of another cluster, or the cluster file was edited or is from before a restore"
             }
@@ -121,25 +121,25 @@ pub(super) fn judge(
     if log.generation > configuration.initial_generation() {
         return Err(Finding::Unproven);
     }
-    let owner = log.owner.as_ref().ok_or(Finding::Damaged)?;
+    let writer = log.writer.as_ref().ok_or(Finding::Damaged)?;
     let context = configuration.signing_context();
-    let replica = configuration.replica_of(&owner.key);
-    let replica = replica.filter(|_| owner.context == *context);
+    let replica = configuration.replica_of(&writer.key);
+    let replica = replica.filter(|_| writer.context == *context);
     let replica = replica.ok_or(Finding::Unproven)?;
-    let knows_more = |peer: &&LogOwner| {
+    let knows_more = |peer: &&LogWriter| {
         let known = peer
             .peers
             .get(&replica)
             .filter(|_| peer.context == *context);
         known.is_some_and(|known| {
-            known.incarnation != owner.wal.incarnation || known.position > owner.wal.position
+            known.incarnation != writer.wal.incarnation || known.position > writer.wal.position
         })
     };
-    let peers = all.iter().flatten().flat_map(|log| &log.owner);
+    let peers = all.iter().flatten().flat_map(|log| &log.writer);
     let accusers = BTreeSet::from_iter(peers.filter(knows_more).map(|peer| peer.key));
     if !log.is_intact {
         Err(Finding::Damaged)
-    } else if !owner.is_accepted {
+    } else if !writer.is_accepted {
         Err(Finding::Unaccepted)
     } else if accusers.len() >= configuration.size().weak_quorum() {
         Err(Finding::OlderCopy)

@@ -9,7 +9,7 @@ mod union;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub use directory::{DataDirectory, Finding, LogOwner, LogSummary};
+pub use directory::{DataDirectory, Finding, LogSummary, LogWriter};
 pub use union::Doubts;
 
 use super::archive::Manifest;
@@ -98,7 +98,7 @@ fn follow_transitions(
         let Ok(next) = transition.verify(&known) else {
             return false;
         };
-        // Replicas keep only the last renewal, so `known` may be much older than the configuration that has ended.
+        // Replicas keep only the last checkpoint, so `known` may be much older than the configuration that has ended.
         let ended = known.at(transition.generation - 1, transition.ended);
         configurations.push(std::mem::replace(&mut known, Arc::new(next)));
         configurations.push(Arc::new(ended));

@@ -28,7 +28,7 @@ pub struct Doubts {
     pub disputed: u64,
     /// The entries that are left out because nothing shows that their creators had the right to write them.
     pub unauthorized: u64,
-    /// Whether the cluster may have gone on after a change or a renewal, with data that no usable directory has.
+    /// Whether the cluster may have gone on after a change or a checkpoint, with data that no usable directory has.
     pub may_lack_a_change: bool,
 }
 

@@ -135,7 +135,7 @@ impl Accounts {
 
     pub(in crate::replica) fn all_of(&self, key: PublicKey) -> impl Iterator<Item = &Account> {
         let from = self.accounts.range((key, None)..);
-        from.map_while(move |((owner, _), account)| (*owner == key).then_some(account))
+        from.map_while(move |((holder, _), account)| (*holder == key).then_some(account))
     }
 
     pub(in crate::replica) fn is_copy(&self, content: &ContentHash) -> bool {

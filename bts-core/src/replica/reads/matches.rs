@@ -52,8 +52,8 @@ impl Readers {
         if read.mode.is_take() {
             self.reserve_found(ctx, &from, read.mode, &named);
         }
-        let is_in_line = read.mode == ReadMode::In && read.space.holds_keys();
-        if is_in_line {
+        let is_queued = read.mode == ReadMode::In && read.space.holds_keys();
+        if is_queued {
             named.retain(|(preference, _)| *preference == Preference::Free);
             let sought = (&read.space, &read.template, true);
             if let Some(id) = undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn()) {
@@ -77,8 +77,8 @@ impl Readers {
         let mode = read.mode;
         if mode.waits() {
             let credit = match mode {
-                // A waiter that ignores its offer leaves the line, until its client asks again.
-                _ if is_in_line => 1,
+                // A waiter that ignores its offer leaves the wait queue, until its client asks again.
+                _ if is_queued => 1,
                 ReadMode::Reserve => limit_of(&read) as u32,
                 _ => NOTIFICATIONS_PER_WAITER_MAX,
             };
@@ -89,7 +89,7 @@ impl Readers {
                 mode,
                 full,
                 credit,
-                in_line_since: is_in_line.then_some(read.start),
+                queued_since: is_queued.then_some(read.start),
             };
             self.add_waiter(ctx, (from, request), waiter);
         }

@@ -152,7 +152,7 @@ impl Readers {
         self.notifications.has_backlog()
     }
 
-    /// Registers a waiter, or renews it.
+    /// Registers a waiter, also for a reissued read.
     fn add_waiter(&mut self, ctx: &mut Context, key: WaiterKey, waiter: Waiter) {
         if self.sessions.contains_key(&key.0) {
             self.cancel(ctx, key);

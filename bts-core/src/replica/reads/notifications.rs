@@ -94,7 +94,7 @@ impl Readers {
         self.notifications.was_full = !self.notifications.pending.is_empty();
     }
 
-    /// Sends the pending offers to an `in` that ends or is renewed, if other waiters of its session may use them. Its credit
+    /// Sends the pending offers to an `in` that ends or is reissued, if other waiters of its session may use them. Its credit
     /// limits their number.
     pub(super) fn flush_offers(&mut self, ctx: &mut Context, waiter: WaiterKey) {
         let is_in = |it: &Waiter| it.kind == WaiterKind::In;
@@ -124,7 +124,7 @@ impl Readers {
         let full = waiter.full;
         let mode = waiter.mode;
         if !ctx.state().holds(id, hash) {
-            // A waiter that hears nothing would never renew its credit.
+            // A waiter that hears nothing would never reissue its read for more credit.
             if waiter.credit == 0 {
                 ctx.reply(to.0, to.1, ReplyBody::NewEvents);
             }

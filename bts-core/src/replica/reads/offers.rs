@@ -2,7 +2,7 @@
 //! compete for the version, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
 //! 16 others at a time. Client keys that ignored an offer come last, and get the penalty of.
 //!
-//! The waiters for a key form a *line* instead: the one that has waited longest gets the offer.
+//! The waiters for a key form a *wait queue* instead: the one that has waited longest gets the offer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -192,7 +192,7 @@ impl Readers {
     }
 
     /// Ranks the next waiter of a client key, which has had `made` offers of this version. Responsive client keys come first, then
-    /// those with fewer offers, then those with the lower `start`. In a line, only the time of arrival counts.
+    /// those with fewer offers, then those with the lower `start`. In a wait queue, only the time of arrival counts.
     fn rank(
         &self,
         id: &VersionId,
@@ -208,8 +208,8 @@ impl Readers {
         }
     }
 
-    /// Returns whether clients may be waiting in line for the next version of this entry.
-    fn has_line(&self, id: &VersionId) -> bool {
+    /// Returns whether clients may be in the wait queue for the next version of this entry.
+    fn has_wait_queue(&self, id: &VersionId) -> bool {
         id.is_key() && self.has_takers(id)
     }
 
@@ -242,7 +242,7 @@ impl Readers {
         if let Some(since) = offered_at.or_else(|| self.reserved_since(id, by)) {
             self.answer_time.note(ctx.now.since(since));
         }
-        if self.has_line(id) {
+        if self.has_wait_queue(id) {
             ctx.mark_urgent(id);
         }
     }
@@ -281,7 +281,7 @@ impl Readers {
     }
 }
 
-/// Returns the turn at which the offers of a version to the waiters of a client key begin. A line begins at its head.
+/// Returns the turn at which the offers of a version to the waiters of a client key begin. A wait queue begins at its head.
 fn start_of_turns(id: &VersionId, encoded_id: &[u8], key: &PublicKey) -> u64 {
     if id.is_key() {
         return 0;

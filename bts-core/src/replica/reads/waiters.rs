@@ -25,7 +25,7 @@ const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
 /// Names a waiter: its client, and the request that registered it.
 pub(super) type WaiterKey = (ClientId, RequestId);
 
-/// The position of a waiter in the round-robin order of its client key, or in the line for a key.
+/// The position of a waiter in the round-robin order of its client key, or in the wait queue of a key.
 pub(super) type Turn = (u64, WaiterKey);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +53,8 @@ pub(super) struct Waiter {
     pub(super) full: bool,
     /// Number of versions that the replica may still send to it.
     pub(super) credit: u32,
-    /// If it waits in the line for a key: when it began to wait, according to its client.
-    pub(super) in_line_since: Option<u64>,
+    /// If it is in the wait queue of a key: when it began to wait, according to its client.
+    pub(super) queued_since: Option<u64>,
 }
 
 /// The waiters of one kind in one space, by client key.
@@ -74,7 +74,7 @@ impl Waiter {
     }
 
     fn turn(&self, key: WaiterKey) -> Turn {
-        let position = self.in_line_since.unwrap_or_else(|| {
+        let position = self.queued_since.unwrap_or_else(|| {
             let hasher = Hasher::new(Domain::WaiterOrder).part(&key.0.key.0);
             let hasher = hasher.number(key.0.session.0).number(key.1.0);
             hasher.finish().head()
@@ -149,7 +149,7 @@ impl Waiters {
         })
     }
 
-    /// Registers a waiter, or renews it.
+    /// Registers a waiter, also for a reissued read.
     pub(super) fn insert(&mut self, key: WaiterKey, waiter: Waiter) {
         self.remove(&key);
         let of_space = self.of_space.entry(waiter.space.clone()).or_default();

@@ -44,7 +44,7 @@ impl Readers {
                 mode: ReadMode::Rd,
                 full: false,
                 credit: 1,
-                in_line_since: None,
+                queued_since: None,
             };
             self.add_waiter(ctx, (from, request), waiter);
         }

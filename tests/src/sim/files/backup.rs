@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bts_core::configuration::Configuration;
 use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest};
 use bts_core::ids::{Lsn, ReplicaId, VersionId};
-use bts_core::keeper::Input;
 use bts_core::reconfiguration::{SavedState, Selection, restore};
+use bts_core::replicator::Input;
 use bts_core::time::Span;
 use bts_test_signing::archives::MemoryFiles;
 
@@ -121,7 +121,7 @@ async fn begin(stage: &Stage) -> (Asker, Arc<Configuration>, MemoryFiles) {
     let backup = world.changes.backup.take().expect("it is saved");
     let genesis = world.merge_backup(&backup, &mut rng);
     let genesis = genesis.expect("the snapshots of all replicas suffice");
-    let saved = Arc::new(backup.next.renewed(Some(genesis)));
+    let saved = Arc::new(backup.next.after_checkpoint(Some(genesis)));
     (asker, saved, backup.files)
 }
 
@@ -144,7 +144,7 @@ async fn pin(stage: &Stage) -> Asker {
 fn release(stage: &Stage, (connection, _): Asker) {
     let mut world = stage.world();
     for id in world.members(&world.configuration) {
-        world.tell_keeper(id, Input::Closed(connection));
+        world.tell_replicator(id, Input::Closed(connection));
     }
 }
 
@@ -191,7 +191,7 @@ impl Saved {
         let archive = MemoryFiles::default();
         let genesis = restore(&self.configuration, now, &omitted, &self.archive, &archive);
         let genesis = genesis.expect("a complete backup");
-        let first = Arc::new(setup.configuration().renewed(Some(genesis)));
+        let first = Arc::new(setup.configuration().after_checkpoint(Some(genesis)));
         let mut world = World::starting_in(first, setup);
         let members = plan.size.0;
         (members..members + plan.spares).for_each(|number| world.add_spare(number));
@@ -206,7 +206,7 @@ impl Saved {
             world.add_restored_replica(id, &archive);
         }
         // Only one replica, which is correct, gets the files from the operator.
-        world.add_keepers(plan.files, [(ReplicaId(members - 1), disk.clone())].into());
+        world.add_replicators(plan.files, [(ReplicaId(members - 1), disk.clone())].into());
         ledger.kept = self.kept;
         ledger.kept.retain(|_, kept| disk.holds(&kept.name));
         ledger.kept.values_mut().for_each(|kept| kept.since_us = 0);

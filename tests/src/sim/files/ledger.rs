@@ -61,20 +61,28 @@ impl Ledger {
     }
 
     pub(super) fn check(&self, world: &World, is_calm: bool) -> Result<(), String> {
-        let hosts = &world.keepers().hosts;
+        let hosts = &world.replicators().hosts;
         let honest = hosts.values().filter(|host| host.liar.is_none());
         for Kept { name, .. } in self.needed() {
             if !honest.clone().any(|host| host.disk.holds(name)) {
                 return Err(format!("the acknowledged file {name} is lost"));
             }
         }
-        if let Some(name) = world.keepers().fetched.difference(&self.certified).next() {
+        if let Some(name) = world
+            .replicators()
+            .fetched
+            .difference(&self.certified)
+            .next()
+        {
             return Err(format!("a replica fetches {name}, which is not stored"));
         }
         for id in world.honest_members() {
             if world.is_ready(id) {
                 self.check_ready(world, id)?;
-            } else if is_calm && !self.is_ending && hosts[&id].keeper.summary().lacking.files > 0 {
+            } else if is_calm
+                && !self.is_ending
+                && hosts[&id].replicator.summary().lacking.files > 0
+            {
                 return Err(format!("{id} is not ready, only because clients write"));
             }
         }
@@ -82,7 +90,7 @@ impl Ledger {
     }
 
     fn check_ready(&self, world: &World, id: ReplicaId) -> Result<(), String> {
-        let host = &world.keepers().hosts[&id];
+        let host = &world.replicators().hosts[&id];
         let (_, started_us) = host.started.expect("a replica that serves");
         let overdue_us = world.now_us().saturating_sub(RECENT_US);
         let has_stalled = host.receives_until_us + SPREAD_US < overdue_us;
@@ -105,12 +113,12 @@ impl World {
     /// Returns the replicas of the newest configuration that do not lie about files.
     pub(super) fn honest_members(&self) -> Vec<ReplicaId> {
         let mut members = self.members(&self.configuration);
-        members.retain(|id| self.keepers().hosts[id].liar.is_none());
+        members.retain(|id| self.replicators().hosts[id].liar.is_none());
         members
     }
 
     pub(super) fn disk_of(&self, id: ReplicaId) -> &FileDisk {
-        &self.keepers().hosts[&id].disk
+        &self.replicators().hosts[&id].disk
     }
 
     /// Returns whether an anchor at a replica names each file on its disk.
@@ -139,7 +147,12 @@ impl World {
     pub(super) fn is_ready(&self, id: ReplicaId) -> bool {
         let quorum = self.configuration.size().quorum();
         self.takes_part(id)
-            && self.keepers().hosts[&id].keeper.summary().lacking.files == 0
+            && self.replicators().hosts[&id]
+                .replicator
+                .summary()
+                .lacking
+                .files
+                == 0
             && self.replicas[&id].machine.summary().is_caught_up(quorum)
     }
 }

@@ -75,7 +75,7 @@ fn new_world(plan: &Plan) -> World {
     let members = plan.size.0;
     (0..members).for_each(|number| world.add_replica(number));
     (members..members + plan.spares).for_each(|number| world.add_spare(number));
-    world.add_keepers(plan.files, BTreeMap::new());
+    world.add_replicators(plan.files, BTreeMap::new());
     world
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn follow_plan(stage: &Stage) -> Option<Saved> {
             Procedure::Repair => repair(stage, &mut rng).await,
             Procedure::Replace => replace(stage, &mut rng).await,
             Procedure::Upgrade => upgrade(stage).await,
-            Procedure::Renew => renew(stage).await,
+            Procedure::Checkpoint => make_checkpoint(stage).await,
             Procedure::Damage => damage(stage, &mut rng).await,
             Procedure::LoseFile => {
                 let lost = lose_file(stage, &mut rng).await;
@@ -102,7 +102,7 @@ async fn replace(stage: &Stage, rng: &mut Rng) {
     new.truncate(old.len().saturating_sub(removed));
     new.extend(spares);
     new.sort();
-    let is_liar = |id: &&ReplicaId| stage.world().keepers().hosts[id].liar.is_some();
+    let is_liar = |id: &&ReplicaId| stage.world().replicators().hosts[id].liar.is_some();
     if new == old || new.iter().filter(is_liar).count() > (new.len() - 1) / 3 {
         return;
     }
@@ -128,11 +128,11 @@ async fn upgrade(stage: &Stage) {
     stage.mark("replicas upgraded");
 }
 
-async fn renew(stage: &Stage) {
+async fn make_checkpoint(stage: &Stage) {
     let ending = stage.configuration();
-    stage.world().renew();
+    stage.world().make_checkpoint();
     let has_ended = |world: &World| world.configuration.genesis() != ending.genesis();
-    stage.until("the renewal ends", has_ended).await;
+    stage.until("the checkpoint ends", has_ended).await;
 }
 
 async fn damage(stage: &Stage, rng: &mut Rng) {

@@ -2,7 +2,7 @@
 
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::ids::SpaceName;
-use bts_core::keeper::Limits;
+use bts_core::replicator::Limits;
 
 use crate::adversary::file_liar::FileLiar;
 use crate::kit::constants::{shared, trusted};
@@ -46,7 +46,7 @@ pub(super) enum Procedure {
     Replace,
     /// Restarts one replica after another.
     Upgrade,
-    Renew,
+    Checkpoint,
     /// Damages or removes a file at one replica.
     Damage,
     /// Destroys all copies of a file, and makes a backup without it. Drops the file, unless a restore follows.
@@ -151,11 +151,14 @@ fn draw_files(rng: &mut Rng) -> FileSetup {
 }
 
 fn draw_procedures(rng: &mut Rng) -> Vec<Procedure> {
-    use Procedure::{Backup, Damage, LoseFile, Renew, Repair, Replace, Restore, Upgrade, Wait};
+    use Procedure::{
+        Backup, Checkpoint, Damage, LoseFile, Repair, Replace, Restore, Upgrade, Wait,
+    };
     let mut procedures = vec![Wait(rng.between(1, 2))];
     for _ in 0..rng.between(1, 4) {
         let all = [
-            Repair, Repair, Replace, Replace, Upgrade, Renew, Damage, LoseFile, Backup, Restore,
+            Repair, Repair, Replace, Replace, Upgrade, Checkpoint, Damage, LoseFile, Backup,
+            Restore,
         ];
         let procedure = rng.one_of(all);
         let is_repeated = matches!(procedure, Repair | Replace) && rng.chance(400);

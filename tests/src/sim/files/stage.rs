@@ -10,7 +10,7 @@ use bts_core::client::{Op, Outcome};
 use bts_core::configuration::Configuration;
 use bts_core::file::{FileReply, FileRequest};
 use bts_core::ids::{PublicKey, ReplicaId, Session};
-use bts_core::keeper::Connection;
+use bts_core::replicator::Connection;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
@@ -35,7 +35,7 @@ pub(super) struct Stage {
     detail: Detail,
 }
 
-/// A connection for files to each replica, and the key of its owner.
+/// A connection for files to each replica, and the key of its client.
 pub(super) type Asker = (Connection, PublicKey);
 
 impl Stage {

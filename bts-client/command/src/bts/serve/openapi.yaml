@@ -401,7 +401,7 @@ components:
               backoff: { $ref: '#/components/schemas/Backoff' }
               time_limit: { $ref: '#/components/schemas/TimeLimit' }
               keep_results: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds for which the result stays. The default is 24 hours.' }
-              workers: { $ref: '#/components/schemas/Owners' }
+              attesters: { $ref: '#/components/schemas/Attesters' }
               agree: { $ref: '#/components/schemas/Agree' }
               deadline: { $ref: '#/components/schemas/Deadline' }
               timeout: { $ref: '#/components/schemas/Timeout' }
@@ -418,7 +418,7 @@ components:
               attempts: { $ref: '#/components/schemas/Attempts' }
               backoff: { $ref: '#/components/schemas/Backoff' }
               time_limit: { $ref: '#/components/schemas/TimeLimit' }
-              workers: { $ref: '#/components/schemas/Owners' }
+              attesters: { $ref: '#/components/schemas/Attesters' }
               agree: { $ref: '#/components/schemas/Agree' }
               deadline: { $ref: '#/components/schemas/Deadline' }
               timeout: { $ref: '#/components/schemas/Timeout' }
@@ -859,14 +859,14 @@ components:
         report: { type: string }
         after: { type: array, items: { type: string }, description: 'The dependencies of a blocked task that are not known to be done, unless it has dozens.' }
         verdict: { anyOf: [{ $ref: '#/components/schemas/Verdict' }, { type: 'null' }] }
-    Owners:
+    Attesters:
       description: Makes a checked task, which each of these clients runs. Each is a name or a public key.
       type: [array, 'null']
       minItems: 1
       maxItems: 32
       items: { type: string }
     Agree:
-      description: How many of the `workers` must deliver equal results. The default and the minimum is a majority.
+      description: How many of the `attesters` must deliver equal results. The default and the minimum is a majority.
       type: [integer, 'null']
       minimum: 1
       maximum: 32
@@ -893,7 +893,7 @@ components:
               key: { type: string }
               name: { type: string }
               stance: { enum: [agreed, differed, answered, failed, silent] }
-              state: { anyOf: [{ $ref: '#/components/schemas/State' }, { type: 'null' }], description: 'The state of the run of a silent owner.' }
+              state: { anyOf: [{ $ref: '#/components/schemas/State' }, { type: 'null' }], description: 'The state of the run of a silent attester.' }
               sha256: { type: [string, 'null'] }
               error: { type: [string, 'null'] }
     Attempts:

@@ -53,7 +53,7 @@ struct Push {
     backoff: Option<SecondsOrZero>,
     time_limit: Option<Seconds>,
     keep_results: Option<SecondsOrZero>,
-    workers: Option<Vec<String>>,
+    attesters: Option<Vec<String>>,
     agree: Option<usize>,
     deadline: Option<Seconds>,
     timeout: Option<Seconds>,
@@ -66,7 +66,7 @@ struct Map {
     attempts: Option<NonZeroU32>,
     backoff: Option<SecondsOrZero>,
     time_limit: Option<Seconds>,
-    workers: Option<Vec<String>>,
+    attesters: Option<Vec<String>>,
     agree: Option<usize>,
     deadline: Option<Seconds>,
     timeout: Option<Seconds>,
@@ -163,7 +163,7 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
         time_limit: push.time_limit.map(|it| it.0),
     };
     let queue = limits.queue(&space, &names.1, push.keep_results.map(|it| it.0));
-    let mut queue = server.checked(queue, push.workers, push.agree, push.deadline)?;
+    let mut queue = server.checked(queue, push.attesters, push.agree, push.deadline)?;
     if let Some(clients) = &push.trust {
         queue = queue.trusting(server.keys_of(clients)?);
     }
@@ -188,7 +188,7 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
         time_limit: map.time_limit.map(|it| it.0),
     };
     let queue = limits.queue(&space, &names.1, None);
-    let queue = server.checked(queue, map.workers, map.agree, map.deadline)?;
+    let queue = server.checked(queue, map.attesters, map.agree, map.deadline)?;
     let inputs = map.tasks.iter().map(|it| field_of(it));
     let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
     let all = async {
@@ -295,14 +295,14 @@ impl Server {
     fn checked(
         &self,
         queue: Queue,
-        workers: Option<Vec<String>>,
+        attesters: Option<Vec<String>>,
         agree: Option<usize>,
         deadline: Option<Seconds>,
     ) -> Result<Queue, Problem> {
-        if workers.is_none() && agree.is_none() && deadline.is_none() {
+        if attesters.is_none() && agree.is_none() && deadline.is_none() {
             return Ok(queue);
         }
-        let check = Check::by(self.keys_of(&workers.unwrap_or_default())?);
+        let check = Check::by(self.keys_of(&attesters.unwrap_or_default())?);
         Ok(queue.checked(check.agree(agree).deadline(deadline.map(|it| it.0)))?)
     }
 

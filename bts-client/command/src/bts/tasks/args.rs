@@ -72,15 +72,15 @@ pub(crate) enum Command {
     /// A task has all bytes of its line, except for the line feed. A program that reads the task from its standard input gets the
     /// line feed too. Empty lines are skipped.
     ///
-    /// With --workers, the task is checked: each of these owners runs it, and it succeeds when enough of them deliver equal bytes.
-    /// Example: echo hello.tar.gz | bts tasks push builds --id hello --workers paris,oslo,lima,kyoto --agree 3
+    /// With --attesters, the task is checked: each of these attesters runs it, and it succeeds when enough of them deliver equal bytes.
+    /// Example: echo hello.tar.gz | bts tasks push builds --id hello --attesters paris,oslo,lima,kyoto --agree 3
     Push(PushOptions),
     /// Wait until tasks have finished, and print their outputs
     ///
     /// The exit code is 1 if a task has failed, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
     /// queue. With --json, each line is {"id", "result"} or {"id", "error", "reason"}.
     ///
-    /// For a checked task, stderr and "verdict" name the owners that agree, differ, have failed or are silent. A disputed task
+    /// For a checked task, stderr and "verdict" name the attesters that agree, differ, have failed or are silent. A disputed task
     /// counts as failed. Only the client that has pushed a checked task can wait for it.
     Wait(WaitOptions),
     /// Run a program for a task on this machine, as a worker would, to find out why it fails
@@ -93,7 +93,7 @@ pub(crate) enum Command {
     /// Print the standard error of a task's program, also while it runs
     ///
     /// The first 32 KiB and the last 96 KiB of the latest attempt stay as long as the task does. A line in brackets marks each cut.
-    /// A checked task has a log for each owner, which only its submitter can read. `bts tasks ls QUEUE` shows the ids of running tasks.
+    /// A checked task has a log for each attester, which only its submitter can read. `bts tasks ls QUEUE` shows the ids of running tasks.
     /// With --json, each line is {"worker", "attempt", "omitted", "text"}.
     Logs {
         queue: String,
@@ -126,8 +126,8 @@ pub(crate) enum Command {
     Show {
         queue: String,
         id: String,
-        /// Print the output of this owner of a checked task instead, for example to compare it with others
-        #[arg(long, value_name = "OWNER")]
+        /// Print the output of this attester of a checked task instead, for example to compare it with others
+        #[arg(long, value_name = "ATTESTER")]
         output_of: Option<String>,
     },
     /// Cancel tasks, and stop their programs
@@ -203,7 +203,7 @@ pub(crate) struct WaitOptions {
     /// client, whose files only --results or --return save
     #[arg(long, value_name = "NAME", conflicts_with_all = ["ids", "receipt"])]
     pub(super) job: Option<String>,
-    /// Save the owners' signatures of a checked task in this file, for `bts verify`. Implies --checked
+    /// Save the attesters' signatures of a checked task in this file, for `bts verify`. Implies --checked
     #[arg(long, value_name = "FILE")]
     pub(super) receipt: Option<PathBuf>,
     /// Refuse ordinary tasks, which any client can push with any id and result
@@ -242,7 +242,7 @@ pub(crate) struct WorkOptions {
     /// Run the tasks with files of all clients. Each of them can then often run code of its own here
     #[arg(long, conflicts_with = "from")]
     pub(super) files_from_anybody: bool,
-    /// Exit when all tasks of the queue have finished, except for the runs of other owners
+    /// Exit when all tasks of the queue have finished, except for the runs of other attesters
     #[arg(long)]
     pub(super) until_empty: bool,
     /// Exit when this worker has run no task for this time and none is waiting, even if other workers are still busy
@@ -333,13 +333,13 @@ pub(crate) struct Saving {
 #[derive(Debug, Args)]
 pub(super) struct Checking {
     /// Let each of these clients run each task, and compare their results. Each is a name, a public key or a certificate file
-    #[arg(long, value_name = "OWNERS", value_delimiter = ',')]
-    pub(super) workers: Vec<String>,
-    /// How many of the --workers must deliver equal bytes [default and minimum: a majority]
-    #[arg(long, value_name = "NUMBER", requires = "workers")]
+    #[arg(long, value_name = "ATTESTERS", value_delimiter = ',')]
+    pub(super) attesters: Vec<String>,
+    /// How many of the --attesters must deliver equal bytes [default and minimum: a majority]
+    #[arg(long, value_name = "NUMBER", requires = "attesters")]
     agree: Option<usize>,
     /// Time after which a task without agreement is disputed [default: 604800, a week]
-    #[arg(long, value_name = "SECONDS", requires = "workers", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", requires = "attesters", value_parser = seconds)]
     deadline: Option<Duration>,
 }
 
@@ -441,16 +441,16 @@ pub(super) fn files_of(sent: &[String], returned: &[String]) -> Files {
 }
 
 impl Checking {
-    /// Returns the queue with checked tasks, if the user has named owners.
+    /// Returns the queue with checked tasks, if the user has named attesters.
     pub(super) fn apply(
         &self,
         client: &Client,
         queue: Tasks<Field, Field>,
     ) -> Result<Tasks<Field, Field>, Failure> {
-        if self.workers.is_empty() {
+        if self.attesters.is_empty() {
             return Ok(queue);
         }
-        let check = Check::by(authors::resolve_all(client, &self.workers)?);
+        let check = Check::by(authors::resolve_all(client, &self.attesters)?);
         Ok(queue.checked(check.agree(self.agree).deadline(self.deadline))?)
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn remarks(
     if plan.done + plan.unfinished == 0 {
         return remarks;
     }
-    let Some(program) = program.filter(|_| options.checking.workers.is_empty()) else {
+    let Some(program) = program.filter(|_| options.checking.attesters.is_empty()) else {
         remarks.push("this job cannot notice that the program of its workers has changed; --force runs all inputs again".into());
         return remarks;
     };

@@ -46,7 +46,7 @@ struct Printer {
     first_failed: Option<String>,
     /// Names the command that removes older results, if these wait for their replacement.
     how_to_discard: Option<String>,
-    /// For each owner, the number of results that were agreed before it had answered.
+    /// For each attester, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     explainer: Explainer,
     has_warned_of_command: bool,
@@ -94,7 +94,7 @@ pub(super) async fn run(
             is_serving = false;
             Err(error.into())
         }
-        never = note_absent_owners(client, space, options, |it| above(&bar, || output.message(it))) => match never {},
+        never = note_absent_attesters(client, space, options, |it| above(&bar, || output.message(it))) => match never {},
         () = pipe::closed() => Ok(()),
         () = signals.next() => Err(interrupted()),
     };
@@ -223,18 +223,18 @@ fn interruption(options: &MapOptions) -> Failure {
     Failure::new(Exit::Interrupted, message)
 }
 
-/// Says which owners have no worker, after giving them a moment to start one.
-async fn note_absent_owners(
+/// Says which attesters have no worker, after giving them a moment to start one.
+async fn note_absent_attesters(
     client: &Client,
     space: &Space,
     options: &MapOptions,
     say: impl Fn(&str),
 ) -> Infallible {
     tokio::time::sleep(ESTIMATE_AFTER).await;
-    if !options.checking.workers.is_empty()
+    if !options.checking.attesters.is_empty()
         && let Ok(workers) = space.workers().await
     {
-        let keys = authors::resolve_all(client, &options.checking.workers).unwrap_or_default();
+        let keys = authors::resolve_all(client, &options.checking.attesters).unwrap_or_default();
         let has_worker = |key: &_| {
             workers
                 .iter()
@@ -243,7 +243,7 @@ async fn note_absent_owners(
         for key in keys.into_iter().filter(|it| !has_worker(it)) {
             let absent = authors::short_name(client, key);
             say(&format!(
-                "{absent} has no worker for this queue: each owner must run `bts tasks work` with its own --config"
+                "{absent} has no worker for this queue: each attester must run `bts tasks work` with its own --config"
             ));
         }
     }
@@ -287,8 +287,8 @@ impl Printer {
     /// Returns the last messages of the command.
     fn summary(&self, queue: &str, results: Option<&Path>) -> Vec<String> {
         let all = counted(self.reading.count().0, "input");
-        let describe = |(owner, count)| {
-            format!("{owner} had not answered for {count} of {all} when the others agreed")
+        let describe = |(attester, count)| {
+            format!("{attester} had not answered for {count} of {all} when the others agreed")
         };
         let mut lines = Vec::from_iter(self.silent.iter().map(describe));
         if let Some(id) = &self.first_failed {
@@ -372,8 +372,8 @@ impl Printer {
         let silent = verdict
             .filter(|_| result.is_ok())
             .map(|it| it.names(Stance::Silent));
-        for owner in silent.unwrap_or_default() {
-            *self.silent.entry(owner.into()).or_default() += 1;
+        for attester in silent.unwrap_or_default() {
+            *self.silent.entry(attester.into()).or_default() += 1;
         }
         let dissents = |it: &Vote| matches!(it.stance, Stance::Differed | Stance::Failed);
         if let Some(verdict) = verdict.filter(|it| result.is_ok() && it.votes.iter().any(dissents))

@@ -72,10 +72,10 @@ pub(crate) async fn run(
         Command::Show {
             queue,
             id,
-            output_of: Some(owner),
+            output_of: Some(attester),
         } => {
-            let (task, owner) = (named(queue).task(id), authors::resolve(client, owner)?);
-            let result = Ok(task.output_of(owner).await?);
+            let (task, attester) = (named(queue).task(id), authors::resolve(client, attester)?);
+            let result = Ok(task.output_of(attester).await?);
             output.write(&results::printed(
                 output,
                 ("id", &id.as_str().into()),

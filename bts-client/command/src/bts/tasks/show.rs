@@ -137,7 +137,7 @@ fn checked_rows(
             .map(|it| format!("sha256 {}…", &it[..16]));
         let state = vote.state.map(|it| match it {
             TaskState::Running => "running".to_owned(),
-            TaskState::Waiting => "waits for a worker of this owner".into(),
+            TaskState::Waiting => "waits for a worker of this attester".into(),
             _ => "starts later".into(),
         });
         let details = Vec::from_iter([hash, state, vote.error.clone()].into_iter().flatten());

@@ -7,11 +7,11 @@ use crate::site::{Outcome, Site};
 #[test]
 fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
     let site = Site::with_processes(1, "", "");
-    let push = "echo 91 | alice tasks push q --id a --workers ann,bob,eve";
+    let push = "echo 91 | alice tasks push q --id a --attesters ann,bob,eve";
     site.expect(
         &format!("{push} --agree 1"),
         2,
-        "a majority of the 3 owners must agree",
+        "a majority of the 3 attesters must agree",
     );
     site.expect(&format!("{push},nobody"), 2, "no client named \"nobody\"");
     site.expect(push, 0, "a\n");
@@ -48,21 +48,22 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
     site.expect("eve tasks wait q a", 4, "only its submitter alice");
 
     site.expect(
-        r#"grep -E '^"?(ann|bob|eve)"? =' cluster.toml > owners.toml"#,
+        r#"grep -E '^"?(ann|bob|eve)"? =' cluster.toml > attesters.toml"#,
         0,
         "",
     );
-    let verify = |rest: &str| format!("bts verify --workers owners.toml --output a.txt {rest}");
+    let verify =
+        |rest: &str| format!("bts verify --attesters attesters.toml --output a.txt {rest}");
     site.expect(
         &verify("a.json --task 91"),
         0,
-        "2 of 3 owners vouch for this output: ann, bob",
+        "2 of 3 attesters vouch for this output: ann, bob",
     );
     site.expect(&verify("a.json --task 92"), 1, "for another task");
     site.expect(
         &verify("a.json --task 91 --agree 3"),
         1,
-        "only 2 of the owners",
+        "only 2 of the attesters",
     );
     site.expect(&verify("a.json --task 91 --agree 1"), 2, "a majority");
     site.expect(
@@ -85,7 +86,7 @@ fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
         "only checked tasks count",
     );
     site.expect(
-        "echo 6 | alice tasks push q --id c --workers eve --deadline 0.1",
+        "echo 6 | alice tasks push q --id c --attesters eve --deadline 0.1",
         0,
         "",
     );
@@ -100,11 +101,11 @@ fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
         "state failed: disputed",
     );
     site.expect(
-        "seq 3 | alice tasks map own --workers alice -- factor",
+        "seq 3 | alice tasks map own --attesters alice -- factor",
         0,
         "1:\n2: 2\n3: 3\n",
     );
-    let absent = "alice tasks map own --workers alice,eve --deadline 1 -- factor";
+    let absent = "alice tasks map own --attesters alice,eve --deadline 1 -- factor";
     site.expect(
         &format!("seq 1 | {absent}"),
         1,
@@ -125,14 +126,14 @@ async fn verify_tells_a_number_from_its_text() -> Outcome {
         .run(async |it, _| 2 * it)
         .await?;
     site.expect("alice tasks wait q a --receipt a.json > a.txt", 0, "");
-    site.expect(r#"grep -E '^"?alice"? =' cluster.toml > owners"#, 0, "");
+    site.expect(r#"grep -E '^"?alice"? =' cluster.toml > attesters"#, 0, "");
     for (types, code, text) in [
         ("--output-type int", 1, "give --task-type int"),
         ("--task-type int", 1, "another output"),
         ("--task-type bool", 2, "does not fit"),
         ("--task-type int --output-type int", 0, "verified"),
     ] {
-        let verify = "bts verify a.json --workers owners --task 7 --output a.txt";
+        let verify = "bts verify a.json --attesters attesters --task 7 --output a.txt";
         site.expect(&format!("{verify} {types}"), code, text);
     }
     Ok(())

@@ -14,7 +14,7 @@ use crate::tuple::Field;
 pub(crate) enum Lifetime {
     /// They end with this process. The submitter pushes them as fast as the workers need them, puts short inputs into batches, and
     /// removes each task once it has its result.
-    Owned {
+    Ephemeral {
         first_input: InputId,
         /// What the client key may store in tuples.
         quota_bytes: u64,
@@ -114,8 +114,8 @@ pub(crate) enum Event {
     /// The two answers to [`Effect::Withdraw`].
     Withdrawn(TaskNumber),
     Begun(TaskNumber),
-    /// All tasks have ended with their owner, and no effect gets an answer.
-    OwnerLost,
+    /// All tasks have ended with their heartbeat, and no effect gets an answer.
+    HeartbeatLost,
 }
 
 #[derive(Debug, PartialEq)]

@@ -162,7 +162,7 @@ impl Submitter {
             }
             Event::Withdrawn(number) => self.on_withdrawn(number),
             Event::Begun(number) => self.on_begun(number),
-            Event::OwnerLost => self.on_owner_lost(),
+            Event::HeartbeatLost => self.on_heartbeat_lost(),
         }
     }
 
@@ -264,7 +264,7 @@ impl Submitter {
         }
     }
 
-    fn on_owner_lost(&mut self) {
+    fn on_heartbeat_lost(&mut self) {
         self.load = Load::default();
         self.uncollected.clear();
         let sent = std::mem::take(&mut self.sent).into_values();
@@ -296,7 +296,7 @@ impl Submitter {
 
     /// A slow task of a job does not keep the later ones from being collected, as long as the memory holds their results.
     fn reason_to_collect(&self, position: u64) -> Option<&'static str> {
-        if let Lifetime::Owned { .. } = self.lifetime {
+        if let Lifetime::Ephemeral { .. } = self.lifetime {
             return Some("it is in the queue");
         }
         if !self.has_submitted {

@@ -20,7 +20,7 @@ impl Submitter {
         self.load.batches -= usize::from(std::mem::take(&mut sent.is_batch));
         let queued = sent.queued.take().expect("its push has ended");
         let lasting_id = match self.lifetime {
-            Lifetime::Owned { .. } => {
+            Lifetime::Ephemeral { .. } => {
                 self.remove(number, queued, Removal::Always, "it has ended");
                 None
             }

@@ -13,7 +13,7 @@ use crate::tasks::submit::parts::Part;
 
 /// The time that a batch should take: several round trips between distant sites.
 const BATCH_MS: u64 = 300;
-/// Least and greatest number of owned tasks in the queue, and the number for each slot of a worker.
+/// Least and greatest number of ephemeral tasks in the queue, and the number for each slot of a worker.
 const WINDOW_MIN: usize = 32;
 const WINDOW_MAX: usize = 4096;
 const TASKS_PER_SLOT: usize = 4;
@@ -23,7 +23,7 @@ const BATCHES_MIN: usize = 4;
 const SHRINK_DIVISOR: usize = 8;
 /// Tasks that are tried again may wait for a long time, so they have a window of their own.
 const RETRIES_MAX: usize = 1024;
-/// Owned tasks may use this part of a quota.
+/// Ephemeral tasks may use this part of a quota.
 const QUOTA_DIVISOR: u64 = 4;
 const TASK_BYTES: u64 = 4096;
 /// What a part adds to a task besides its bytes and its index.
@@ -36,9 +36,9 @@ impl Submitter {
     pub(super) fn push(&mut self) -> Result<(), &'static str> {
         while !self.singles.is_empty() || !self.unsent.is_empty() {
             match self.lifetime {
-                Lifetime::Owned {
+                Lifetime::Ephemeral {
                     quota_bytes, runs, ..
-                } => self.push_owned(quota_bytes, runs)?,
+                } => self.push_ephemeral(quota_bytes, runs)?,
                 // A task that has failed has the id of its repetition.
                 Lifetime::Job if self.load.removing > 0 => return Err("older tasks must go first"),
                 Lifetime::Job if self.load.pushing >= AT_ONCE => {
@@ -93,13 +93,13 @@ impl Submitter {
             None => Form::Value,
         };
         task.terms.recipe = input.recipe.clone();
-        if let Lifetime::Owned { first_input, .. } = self.lifetime {
+        if let Lifetime::Ephemeral { first_input, .. } = self.lifetime {
             task.terms.first_input = Some(first_input.plus(*position));
         }
         task
     }
 
-    fn push_owned(&mut self, quota_bytes: u64, runs: usize) -> Result<(), &'static str> {
+    fn push_ephemeral(&mut self, quota_bytes: u64, runs: usize) -> Result<(), &'static str> {
         if self.load.bytes >= (quota_bytes / QUOTA_DIVISOR / (1 + runs as u64)).max(1) {
             return Err("its tasks use their part of its quota");
         }

@@ -19,8 +19,8 @@ fn new(lifetime: Lifetime) -> Submitter {
 }
 
 /// Returns a map that has this many inputs, which are their positions.
-fn owned(inputs: u64, quota_bytes: u64) -> Submitter {
-    let mut submitter = new(Lifetime::Owned {
+fn ephemeral(inputs: u64, quota_bytes: u64) -> Submitter {
+    let mut submitter = new(Lifetime::Ephemeral {
         first_input: InputId(7, 0),
         quota_bytes,
         runs: 0,
@@ -80,13 +80,13 @@ fn settle(submitter: &mut Submitter) -> Vec<(TaskNumber, Task)> {
 
 /// Returns the first position and the number of inputs of each task.
 fn spans(tasks: &[(TaskNumber, Task)]) -> Vec<(u64, u32)> {
-    let first = |task: &Task| task.terms.first_input.expect("it is owned").1;
+    let first = |task: &Task| task.terms.first_input.expect("it is ephemeral").1;
     Vec::from_iter(tasks.iter().map(|(_, task)| (first(task), task.inputs())))
 }
 
 /// Returns a map with one batch of ten inputs in the queue.
 fn with_batch() -> (Submitter, TaskNumber, Task) {
-    let mut submitter = owned(10, u64::MAX);
+    let mut submitter = ephemeral(10, u64::MAX);
     submitter.batch_size = 10;
     let (number, task) = settle(&mut submitter).remove(0);
     assert_eq!(task.inputs(), 10);
@@ -95,18 +95,18 @@ fn with_batch() -> (Submitter, TaskNumber, Task) {
 
 #[test]
 fn submitter_pushes_as_many_tasks_as_the_slots_and_its_quota_allow() {
-    let mut submitter = owned(1000, u64::MAX);
+    let mut submitter = ephemeral(1000, u64::MAX);
     assert_eq!(settle(&mut submitter).len(), 32);
     submitter.handle(0, Event::Slots(10));
     assert_eq!(settle(&mut submitter).len(), 8);
     let reason = submitter.plan().waits_because;
     assert_eq!(reason, Some("the queue has enough tasks for all slots"));
-    assert_eq!(settle(&mut owned(1000, 4 * 3 * 4096)).len(), 3);
+    assert_eq!(settle(&mut ephemeral(1000, 4 * 3 * 4096)).len(), 3);
 }
 
 #[test]
 fn submitter_passes_outputs_in_order_and_ends_after_its_removals() {
-    let mut submitter = owned(2, u64::MAX);
+    let mut submitter = ephemeral(2, u64::MAX);
     let tasks = settle(&mut submitter);
     submitter.handle(0, Event::Collected(tasks[1].0, ended(Ok("b".into()))));
     assert!(submitter.next_output().is_none());
@@ -125,7 +125,7 @@ fn submitter_passes_outputs_in_order_and_ends_after_its_removals() {
 #[test]
 fn submitter_enlarges_batches_only_while_inputs_are_short() {
     for (took_ms, size) in [(1, 4), (100, 3), (5000, 1)] {
-        let mut submitter = owned(1000, u64::MAX);
+        let mut submitter = ephemeral(1000, u64::MAX);
         let (number, mut task) = settle(&mut submitter).remove(0);
         task.history.ended = Some(took_ms);
         submitter.handle(0, Event::Collected(number, Report::Done(Box::new(task))));
@@ -135,12 +135,12 @@ fn submitter_enlarges_batches_only_while_inputs_are_short() {
 
 #[test]
 fn submitter_pushes_few_batches_ahead_and_no_tiny_ones_at_the_end() {
-    let mut submitter = owned(1000, u64::MAX);
+    let mut submitter = ephemeral(1000, u64::MAX);
     submitter.batch_size = 10;
     submitter.handle(0, Event::Slots(2));
     assert_eq!(settle(&mut submitter).len(), 8);
 
-    let mut submitter = owned(100, u64::MAX);
+    let mut submitter = ephemeral(100, u64::MAX);
     submitter.batch_size = 200;
     submitter.handle(0, Event::Slots(2));
     assert_eq!(
@@ -186,12 +186,12 @@ fn submitter_takes_back_the_inputs_behind_a_cut_once() {
 }
 
 #[test]
-fn submitter_pushes_only_unfinished_inputs_for_a_new_owner() {
-    let mut submitter = owned(3, u64::MAX);
+fn submitter_pushes_only_unfinished_inputs_for_a_new_heartbeat() {
+    let mut submitter = ephemeral(3, u64::MAX);
     let tasks = settle(&mut submitter);
     submitter.handle(0, Event::Collected(tasks[1].0, ended(Ok(1.into()))));
     submitter.plan();
-    submitter.handle(0, Event::OwnerLost);
+    submitter.handle(0, Event::HeartbeatLost);
     assert_eq!(spans(&settle(&mut submitter)), [(0, 1), (2, 1)]);
 }
 
@@ -245,7 +245,7 @@ fn submitter_removes_a_success_only_after_its_replacement_has_succeeded() {
 
 /// Returns a map whose inputs have not ended.
 fn fed(inputs: impl IntoIterator<Item = Input>) -> Submitter {
-    let mut submitter = owned(0, u64::MAX);
+    let mut submitter = ephemeral(0, u64::MAX);
     submitter.has_all_inputs = false;
     submitter.order = Order::OfEnding;
     for input in inputs {
@@ -320,7 +320,7 @@ fn submitter_holds_and_sends_a_shared_part_once() {
         panic!("a new large part begins another task");
     };
     assert_eq!((batch.inputs.len(), batch.parts.len()), (9, 11));
-    submitter.handle(0, Event::OwnerLost);
+    submitter.handle(0, Event::HeartbeatLost);
     (0..10).for_each(|position| submitter.handle(0, Event::Unwanted(position)));
     assert_eq!(submitter.plan().withdrawn.len(), 10);
     assert_eq!(outputs(&mut submitter).len(), 10);
@@ -343,7 +343,7 @@ fn submitter_withdraws_a_waiting_batch_and_pushes_its_other_inputs_again() {
 
 #[test]
 fn submitter_withdraws_a_task_only_after_its_push() {
-    let mut submitter = owned(1, u64::MAX);
+    let mut submitter = ephemeral(1, u64::MAX);
     assert_eq!(told(&mut submitter), ["pushes a task"]);
     submitter.handle(0, Event::Unwanted(0));
     assert_eq!(effects(&mut submitter), []);

@@ -214,11 +214,11 @@ impl Held {
         Ok(Some(output))
     }
 
-    /// Leaves the task to other workers. The task of a trusting owner, who waits for it, fails if all workers have declined it.
+    /// Leaves the task to other workers. The task of a trusting submitter, who waits for it, fails if all workers have declined it.
     pub(super) async fn decline(&self, reason: String) -> Result<(), Error> {
         let task = &self.claimed.task;
         let is_awaited =
-            matches!(task.terms.parent, Some(Parent::Owner(_))) && task.terms.is_trusting;
+            matches!(task.terms.parent, Some(Parent::Heartbeat(_))) && task.terms.is_trusting;
         if !task.was_declined_by(&self.worker.name) {
             tracing::warn!(
                 task = self.execution.task_id,

@@ -55,13 +55,13 @@ async fn keep_publishing(
     entries: &mut Vec<Option<Published>>,
     mut end: watch::Receiver<()>,
 ) -> Result<(), Error> {
-    // Its owner removes such a task as soon as it has ended.
-    let is_owned = matches!(held.claimed.task.terms.parent, Some(Parent::Owner(_)));
+    // Its submitter removes such a task as soon as it has ended.
+    let is_ephemeral = matches!(held.claimed.task.terms.parent, Some(Parent::Heartbeat(_)));
     let mut length = 0;
     loop {
         let is_last = timeout(PUBLISH_EVERY, end.changed()).await.is_ok();
         let logged = held.execution.logged().length;
-        if logged > length && !(is_last && is_owned) {
+        if logged > length && !(is_last && is_ephemeral) {
             match Box::pin(publish_pages(held, entries)).await {
                 Ok(()) => length = logged,
                 Err(error) if is_interrupted(&error) => entries.clear(),

@@ -177,7 +177,7 @@ pub(super) async fn is_wanted(worker: &Context, claimed: &Stored) -> Result<bool
     let queue = worker.queue();
     match &claimed.task.terms.parent {
         None => Ok(true),
-        Some(Parent::Owner(entry)) => queue.has_owner(entry).await,
+        Some(Parent::Heartbeat(entry)) => queue.has_heartbeat(entry).await,
         Some(Parent::Task(..)) => {
             Ok(worker.setup.runs.is_wanted(queue, claimed).await? != Wanted::No)
         }
@@ -199,10 +199,10 @@ async fn check_origin(worker: &Context, claimed: &Stored) -> Result<(), Obstacle
         Wanted::No => return Err(Obstacle::Event(Event::Remove)),
         Wanted::NotHere(why) => return Err(Obstacle::Declined(why)),
     }
-    // Any client could have kept the task from ending with its owner.
-    if let Some(Parent::Owner(entry)) = &task.terms.parent
+    // Any client could have kept the task from ending with its heartbeat.
+    if let Some(Parent::Heartbeat(entry)) = &task.terms.parent
         && queue.trusted.is_some()
-        && !worker.has_seen_owner(entry).await?
+        && !worker.has_seen_heartbeat(entry).await?
     {
         return Err(Obstacle::Event(Event::Remove));
     }

@@ -1,4 +1,4 @@
-//! Owners, submitters and other clients that write whatever they like.
+//! Attesters, submitters and other clients that write whatever they like.
 
 use bts_client::Error;
 use bts_client::tasks::{Push, Stance, TaskState};
@@ -33,7 +33,7 @@ impl Party {
     async fn done_run_of(&self, id: &str) -> Tuple {
         let runs = self.runs_of(id).await;
         let own = runs.into_iter().find(|it| it.author == Some(self.key));
-        own.expect("this owner has answered").value
+        own.expect("this attester has answered").value
     }
 
     /// Changes the run that this client may take.
@@ -44,7 +44,7 @@ impl Party {
         swapped.expect("a run");
     }
 
-    /// Returns a handle whose swaps keep the access list of this owner's runs.
+    /// Returns a handle whose swaps keep the access list of this attester's runs.
     fn swapper(&self) -> Space {
         let take = Some(vec![self.key]);
         self.space.with_access(Access { read: None, take }).raw()
@@ -74,7 +74,7 @@ fn as_ordinary(run: Tuple) -> Tuple {
 }
 
 #[tokio::test]
-async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() -> Outcome {
+async fn colluding_attesters_and_a_lying_replica_cannot_forge_or_read_a_result() -> Outcome {
     use Stance::{Agreed, Differed};
     let [alice, paris, oslo, lima, kyoto, eve] = parties("colluding").await;
     let task = alice
@@ -125,7 +125,7 @@ async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() ->
 }
 
 #[tokio::test]
-async fn owner_who_answers_twice_counts_once_with_its_first_answer() -> Outcome {
+async fn attester_who_answers_twice_counts_once_with_its_first_answer() -> Outcome {
     use Stance::{Agreed, Answered, Differed, Silent};
     let [alice, paris, oslo, _, kyoto, _] = parties("twice").await;
     let task = alice.submit("a", &[&paris, &oslo, &kyoto]).await?;
@@ -145,7 +145,7 @@ async fn owner_who_answers_twice_counts_once_with_its_first_answer() -> Outcome 
 }
 
 #[tokio::test]
-async fn answer_of_another_task_or_owner_is_invalid() -> Outcome {
+async fn answer_of_another_task_or_attester_is_invalid() -> Outcome {
     use Stance::{Answered, Failed, Silent};
     let [alice, paris, oslo, lima, kyoto, eve] = parties("replayed-answer").await;
     alice.submit("old", &[&kyoto]).await?;
@@ -170,11 +170,11 @@ async fn answer_of_another_task_or_owner_is_invalid() -> Outcome {
 }
 
 #[tokio::test]
-async fn result_is_read_from_another_owner_if_one_withholds_it() -> Outcome {
+async fn result_is_read_from_another_attester_if_one_withholds_it() -> Outcome {
     let [alice, paris, oslo, ..] = parties("withheld").await;
     let task = alice.submit("a", &[&paris, &oslo]).await?;
-    for owner in [&paris, &oslo] {
-        owner.answer(text("good")).await;
+    for attester in [&paris, &oslo] {
+        attester.answer(text("good")).await;
     }
     paris
         .swap_run("a", |it| with(it, vec![(OUTPUT, text("evil"))]))
@@ -210,9 +210,9 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
     Ok(())
 }
 
-/// The entry of an owner's run has the submitter as its creator, and the owner can pass it to the workers of another owner.
+/// The entry of an attester's run has the submitter as its creator, and the attester can pass it to the workers of another attester.
 #[tokio::test]
-async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
+async fn attester_cannot_let_another_one_execute_its_run() -> Outcome {
     let [alice, paris, _, _, kyoto, _] = parties("passed-on").await;
     alice.submit("a", &[&paris, &kyoto]).await?;
     kyoto.runs_of("a").await;
@@ -248,7 +248,7 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
     stopper.stop();
     assert_eq!(working.await??.finished, 1);
 
-    // A worker that serves everybody survives a task whose list of owners is garbage.
+    // A worker that serves everybody survives a task whose list of attesters is garbage.
     let garbled = |task| with(task, vec![(ROSTER, vec![0xff_u8; 99].into())]);
     eve.space
         .swap(and(checked_tasks(), ID, own.id()), garbled)
@@ -304,12 +304,12 @@ async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
 #[tokio::test]
 async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -> Outcome {
     let [alice, paris, oslo, ..] = parties("unsigned-run").await;
-    for (id, owner, queue) in [
+    for (id, attester, queue) in [
         ("a", &paris, paris.queue.clone().trusting([alice.key])),
         ("b", &oslo, oslo.queue.clone()),
     ] {
-        alice.submit(id, &[owner]).await?;
-        owner.swap_run(id, with_evil_input).await;
+        alice.submit(id, &[attester]).await?;
+        attester.swap_run(id, with_evil_input).await;
         let worker = queue.worker().until_empty();
         assert_eq!(worker.run(async |input, _| input).await?.finished, 0);
     }
@@ -324,8 +324,8 @@ async fn client_does_not_submit_a_checked_task_by_writing_its_tuple() -> Outcome
     let foreign = eve.space.take(&checked).await?;
     alice.submit("a", &[&alice]).await?.cancel().await?;
     let own = alice.space.take(&checked).await?;
-    let with_other_owners = with(own.clone(), vec![(ROSTER, foreign.0[ROSTER].clone())]);
-    for forged in [&foreign, &with_other_owners, &own] {
+    let with_other_attesters = with(own.clone(), vec![(ROSTER, foreign.0[ROSTER].clone())]);
+    for forged in [&foreign, &with_other_attesters, &own] {
         alice.space.out(forged).await?;
         assert_eq!(alice.queue.retry_failed().await?, 0);
         assert!(alice.queue.task("a").retry().await.is_err());

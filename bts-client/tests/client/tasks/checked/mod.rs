@@ -1,4 +1,4 @@
-//! Checked tasks, on a cluster with a lying replica. `alice` submits, and `eve` is no owner.
+//! Checked tasks, on a cluster with a lying replica. `alice` submits, and `eve` is no attester.
 
 mod attacks;
 mod receipts;
@@ -44,13 +44,13 @@ async fn parties(space: &str) -> [Party; 6] {
 }
 
 impl Party {
-    fn checked_by(&self, owners: &[&Party]) -> Queue {
-        self.with(Check::by(owners.iter().map(|it| it.key)))
+    fn checked_by(&self, attesters: &[&Party]) -> Queue {
+        self.with(Check::by(attesters.iter().map(|it| it.key)))
     }
 
     /// Pushes a checked task with the input `input`.
-    async fn submit(&self, id: &str, owners: &[&Party]) -> Result<Handle<Field>, Error> {
-        let queue = self.checked_by(owners);
+    async fn submit(&self, id: &str, attesters: &[&Party]) -> Result<Handle<Field>, Error> {
+        let queue = self.checked_by(attesters);
         queue.push_with(text("input"), Push::default().id(id)).await
     }
 
@@ -58,7 +58,7 @@ impl Party {
         self.queue.clone().checked(check).expect("a valid check")
     }
 
-    /// Answers all runs that this owner has, and returns the number of its results.
+    /// Answers all runs that this attester has, and returns the number of its results.
     async fn answer<O: TaskOutput<Field> + Clone + Send + Sync + 'static>(&self, output: O) -> u64 {
         let worker = self.queue.worker().slots(1).until_empty();
         let worked = worker.run(move |_, _| std::future::ready(output.clone()));
@@ -96,8 +96,8 @@ async fn majority_wins_and_late_answers_are_recorded() -> Outcome {
         ),
         (0, 0)
     );
-    for owner in [&paris, &oslo] {
-        assert_eq!(owner.answer(text("good")).await, 1);
+    for attester in [&paris, &oslo] {
+        assert_eq!(attester.answer(text("good")).await, 1);
     }
     assert_eq!(stances(&task).await, [Answered, Answered, Silent, Silent]);
     lima.answer(text("good")).await;
@@ -127,8 +127,8 @@ async fn majority_wins_and_late_answers_are_recorded() -> Outcome {
     Ok(())
 }
 
-async fn check_sees_only_who_has_answered(owner: &Party) -> Outcome {
-    let foreign = owner.queue.task("a");
+async fn check_sees_only_who_has_answered(attester: &Party) -> Outcome {
+    let foreign = attester.queue.task("a");
     let seen = verdict(&foreign).await;
     assert!(
         seen.receipt.is_none()
@@ -141,7 +141,7 @@ async fn check_sees_only_who_has_answered(owner: &Party) -> Outcome {
         foreign.wait().await,
         Err(Error::NotSubmitter { .. })
     ));
-    assert!(owner.queue.results().try_next().await?.is_none());
+    assert!(attester.queue.results().try_next().await?.is_none());
     assert!(matches!(
         foreign.remove().await,
         Err(Error::NotSubmitter { .. })
@@ -179,8 +179,8 @@ async fn task_is_disputed_once_agreement_is_impossible_and_can_be_retried() -> O
         ),
         (0, 1)
     );
-    for owner in [&oslo, &lima, &kyoto] {
-        assert_eq!(owner.answer(Field::from(8)).await, 1);
+    for attester in [&oslo, &lima, &kyoto] {
+        assert_eq!(attester.answer(Field::from(8)).await, 1);
     }
     assert_eq!(task.wait().await?, Field::from(8));
     Ok(())
@@ -197,8 +197,8 @@ async fn task_stays_disputed_after_its_deadline_and_a_cancelled_one_does_not_run
         .push(text("input"))
         .await?;
     assert!(cancelled.cancel().await?);
-    for owner in [&paris, &oslo] {
-        assert_eq!(owner.answer(text("late")).await, 1);
+    for attester in [&paris, &oslo] {
+        assert_eq!(attester.answer(text("late")).await, 1);
     }
     let late = verdict(&task).await;
     assert!(late.is_disputed && late.receipt.is_none());
@@ -210,7 +210,7 @@ async fn task_stays_disputed_after_its_deadline_and_a_cancelled_one_does_not_run
 }
 
 #[tokio::test]
-async fn check_needs_a_majority_of_different_owners() -> Outcome {
+async fn check_needs_a_majority_of_different_attesters() -> Outcome {
     let [alice, paris, oslo, lima, kyoto, _] = parties("invalid").await;
     let four = || Check::by([paris.key, oslo.key, lima.key, kyoto.key]);
     let many = Check::by((0..33).map(|it| PublicKey([it; 32])));
@@ -237,15 +237,15 @@ async fn check_needs_a_majority_of_different_owners() -> Outcome {
 #[tokio::test]
 async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
     let [alice, paris, _, _, kyoto, _] = parties("mapped").await;
-    let owners = [alice.key, paris.key, kyoto.key];
-    for (owner, error) in [(&alice, 0), (&paris, 0), (&kyoto, 1)] {
-        let worker = owner.space.tasks::<u64, u64>("q").worker();
+    let attesters = [alice.key, paris.key, kyoto.key];
+    for (attester, error) in [(&alice, 0), (&paris, 0), (&kyoto, 1)] {
+        let worker = attester.space.tasks::<u64, u64>("q").worker();
         tokio::spawn(worker.run(move |it, _| async move { it * it + error }));
     }
     let queue = alice
         .space
         .tasks::<u64, u64>("q")
-        .checked(Check::by(owners))?;
+        .checked(Check::by(attesters))?;
     let mut map = queue.map(0..50).await?;
     for input in 0..50_u64 {
         let square = map.next_outcome().await?.ok_or("a result")??;
@@ -254,7 +254,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
             .verdict()
             .and_then(|it| it.receipt.as_ref())
             .ok_or("a receipt")?;
-        receipt.verify(&owners, None, &input, &square)?;
+        receipt.verify(&attesters, None, &input, &square)?;
     }
     map.close().await;
     until(async || total(&queue).await == 0).await;
@@ -276,8 +276,8 @@ async fn output_of_many_mb_and_a_large_input_are_checked() -> Outcome {
         .checked_by(&[&paris, &oslo])
         .push(Field::from(input.clone()))
         .await?;
-    for owner in [&paris, &oslo] {
-        owner.answer(Field::from(output.clone())).await;
+    for attester in [&paris, &oslo] {
+        attester.answer(Field::from(output.clone())).await;
     }
     let ended = task.ended().await?;
     let receipt = ended.verdict.and_then(|it| it.receipt).ok_or("a receipt")?;
@@ -322,15 +322,15 @@ async fn cancelling_a_task_stops_its_running_runs() -> Outcome {
 }
 
 #[tokio::test]
-async fn owners_agree_on_equal_hash_maps() -> Outcome {
+async fn attesters_agree_on_equal_hash_maps() -> Outcome {
     let [alice, paris, oslo, ..] = parties("hash-maps").await;
     let squares = |end: u32| HashMap::<_, _>::from_iter((0..end).map(|it| (it, it * it)));
     let task = alice
         .checked_by(&[&paris, &oslo])
         .push(Field::from(99))
         .await?;
-    for owner in [&paris, &oslo] {
-        let queue = owner.space.tasks::<u32, HashMap<u32, u32>>("q");
+    for attester in [&paris, &oslo] {
+        let queue = attester.space.tasks::<u32, HashMap<u32, u32>>("q");
         let worker = queue.worker().until_empty();
         worker
             .run(move |end, _| std::future::ready(squares(end)))

@@ -15,39 +15,39 @@ use super::{Outcome, parties, text, verdict};
 #[tokio::test]
 async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outcome {
     let [alice, paris, oslo, lima, kyoto, _] = parties("receipts").await;
-    let (owners, queue) = (
+    let (attesters, queue) = (
         [paris.key, oslo.key, lima.key],
         alice.checked_by(&[&paris, &oslo, &lima]),
     );
     let task = queue.push_with(text("in"), Push::default().id("a")).await?;
     let other = queue.push(text("in")).await?;
-    for owner in [&paris, &oslo] {
-        owner.answer(text("out")).await;
+    for attester in [&paris, &oslo] {
+        attester.answer(text("out")).await;
     }
     let receipt = verdict(&task).await.receipt.ok_or("a receipt")?;
-    let verified = receipt.verify(&owners, None, "in", "out")?;
+    let verified = receipt.verify(&attesters, None, "in", "out")?;
     assert_eq!(
         (&verified.signers[..], verified.id.as_str()),
-        (&owners[..2], "a")
+        (&attesters[..2], "a")
     );
     assert_eq!(verified.submitter, bts_link::hex(&alice.key.0));
-    let refusal = |owners: &[_], agree, task: &str, output: &str| {
-        receipt.verify(owners, agree, task, output).err()
+    let refusal = |attesters: &[_], agree, task: &str, output: &str| {
+        receipt.verify(attesters, agree, task, output).err()
     };
     assert!(matches!(
-        refusal(&owners, None, "in", "out\n"),
+        refusal(&attesters, None, "in", "out\n"),
         Some(Mismatch { what: "output", .. })
     ));
     assert!(matches!(
-        refusal(&owners, None, "a", "out"),
+        refusal(&attesters, None, "a", "out"),
         Some(Mismatch { what: "task", .. })
     ));
     assert!(matches!(
-        refusal(&owners, Some(3), "in", "out"),
+        refusal(&attesters, Some(3), "in", "out"),
         Some(TooFew { .. })
     ));
     assert!(matches!(
-        refusal(&owners, Some(1), "in", "out"),
+        refusal(&attesters, Some(1), "in", "out"),
         Some(InvalidCheck(_))
     ));
     assert!(matches!(
@@ -56,21 +56,21 @@ async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outco
     ));
 
     assert!(matches!(
-        receipt.verify(&owners, None, b"in", "out"),
+        receipt.verify(&attesters, None, b"in", "out"),
         Err(OtherType { what: "task", .. })
     ));
     assert!(matches!(
-        receipt.verify(&owners, None, "in", b"out"),
+        receipt.verify(&attesters, None, "in", b"out"),
         Err(OtherType { what: "output", .. })
     ));
 
     let other = json!(verdict(&other).await.receipt);
-    check_changed_copies(&json!(receipt), &other, &owners)
+    check_changed_copies(&json!(receipt), &other, &attesters)
 }
 
 /// `other` is the receipt of another task with the same input and output.
-fn check_changed_copies(genuine: &Value, other: &Value, owners: &[PublicKey]) -> Outcome {
-    let check = |json: &[u8]| Receipt::from_json(json)?.verify(owners, None, "in", "out");
+fn check_changed_copies(genuine: &Value, other: &Value, attesters: &[PublicKey]) -> Outcome {
+    let check = |json: &[u8]| Receipt::from_json(json)?.verify(attesters, None, "in", "out");
     let changed = |change: &dyn Fn(&mut Value)| {
         let mut json = genuine.clone();
         change(&mut json);
@@ -116,7 +116,7 @@ fn check_changed_copies(genuine: &Value, other: &Value, owners: &[PublicKey]) ->
         payload,
     ];
     let signature = BASE64.decode(first["sig"].as_str().ok_or("text")?.as_bytes())?;
-    VerifyingKey::from_bytes(&owners[0].0)?
+    VerifyingKey::from_bytes(&attesters[0].0)?
         .verify_strict(&signed.concat(), &Signature::from_slice(&signature)?)?;
     Ok(())
 }

@@ -42,7 +42,7 @@ pub(super) struct ShapeIndex<T: Positioned> {
     /// since the build began are in the index already.
     missing: Option<Bound<HashPosition>>,
     /// The client key to whose share of the group the index counts.
-    pub(super) owner: PublicKey,
+    pub(super) holder: PublicKey,
     /// Whether it evicted another index.
     has_evicted: bool,
     last_use: Time,
@@ -229,14 +229,14 @@ impl<T: Positioned> Group<T> {
         if self.is_scanned(chunk) {
             return Build::Complete { has_evicted: false };
         }
-        let owner = self.next_owner(shape, client);
+        let holder = self.next_holder(shape, client);
         if !self.shapes.contains_key(shape) {
             self.begin(shape, client);
         }
         let Some(index) = self.shapes.get_mut(shape) else {
             return Build::Incomplete;
         };
-        (index.owner, index.last_use) = (owner, now);
+        (index.holder, index.last_use) = (holder, now);
         // Only the step that completes an index reports the eviction.
         let has_evicted = index.has_evicted && !index.is_complete();
         index.extend(&self.all, shape, chunk);
@@ -247,18 +247,19 @@ impl<T: Positioned> Group<T> {
         }
     }
 
-    /// Returns the owner of an index after this client has used it. The index passes to a user with a smaller share. Otherwise a
+    /// Returns the holder of an index after this client has used it. The index passes to a user with a smaller share. Otherwise a
     /// client could build the indexes that others need, and then evict them as its own.
-    fn next_owner(&self, shape: &Shape, user: PublicKey) -> PublicKey {
-        let owner = self.shapes.get(shape).map(|index| index.owner);
-        let keeps = |owner: &_| *owner == user || self.share_of(owner) <= self.share_of(&user) + 1;
-        owner.filter(keeps).unwrap_or(user)
+    fn next_holder(&self, shape: &Shape, user: PublicKey) -> PublicKey {
+        let holder = self.shapes.get(shape).map(|index| index.holder);
+        let keeps =
+            |holder: &_| *holder == user || self.share_of(holder) <= self.share_of(&user) + 1;
+        holder.filter(keeps).unwrap_or(user)
     }
 
     /// Returns the number of indexes that a client key owns.
     fn share_of(&self, client: &PublicKey) -> usize {
         let indexes = self.shapes.values();
-        indexes.filter(|index| index.owner == *client).count()
+        indexes.filter(|index| index.holder == *client).count()
     }
 
     /// Adds an empty index. If the group is full, the client key with the largest share first loses its least recently used
@@ -268,7 +269,7 @@ impl<T: Positioned> Group<T> {
         if has_evicted {
             let complete = self.shapes.iter().filter(|(_, index)| index.is_complete());
             let evicted = complete.max_by_key(|(_, index)| {
-                let share = self.share_of(&index.owner) + usize::from(index.owner == client);
+                let share = self.share_of(&index.holder) + usize::from(index.holder == client);
                 (share, Reverse(index.last_use))
             });
             let Some(evicted) = evicted.map(|(shape, _)| shape.clone()) else {
@@ -300,12 +301,12 @@ impl<T: Positioned> Group<T> {
 }
 
 impl<T: Positioned> ShapeIndex<T> {
-    fn new(shape: &Shape, owner: PublicKey, has_evicted: bool) -> Self {
+    fn new(shape: &Shape, holder: PublicKey, has_evicted: bool) -> Self {
         Self {
             positions: BTreeSet::new(),
             counters: shape.by.as_ref().map(|_| Counters::default()),
             missing: Some(Unbounded),
-            owner,
+            holder,
             has_evicted,
             last_use: Time::ZERO,
         }

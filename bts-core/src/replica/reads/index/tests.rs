@@ -348,7 +348,7 @@ fn index_h3_clients_share_a_bounded_number_of_shapes() {
         group
             .shapes
             .values()
-            .filter(|it| it.owner == client)
+            .filter(|it| it.holder == client)
             .count()
     };
     assert_eq!([modest, greedy, late].map(share), [2, 7, 7]);

@@ -1,4 +1,4 @@
-//! The jobs that the keeper gives to its driver, and the disk on which the driver runs them.
+//! The jobs that the replicator gives to its driver, and the disk on which the driver runs them.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub struct Listed {
     pub bytes: u64,
 }
 
-/// An access to the disk. Jobs may run at the same time, because the keeper starts only one that changes each file.
+/// An access to the disk. Jobs may run at the same time, because the replicator starts only one that changes each file.
 #[derive(Clone, Debug)]
 pub struct Job(pub(super) Access);
 
@@ -66,7 +66,7 @@ pub(super) struct Reading {
     pub(super) began: Time,
 }
 
-/// The result of a [`Job`]. Only [`Job::run`] creates one, so the keeper believes only blocks that were verified.
+/// The result of a [`Job`]. Only [`Job::run`] creates one, so the replicator believes only blocks that were verified.
 #[derive(Clone, Debug)]
 pub struct Done(pub(super) Outcome);
 

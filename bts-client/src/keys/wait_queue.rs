@@ -1,5 +1,5 @@
-//! Waiting in line for keys. The replicas offer each new version of a key to the client that has waited longest. So
-//! clients neither compete nor starve, and a release wakes one waiter. Safety does not depend on the line.
+//! The wait queues of keys. The replicas offer each new version of a key to the client that has waited longest. So
+//! clients neither compete nor starve, and a release wakes one waiter. Safety does not depend on the wait queue.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ const READS_AT_ONCE: usize = 8;
 /// How often a waiting writer checks whether it may still write the key. Otherwise the replicas would never offer it a version.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The place of an operation in a line. It keeps the place if it has to try again.
+/// The place of an operation in a wait queue. It keeps the place if it has to try again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     since_us: u64,
@@ -34,7 +34,7 @@ impl Place {
 }
 
 impl KeyGroup {
-    /// Waits in line until one of the first `keys` keys has no value, and holds it.
+    /// Stays in the wait queue until one of the first `keys` keys has no value, and holds it.
     pub(super) async fn hold(&self, keys: u64, value: &Field) -> Result<Lease, Error> {
         let place = Place::last();
         loop {
@@ -45,7 +45,7 @@ impl KeyGroup {
         }
     }
 
-    /// Waits in line until one of the first `keys` keys has no value, and returns its version.
+    /// Stays in the wait queue until one of the first `keys` keys has no value, and returns its version.
     pub(super) async fn await_free(&self, keys: u64, place: Place) -> Result<KeyVersion, Error> {
         let template = self.tuple(None).into();
         let offered = self
@@ -78,7 +78,7 @@ impl KeyGroup {
         }
     }
 
-    /// Returns whether a writer should wait in line: it has lost to another client, and others have written between its own writes
+    /// Returns whether a writer should join the wait queue: it has lost to another client, and others have written between its own writes
     /// since.
     pub(super) fn is_contended(&self) -> bool {
         self.seen.is_contended.load(Relaxed)
@@ -98,18 +98,18 @@ impl KeyGroup {
         }
     }
 
-    /// Waits in line to replace the first key, and returns its version. If the client may not replace it, returns it at once.
+    /// Joins the wait queue to replace the first key, and returns its version. If the client may not replace it, returns it at once.
     pub(super) async fn await_turn(&self, place: Place) -> Result<KeyVersion, Error> {
         let limit = self.entries.timeout.duration();
-        let line = self.with_timeout(limit.map_or(Timeout::Never, Timeout::Total));
-        let offered = line
+        let wait_queue = self.with_timeout(limit.map_or(Timeout::Never, Timeout::Total));
+        let offered = wait_queue
             .entries
             .turn((self.id(0), 1), self.template(), place.since_us);
         let current = tokio::select! {
             biased;
             offered = offered => offered,
-            unwritten = line.find_unwritten(1) => unwritten,
-            protected = line.await_protected() => protected,
+            unwritten = wait_queue.find_unwritten(1) => unwritten,
+            protected = wait_queue.await_protected() => protected,
         };
         let current = current.map_err(|error| self.after_competing(error))?;
         let is_alone = current.id.version() == self.seen.written.load(Relaxed);

@@ -1,6 +1,6 @@
-//! Fuzzes the file protocol: a [`Keeper`] gets any requests, blocks and anchors, and its jobs end in any order or fail.
+//! Fuzzes the file protocol: a [`Replicator`] gets any requests, blocks and anchors, and its jobs end in any order or fail.
 //!
-//! The keeper must answer each request once, sign only for files that it holds, and leave nothing behind.
+//! The replicator must answer each request once, sign only for files that it holds, and leave nothing behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use bts_core::file::{
 };
 use bts_core::hash::Digest;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, Seq, Session, VersionId};
-use bts_core::keeper::{Action, Connection, Input, Job, Keeper, Limits, Listing};
 use bts_core::replica::{EntryAnchors, Timeliness};
+use bts_core::replicator::{Action, Connection, Input, Job, Limits, Listing, Replicator};
 use bts_core::time::{Span, Time};
 
 use crate::kit::constants::shared;
@@ -27,7 +27,7 @@ const CONNECTIONS: u64 = 6;
 const ENTRIES: u64 = 4;
 
 struct Harness {
-    keeper: Keeper,
+    replicator: Replicator,
     disk: FileDisk,
     configuration: Arc<Configuration>,
     now: Time,
@@ -40,8 +40,8 @@ struct Harness {
     open: BTreeMap<Connection, Option<Digest>>,
 }
 
-/// Drives a keeper as the bytes say.
-pub fn keeper(bytes: &[u8]) {
+/// Drives a replicator as the bytes say.
+pub fn replicator(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let mut harness = Harness::new();
     for _ in 0..STEPS_MAX {
@@ -93,7 +93,7 @@ impl Harness {
         files.push((longest, Vec::new()));
         let (key, limits) = (setup.replica_key(0), limits_of(1 << 20));
         let mut harness = Self {
-            keeper: Keeper::new(key, Arc::clone(&configuration), Listing::new(), limits),
+            replicator: Replicator::new(key, Arc::clone(&configuration), Listing::new(), limits),
             disk: FileDisk::default(),
             now: Time::ZERO,
             senders: [
@@ -229,8 +229,8 @@ impl Harness {
 
     fn handle(&mut self, input: Input) {
         let mut actions = Vec::new();
-        self.keeper.handle(self.now, input, &mut actions);
-        let deadline = self.keeper.deadline();
+        self.replicator.handle(self.now, input, &mut actions);
+        let deadline = self.replicator.deadline();
         assert!(
             deadline.is_none_or(|at| at > self.now),
             "it ticks without end"
@@ -272,7 +272,7 @@ impl Harness {
         }
         assert_eq!(self.open, BTreeMap::new(), "each request gets a reply");
         assert_eq!(self.disk.list(), Listing::new());
-        assert_eq!(self.keeper.summary(), FileSummary::default());
+        assert_eq!(self.replicator.summary(), FileSummary::default());
     }
 }
 

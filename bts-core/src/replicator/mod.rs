@@ -1,7 +1,7 @@
-//! The *keeper*: the state machine that decides which files a replica stores, fetches, pins and deletes, and what it reports about
+//! The file *replicator*: the state machine that decides which files a replica stores, fetches, pins and deletes, and what it reports about
 //! them. Its driver moves the bytes.
 //!
-//! The keeper lives as long as the process, and learns only the anchors from the [`Replica`]. No vote depends on a file.
+//! The replicator lives as long as the process, and learns only the anchors from the [`Replica`]. No vote depends on a file.
 //!
 //! | anchors of a file | the replica holds it | the replica lacks it |
 //! |---|---|---|
@@ -35,7 +35,7 @@ use index::{File, Index, JobState, Sign, Urgency};
 
 /// Decides what happens to the files of one replica.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct Replicator {
     key: SigningKey,
     /// The newest configuration that the process knows.
     latest: Arc<Configuration>,
@@ -57,7 +57,7 @@ pub struct Keeper {
 
 #[derive(Debug)]
 enum Phase {
-    /// The keeper has never known the anchors, so it changes nothing on the disk. The disk has these files.
+    /// The replicator has never known the anchors, so it changes nothing on the disk. The disk has these files.
     Waiting(Listing),
     /// The anchors are those of a replica in this configuration. A replica that was removed keeps them, and so its files.
     Started(Arc<Configuration>, Box<Signer>),
@@ -85,7 +85,7 @@ pub struct Limits {
     pub client_bytes: u64,
 }
 
-/// An event that the keeper handles.
+/// An event that the replicator handles.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The process has moved on to this configuration. For a backup, the driver passes this at the instant of the snapshot.
@@ -96,10 +96,10 @@ pub enum Input {
     Changed(EntryAnchors, Timeliness),
     /// All records up to this one are durable.
     Synced(Lsn),
-    /// A request from the holder of this public key. The keeper answers it with one [`Action::Reply`], perhaps later.
+    /// A request from the holder of this public key. The replicator answers it with one [`Action::Reply`], perhaps later.
     Request(Connection, PublicKey, FileRequest),
     Closed(Connection),
-    /// A fetch has brought the block with this index. The keeper replies [`FileReply::Has`] if it wants further ones.
+    /// A fetch has brought the block with this index. The replicator replies [`FileReply::Has`] if it wants further ones.
     Fetched(Connection, Digest, u64, Block),
     /// A fetch has ended. If no replica had the next block, this has the answers of all that could be reached.
     FetchEnded(Digest, Lacking),
@@ -108,7 +108,7 @@ pub enum Input {
     Audited(Time, Listing, Limits),
     /// The driver has found a wrong block in a whole file, in a read that began at this time.
     Damaged(Time, Digest),
-    /// [`Keeper::deadline`] is reached.
+    /// [`Replicator::deadline`] is reached.
     Tick,
 }
 
@@ -143,8 +143,8 @@ impl Input {
     }
 }
 
-impl Keeper {
-    /// Creates the keeper of a process whose disk has the files of this listing. The whole ones must be durable.
+impl Replicator {
+    /// Creates the replicator of a process whose disk has the files of this listing. The whole ones must be durable.
     pub fn new(
         key: SigningKey,
         configuration: Arc<Configuration>,
@@ -242,7 +242,7 @@ impl Keeper {
         }
     }
 
-    /// Replaces all anchors. The replica inherits the stored files that it lacks. After a renewal, nobody waits for them, so those that
+    /// Replaces all anchors. The replica inherits the stored files that it lacks. After a checkpoint, nobody waits for them, so those that
     /// were new stay so.
     fn on_started(
         &mut self,

@@ -1,4 +1,5 @@
-//! Drives the [`Keeper`] of each replica, as `bts-replica/src/files` does. Only a world that calls [`World::add_keepers`] has files.
+//! Drives the [`Replicator`] of each replica, as `bts-replica/src/files` does. Only a world that calls [`World::add_replicators`]
+//! has files.
 //!
 //! Checks that a correct replica signs for a file only if the file and its anchor are durable.
 
@@ -8,27 +9,27 @@ use std::sync::Arc;
 use bts_core::file::{FileRef, FileReply, FileRequest, Root};
 use bts_core::hash::Digest;
 use bts_core::ids::{PublicKey, ReplicaId, VersionId};
-use bts_core::keeper::{Action, Connection, Input, Job, Keeper, Limits};
 use bts_core::replica::Event;
+use bts_core::replicator::{Action, Connection, Input, Job, Limits, Replicator};
 use bts_core::time::Time;
 use bts_test_signing::signer;
 
 use super::backups::take_in;
 use super::change_check::entry_in;
 use super::file_disk::FileDisk;
-use super::file_hosts::{FileHost, FileSetup, Keepers, Waiting};
+use super::file_hosts::{FileHost, FileSetup, Replicators, Waiting};
 use super::world::World;
 use crate::adversary::file_liar::FileLiar;
 use crate::kit::rng::Rng;
 
 impl World {
-    /// Gives each replica a keeper. Those that lack a disk here get an empty one.
-    pub fn add_keepers(&mut self, setup: FileSetup, mut disks: BTreeMap<ReplicaId, FileDisk>) {
+    /// Gives each replica a replicator. Those that lack a disk here get an empty one.
+    pub fn add_replicators(&mut self, setup: FileSetup, mut disks: BTreeMap<ReplicaId, FileDisk>) {
         let mut hosts = BTreeMap::new();
         for id in self.replicas.keys() {
             let disk = disks.remove(id).unwrap_or_default();
             let host = FileHost {
-                keeper: self.new_keeper(*id, &disk, setup.limits),
+                replicator: self.new_replicator(*id, &disk, setup.limits),
                 disk,
                 liar: None,
                 started: None,
@@ -41,7 +42,7 @@ impl World {
             hosts.insert(*id, host);
         }
         let ids = Vec::from_iter(hosts.keys().copied());
-        self.keepers = Some(Keepers {
+        self.replicators = Some(Replicators {
             setup,
             hosts,
             configurations: [(self.first.number(), Arc::clone(&self.first))].into(),
@@ -50,7 +51,7 @@ impl World {
             connections: 0,
         });
         for id in ids {
-            self.start_keeper(id);
+            self.start_replicator(id);
             self.plan_audit(id);
         }
     }
@@ -62,9 +63,9 @@ impl World {
 
     /// Returns a connection for files that nobody has used.
     pub fn new_connection(&mut self) -> Connection {
-        let keepers = self.keepers_mut();
-        keepers.connections += 1;
-        Connection(keepers.connections)
+        let replicators = self.replicators_mut();
+        replicators.connections += 1;
+        Connection(replicators.connections)
     }
 
     /// Passes a request of the holder of a key to a replica at once.
@@ -78,7 +79,7 @@ impl World {
         if !self.replicas[&to].alive {
             return on_reply(self, None);
         }
-        if let Some(liar) = self.keepers().hosts[&to].liar {
+        if let Some(liar) = self.replicators().hosts[&to].liar {
             let latest = self.replicas[&to].host.reconfigurer.configuration();
             let signer = signer(latest, self.setup.replica_key(to.0));
             return on_reply(self, liar.reply(&signer, &request));
@@ -93,7 +94,7 @@ impl World {
             }
             on_reply(world, reply);
         };
-        self.ask_keeper(
+        self.ask_replicator(
             to,
             connection,
             Input::Request(connection, from, request),
@@ -101,8 +102,8 @@ impl World {
         );
     }
 
-    /// Passes an input that the keeper answers on this connection.
-    pub(super) fn ask_keeper(
+    /// Passes an input that the replicator answers on this connection.
+    pub(super) fn ask_replicator(
         &mut self,
         id: ReplicaId,
         connection: Connection,
@@ -111,17 +112,19 @@ impl World {
     ) {
         let waiting = &mut self.file_host(id).waiting;
         waiting.insert(connection, Waiting(Box::new(on_reply)));
-        self.tell_keeper(id, input);
+        self.tell_replicator(id, input);
     }
 
-    /// Passes an input to the keeper of a running process, and carries out its actions.
-    pub(super) fn tell_keeper(&mut self, id: ReplicaId, input: Input) {
-        if self.keepers.is_none() || !self.replicas[&id].alive {
+    /// Passes an input to the replicator of a running process, and carries out its actions.
+    pub(super) fn tell_replicator(&mut self, id: ReplicaId, input: Input) {
+        if self.replicators.is_none() || !self.replicas[&id].alive {
             return;
         }
         let now = Time::from_micros(self.now_us());
         let mut actions = Vec::new();
-        self.file_host(id).keeper.handle(now, input, &mut actions);
+        self.file_host(id)
+            .replicator
+            .handle(now, input, &mut actions);
         for action in actions {
             match action {
                 Action::Reply(connection, reply) => {
@@ -135,50 +138,50 @@ impl World {
                 Action::ReportDamage(name) => self.on_damage_reported(id, name),
             }
         }
-        self.arm_keeper(id);
+        self.arm_replicator(id);
     }
 
-    /// Passes all anchors to the keeper of a replica that begins to serve.
-    pub(super) fn start_keeper(&mut self, id: ReplicaId) {
+    /// Passes all anchors to the replicator of a replica that begins to serve.
+    pub(super) fn start_replicator(&mut self, id: ReplicaId) {
         let node = &self.replicas[&id];
         let running = node.host.serves.as_ref().zip(node.machine.replica());
-        if let Some((own, replica)) = running.filter(|_| self.keepers.is_some()) {
+        if let Some((own, replica)) = running.filter(|_| self.replicators.is_some()) {
             let started = Input::started(own, replica);
             let (number, now_us) = (own.number(), self.now_us());
             let since = &mut self.file_host(id).started;
             since.take_if(|(earlier, _)| *earlier != number);
             since.get_or_insert((number, now_us));
-            self.tell_keeper(id, started);
+            self.tell_replicator(id, started);
         }
     }
 
-    /// Passes the anchors that these events concern to the keeper.
+    /// Passes the anchors that these events concern to the replicator.
     pub(super) fn show_anchors(&mut self, id: ReplicaId, events: &[Event]) {
         for event in events {
             if let Event::AnchorChanged(entry, timeliness) = event
                 && let Some(replica) = self.running_replica(id)
             {
-                self.tell_keeper(id, Input::Changed(replica.anchors_in(entry), *timeliness));
+                self.tell_replicator(id, Input::Changed(replica.anchors_in(entry), *timeliness));
             }
         }
     }
 
-    /// Passes the configuration of the process to its keeper.
-    pub(super) fn reconfigure_keeper(&mut self, id: ReplicaId) {
+    /// Passes the configuration of the process to its replicator.
+    pub(super) fn reconfigure_replicator(&mut self, id: ReplicaId) {
         let next = Arc::clone(self.replicas[&id].host.reconfigurer.configuration());
-        if let Some(keepers) = &mut self.keepers {
-            let known = &mut keepers.configurations;
+        if let Some(replicators) = &mut self.replicators {
+            let known = &mut replicators.configurations;
             known.insert(next.number(), Arc::clone(&next));
-            self.tell_keeper(id, Input::Reconfigured(next));
+            self.tell_replicator(id, Input::Reconfigured(next));
         }
     }
 
     /// Ends the jobs, fetches and connections of a process that has crashed.
-    pub(super) fn crash_keeper(&mut self, id: ReplicaId) {
-        let Some(Keepers { hosts, rng, .. }) = &mut self.keepers else {
+    pub(super) fn crash_replicator(&mut self, id: ReplicaId) {
+        let Some(Replicators { hosts, rng, .. }) = &mut self.replicators else {
             return;
         };
-        let host = hosts.get_mut(&id).expect("each replica has a keeper");
+        let host = hosts.get_mut(&id).expect("each replica has a replicator");
         host.life += 1;
         host.tick_us = None;
         host.started = None;
@@ -188,38 +191,39 @@ impl World {
         }
     }
 
-    pub(super) fn restart_keeper(&mut self, id: ReplicaId) {
-        if let Some(keepers) = &self.keepers {
-            let keeper = self.new_keeper(id, &keepers.hosts[&id].disk, keepers.setup.limits);
-            self.file_host(id).keeper = keeper;
+    pub(super) fn restart_replicator(&mut self, id: ReplicaId) {
+        if let Some(replicators) = &self.replicators {
+            let replicator =
+                self.new_replicator(id, &replicators.hosts[&id].disk, replicators.setup.limits);
+            self.file_host(id).replicator = replicator;
             self.plan_audit(id);
         }
     }
 
     /// Returns whether a replica lacks files that it has inherited.
     pub(super) fn is_copying_files(&self, id: ReplicaId) -> bool {
-        let summary = |keepers: &Keepers<Self>| keepers.hosts[&id].keeper.summary();
-        let summary = self.keepers.as_ref().map(summary);
+        let summary = |replicators: &Replicators<Self>| replicators.hosts[&id].replicator.summary();
+        let summary = self.replicators.as_ref().map(summary);
         summary.is_some_and(|summary| summary.inherited.files > 0)
     }
 
-    pub(super) fn keepers(&self) -> &Keepers<Self> {
-        self.keepers.as_ref().expect("a world with files")
+    pub(super) fn replicators(&self) -> &Replicators<Self> {
+        self.replicators.as_ref().expect("a world with files")
     }
 
-    pub(super) fn keepers_mut(&mut self) -> &mut Keepers<Self> {
-        self.keepers.as_mut().expect("a world with files")
+    pub(super) fn replicators_mut(&mut self) -> &mut Replicators<Self> {
+        self.replicators.as_mut().expect("a world with files")
     }
 
     pub(super) fn file_host(&mut self, id: ReplicaId) -> &mut FileHost<Self> {
-        let hosts = &mut self.keepers_mut().hosts;
-        hosts.get_mut(&id).expect("each replica has a keeper")
+        let hosts = &mut self.replicators_mut().hosts;
+        hosts.get_mut(&id).expect("each replica has a replicator")
     }
 
     /// Returns a function that tells whether the present process of a replica still runs.
     pub(super) fn process_of(&self, id: ReplicaId) -> impl Fn(&Self) -> bool + Copy + use<> {
-        let life = self.keepers().hosts[&id].life;
-        move |world| world.keepers().hosts[&id].life == life
+        let life = self.replicators().hosts[&id].life;
+        move |world| world.replicators().hosts[&id].life == life
     }
 
     /// Plans a function call, unless the process of the replica crashes first.
@@ -237,46 +241,46 @@ impl World {
         });
     }
 
-    fn new_keeper(&self, id: ReplicaId, disk: &FileDisk, limits: Limits) -> Keeper {
+    fn new_replicator(&self, id: ReplicaId, disk: &FileDisk, limits: Limits) -> Replicator {
         let latest = Arc::clone(self.replicas[&id].host.reconfigurer.configuration());
-        Keeper::new(self.setup.replica_key(id.0), latest, disk.list(), limits)
+        Replicator::new(self.setup.replica_key(id.0), latest, disk.list(), limits)
     }
 
-    /// The job accesses the disk at some instant, and the keeper learns the result later.
+    /// The job accesses the disk at some instant, and the replicator learns the result later.
     fn run_job(&mut self, id: ReplicaId, job: Job) {
-        let Keepers { setup, rng, .. } = self.keepers_mut();
+        let Replicators { setup, rng, .. } = self.replicators_mut();
         let [before_us, after_us] = [(); 2].map(|()| 1 + rng.below(setup.job_us / 2));
         let fails = rng.chance(setup.failures_per_mille);
         self.after_in(id, before_us, move |world| {
-            let disk = &world.keepers().hosts[&id].disk;
+            let disk = &world.replicators().hosts[&id].disk;
             if fails && !world.is_healing() {
                 disk.fail_once();
             }
             let done = Input::Done(job.run(disk));
-            world.after_in(id, after_us, move |world| world.tell_keeper(id, done));
+            world.after_in(id, after_us, move |world| world.tell_replicator(id, done));
         });
     }
 
     fn plan_audit(&mut self, id: ReplicaId) {
-        let setup = self.keepers().setup;
+        let setup = self.replicators().setup;
         self.after_in(id, setup.audit_us, move |world| {
             let began = Time::from_micros(world.now_us());
-            let disk = &world.keepers().hosts[&id].disk;
+            let disk = &world.replicators().hosts[&id].disk;
             let (listing, damaged) = (disk.list(), disk.damaged());
             world.after_in(id, setup.job_us, move |world| {
-                world.tell_keeper(id, Input::Audited(began, listing, setup.limits));
+                world.tell_replicator(id, Input::Audited(began, listing, setup.limits));
                 for name in damaged {
-                    world.tell_keeper(id, Input::Damaged(began, name));
+                    world.tell_replicator(id, Input::Damaged(began, name));
                 }
                 world.plan_audit(id);
             });
         });
     }
 
-    fn arm_keeper(&mut self, id: ReplicaId) {
+    fn arm_replicator(&mut self, id: ReplicaId) {
         let now_us = self.now_us();
         let host = self.file_host(id);
-        let Some(deadline) = host.keeper.deadline() else {
+        let Some(deadline) = host.replicator.deadline() else {
             return;
         };
         let at_us = deadline.as_micros().max(now_us + 1);
@@ -287,7 +291,7 @@ impl World {
         self.after_in(id, at_us - now_us, move |world| {
             let planned = &mut world.file_host(id).tick_us;
             if planned.take_if(|planned_us| *planned_us == at_us).is_some() {
-                world.tell_keeper(id, Input::Tick);
+                world.tell_replicator(id, Input::Tick);
             }
         });
     }
@@ -299,7 +303,7 @@ impl World {
     }
 
     fn check_signature(&mut self, id: ReplicaId, anchor: &VersionId, root: Root) {
-        let host = &self.keepers().hosts[&id];
+        let host = &self.replicators().hosts[&id];
         let file = FileRef {
             space: anchor.space().clone(),
             author: *anchor.origin(),

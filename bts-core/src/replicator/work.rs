@@ -2,7 +2,7 @@
 
 use super::disk::{Access, Done, Held, Job, Listing, Outcome, Reading};
 use super::index::{File, JobState, OVERDUE_AFTER, Supplier, Urgency, Write};
-use super::{Action, Connection, Keeper, Phase};
+use super::{Action, Connection, Phase, Replicator};
 use crate::file::{Block, Chain, FileRefusal, FileReply, Lacking};
 use crate::hash::Digest;
 use crate::time::Time;
@@ -23,8 +23,8 @@ enum Step {
     GiveRoom,
 }
 
-impl Keeper {
-    /// Returns when the keeper needs an [`Input::Tick`](super::Input::Tick).
+impl Replicator {
+    /// Returns when the replicator needs an [`Input::Tick`](super::Input::Tick).
     pub fn deadline(&self) -> Option<Time> {
         let due = self.index.next_due().filter(|_| self.may_fetch());
         let timers = due.into_iter().chain(self.next_overdue());

@@ -341,7 +341,7 @@ impl Index {
     /// Returns the bytes that are charged to a client in all zones.
     pub(super) fn charged_to(&self, client: PublicKey) -> u64 {
         let accounts = self.accounts.range((client, None)..);
-        let own = accounts.take_while(|((owner, _), _)| *owner == client);
+        let own = accounts.take_while(|((holder, _), _)| *holder == client);
         own.map(|(_, bytes)| bytes).sum()
     }
 

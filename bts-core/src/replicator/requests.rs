@@ -2,7 +2,7 @@
 
 use super::disk::{Access, Job, Reading};
 use super::index::{File, Supplier, Write};
-use super::{Action, Connection, Keeper, Phase, Pin};
+use super::{Action, Connection, Phase, Pin, Replicator};
 use crate::file::{
     Block, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lack, REPORTED_LOST_MAX, Root,
     StorageSignature,
@@ -26,7 +26,7 @@ enum Answer {
     Later,
 }
 
-impl Keeper {
+impl Replicator {
     /// Returns whether the holder of this public key may send requests.
     pub fn admits(&self, key: &PublicKey) -> bool {
         self.role_of(key).is_some()

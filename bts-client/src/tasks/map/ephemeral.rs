@@ -30,7 +30,7 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
-    /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [owned](Self::owned), and each is removed once `map` has its result.
+    /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [ephemeral](Self::ephemeral), and each is removed once `map` has its result.
     ///
     /// The call fails if the cluster does not answer. Later outages only delay the results, and so does a sleep of this process
     /// of up to an hour. For longer ones, use a [job](Self::map_job).
@@ -70,7 +70,12 @@ impl<T: Serialize, R> Tasks<T, R> {
         let inputs = StreamExt::ready_chunks(inputs, CHUNK).boxed();
         let news = Arc::clone(&driver.news);
         let drive = |port| drive(driver, token, inputs, port);
-        Ok(Map::start(&self.queue, Scope::Owner(token), news, drive))
+        Ok(Map::start(
+            &self.queue,
+            Scope::Heartbeat(token),
+            news,
+            drive,
+        ))
     }
 
     /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome as soon as it has it.
@@ -115,7 +120,7 @@ impl<T: Serialize, R> Tasks<T, R> {
             driver.intake = Some(intake);
             drive(driver, token, stream::pending().boxed(), port).await
         };
-        let map = Map::start(&self.queue, Scope::Owner(token), news, drive);
+        let map = Map::start(&self.queue, Scope::Heartbeat(token), news, drive);
         Ok((feed, map))
     }
 }
@@ -129,13 +134,16 @@ async fn start(
     tasks.queue.check_files(&[]).await?;
     let workers = presence::template(Some(tasks.name()));
     let counted = tasks.queue.entries().count(workers, Vec::new()).await?;
-    let lifetime = Lifetime::Owned {
+    let lifetime = Lifetime::Ephemeral {
         first_input: InputId(host::random(), 0),
         quota_bytes: counted.quota_bytes,
-        runs: tasks.check.as_ref().map_or(0, checked::Check::owner_count),
+        runs: tasks
+            .check
+            .as_ref()
+            .map_or(0, checked::Check::attester_count),
     };
-    let owned = tasks.owned_with(token).await?;
-    Ok(Driver::new(owned, lifetime, order, news))
+    let ephemeral = tasks.ephemeral_with(token).await?;
+    Ok(Driver::new(ephemeral, lifetime, order, news))
 }
 
 async fn drive(
@@ -147,7 +155,7 @@ async fn drive(
     let running = async {
         let queue = driver.tasks.queue.clone();
         let inputs = with_distinct_returns(&queue, inputs).await?;
-        let slots = driver.slot_counts(Scope::Owner(token));
+        let slots = driver.slot_counts(Scope::Heartbeat(token));
         let observations = stream::select(cuts(queue, token), slots).boxed();
         driver.run(inputs, observations, port.outputs).await
     };
@@ -170,7 +178,7 @@ async fn with_distinct_returns(queue: &Queue, inputs: Inputs) -> Result<Inputs, 
 
 /// Yields the batches that their workers have cut. Each renewal of such a batch is an event, so a missed one does no harm.
 fn cuts(queue: Queue, token: u64) -> Observations {
-    let group = (Position::Group, group_field(Some(&Group::Owner(token))));
+    let group = (Position::Group, group_field(Some(&Group::Heartbeat(token))));
     let template = queue.work([(Position::Stage, Stage::Overrun.into()), group]);
     let start = async move {
         let watch = Watch::start(queue.entries(), template, WatchOptions::default());
@@ -191,7 +199,7 @@ fn cuts(queue: Queue, token: u64) -> Observations {
     watch.try_flatten().boxed()
 }
 
-/// Removes the tasks. The replicas would do so too once the owner is gone, but only after the timers of the tasks.
+/// Removes the tasks. The replicas would do so too once the heartbeat is gone, but only after the timers of the tasks.
 async fn clean_up(driver: Driver, token: u64) {
     let has_tasks = driver.submitter.has_tasks();
     let tasks = driver.into_tasks();
@@ -201,9 +209,9 @@ async fn clean_up(driver: Driver, token: u64) {
         terms.is_ok_and(|terms| terms.parent == tasks.terms.parent)
     };
     if has_tasks {
-        let _ = remove_group(&tasks.queue, &Group::Owner(token), is_own).await;
+        let _ = remove_group(&tasks.queue, &Group::Heartbeat(token), is_own).await;
     }
-    if let Some(owner) = tasks.owner.and_then(Arc::into_inner) {
-        owner.release().await;
+    if let Some(heartbeat) = tasks.heartbeat.and_then(Arc::into_inner) {
+        heartbeat.release().await;
     }
 }

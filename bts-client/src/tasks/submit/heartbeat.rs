@@ -1,6 +1,6 @@
-//! Owners: entries that a process renews, and with which its tasks end.
+//! Heartbeats: entries that a process renews, and with which its tasks end.
 //!
-//! An owner excludes nobody, so it is no [`Lease`](crate::Lease): it need not be given up by the holder's clock. It is lost only when a
+//! A heartbeat excludes nobody, so it is no [`Lease`](crate::Lease): it need not be given up by the holder's clock. It is lost only when a
 //! read shows that it is gone.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::clock::uptime;
 use crate::entries::{Entries, Rights};
 use crate::error::Error;
 use crate::tasks::record::tuple::ending_after;
-use crate::tasks::store::{OWNER, OWNER_FIELDS, Queue, is_interrupted, patiently};
+use crate::tasks::store::{HEARTBEAT, HEARTBEAT_FIELDS, Queue, is_interrupted, patiently};
 use crate::tuple::Tuple;
 
 /// A process may be silent for an hour, even just before a renewal.
@@ -23,13 +23,13 @@ const TTL: Duration = Duration::from_secs(75 * 60);
 const RENEWALS: u32 = 8;
 /// Timers stop while the computer is suspended, so the renewal reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_secs(10);
-/// Replicas that restart shorten a long TTL by the time since its content was written. An owner is dated this far ahead, so that
+/// Replicas that restart shorten a long TTL by the time since its content was written. A heartbeat is dated this far ahead, so that
 /// an outage of up to this length ends no task.
 const OUTAGE_MAX_MS: u64 = 24 * 3_600_000;
 
-/// Dropping an owner removes its entry in the background.
+/// Dropping a heartbeat removes its entry in the background.
 #[derive(Debug)]
-pub(crate) struct Owner {
+pub(crate) struct Heartbeat {
     pub(crate) entry: VersionId,
     pub(crate) token: u64,
     pub(crate) parts: Parts,
@@ -41,7 +41,7 @@ pub(crate) struct Owner {
 }
 
 /// Renews the entry.
-struct Keeper {
+struct Maintainer {
     /// Has no timeout.
     entries: Entries,
     token: u64,
@@ -49,7 +49,7 @@ struct Keeper {
     hash: ContentHash,
 }
 
-impl Owner {
+impl Heartbeat {
     pub(crate) async fn create(queue: &Queue, token: u64) -> Result<Self, Error> {
         let entries = queue.entries();
         entries.check_write(&entries.name, Rights::Both).await?;
@@ -58,7 +58,7 @@ impl Owner {
             let (version, hash) = patiently(|| entries.write(content(&entries, token))).await?;
             let (release, is_released) = oneshot::channel();
             let (done, released) = oneshot::channel();
-            let owner = Self {
+            let heartbeat = Self {
                 entry: version.clone(),
                 token,
                 parts: Parts::default(),
@@ -66,18 +66,18 @@ impl Owner {
                 release,
                 released,
             };
-            let keeper = Keeper {
+            let maintainer = Maintainer {
                 entries: entries.even_if_sealed(),
                 token,
                 version,
                 hash,
             };
-            let keeping = keeper.keep(owner.is_lost.clone(), is_released, closing);
+            let keeping = maintainer.keep(heartbeat.is_lost.clone(), is_released, closing);
             entries.shared.spawn(async move {
                 keeping.await;
                 drop::<oneshot::Sender<()>>(done);
             })?;
-            Ok(owner)
+            Ok(heartbeat)
         };
         entries.write_in_background(create).await
     }
@@ -94,7 +94,7 @@ impl Owner {
 
     /// Reads the entry, and updates [`is_lost`](Self::is_lost).
     pub(crate) async fn check(&self, queue: &Queue) -> Result<(), Error> {
-        if !queue.has_owner(&self.entry).await? {
+        if !queue.has_heartbeat(&self.entry).await? {
             self.is_lost.send_replace(true);
         }
         Ok(())
@@ -107,7 +107,7 @@ impl Owner {
     }
 }
 
-impl Keeper {
+impl Maintainer {
     /// A closing client removes the entry too, because no program can read the results any more.
     async fn keep(
         mut self,
@@ -133,7 +133,7 @@ impl Keeper {
             while let Some(left) = due.checked_sub(uptime()).filter(|it| !it.is_zero()) {
                 tokio::time::sleep(left.min(CLOCK_CHECK)).await;
             }
-            let next = |keeper: &Self| Some(content(&keeper.entries, keeper.token));
+            let next = |maintainer: &Self| Some(content(&maintainer.entries, maintainer.token));
             if !matches!(self.replace(next).await, Ok(true)) {
                 return;
             }
@@ -155,7 +155,11 @@ impl Keeper {
                 Err(error) if !is_interrupted(&error) => return Err(error),
                 Ok(None) | Err(_) => {}
             }
-            let Some(found) = self.entries.find_entry(&self.version, OWNER_FIELDS).await? else {
+            let Some(found) = self
+                .entries
+                .find_entry(&self.version, HEARTBEAT_FIELDS)
+                .await?
+            else {
                 return Ok(false);
             };
             self.version = found.id;
@@ -171,7 +175,7 @@ fn ttl_of(entries: &Entries) -> Duration {
 fn content(entries: &Entries, token: u64) -> NewTuple {
     let expiry = ending_after(millis(ttl_of(entries)), now_ms() + OUTAGE_MAX_MS);
     NewTuple {
-        tuple: Tuple(vec![OWNER.into(), token.into()]),
+        tuple: Tuple(vec![HEARTBEAT.into(), token.into()]),
         attributes: Some(Attributes {
             take: Some(vec![entries.shared.public_key()]),
             expiry: Some(expiry),
