@@ -5,7 +5,7 @@ use std::process::Command;
 fn main() {
     println!("cargo::rerun-if-env-changed=CI");
     println!("cargo::rustc-check-cfg=cfg(has_namespaces)");
-    let is_ci = std::env::var_os("CI").is_some_and(|it| !it.is_empty());
+    let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
     if is_ci || works(&[]) || works(&["--map-root-user"]) {
         println!("cargo::rustc-cfg=has_namespaces");
     }
@@ -17,5 +17,5 @@ fn works(options: &[&str]) -> bool {
     command
         .args(options)
         .args(["--mount", "--net", "sh", "-c", script]);
-    command.output().is_ok_and(|it| it.status.success())
+    command.output().is_ok_and(|output| output.status.success())
 }

@@ -314,7 +314,7 @@ impl Client {
                     link,
                     route: self.shared.connections.route(replica),
                     report,
-                    latency: latency.map(|it| Duration::from_micros(it.as_micros())),
+                    latency: latency.map(|latency| Duration::from_micros(latency.as_micros())),
                 }
             };
         Ok(self

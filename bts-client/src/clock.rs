@@ -24,13 +24,13 @@ impl Clock {
 
 /// Returns the time since the start of the computer.
 pub(crate) fn uptime() -> Duration {
-    host::simulated().map_or_else(system_uptime, |it| it.uptime())
+    host::simulated().map_or_else(system_uptime, |host| host.uptime())
 }
 
 /// Returns the wall clock.
 pub(crate) fn since_1970() -> Duration {
     let of_system = || UNIX_EPOCH.elapsed().unwrap_or_default();
-    host::simulated().map_or_else(of_system, |it| it.since_1970())
+    host::simulated().map_or_else(of_system, |host| host.since_1970())
 }
 
 #[cfg(unix)]

@@ -93,7 +93,7 @@ impl<V, R> Queues<V, R> {
         let of_key = all.entry(id.clone()).or_default();
         let running = of_key
             .iter()
-            .find(|it| it.options == options && !it.sender.is_closed());
+            .find(|combiner| combiner.options == options && !combiner.sender.is_closed());
         if let Some(running) = running {
             // If the combiner has just been dropped, so is the write, and its caller gets an error.
             let _ = running.sender.send(write);
@@ -154,7 +154,7 @@ impl<V, R> Queue<V, R> {
         }
         self.receiver.close();
         let of_key = all.entry(self.id.clone()).or_default();
-        of_key.retain(|it| !it.sender.is_closed());
+        of_key.retain(|combiner| !combiner.sender.is_closed());
         if of_key.is_empty() {
             all.remove(&self.id);
         }

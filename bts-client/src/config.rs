@@ -99,8 +99,8 @@ impl Config {
     /// `client.toml` in the current directory if it exists, or else the file that `bts join` makes, usually
     /// `~/.config/bts/client.toml`.
     pub fn default_path() -> PathBuf {
-        let set = env::var_os("BTS_CONFIG").filter(|it| !it.is_empty());
-        let here = || Some(PathBuf::from("client.toml")).filter(|it| it.exists());
+        let set = env::var_os("BTS_CONFIG").filter(|path| !path.is_empty());
+        let here = || Some(PathBuf::from("client.toml")).filter(|path| path.exists());
         let joined = || xdg::settings_dir().join("client.toml");
         set.map(PathBuf::from).or_else(here).unwrap_or_else(joined)
     }
@@ -170,7 +170,7 @@ impl Config {
         self.identity.expiry_warning()?;
         let mut newest = self.identity.clone();
         let error = newest.renew(&self.cluster, Role::Client).err();
-        let error = error.map(|it| format!(" ({it})"));
+        let error = error.map(|error| format!(" ({error})"));
         Some(newest.expiry_warning()? + &error.unwrap_or_default())
     }
 }

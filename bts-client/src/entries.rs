@@ -273,8 +273,11 @@ impl Entries {
 
     /// Returns whether the access list of a version lets this client take it.
     pub(crate) fn may_take(&self, found: &FoundVersion) -> bool {
-        let takers = found.attributes.as_ref().and_then(|it| it.take.as_ref());
-        takers.is_none_or(|it| it.contains(&self.shared.public_key()))
+        let takers = found
+            .attributes
+            .as_ref()
+            .and_then(|attributes| attributes.take.as_ref());
+        takers.is_none_or(|takers| takers.contains(&self.shared.public_key()))
     }
 
     /// Lets the replicas count the matches, in groups with equal fields at the positions `by`.
@@ -391,16 +394,19 @@ impl Entries {
         let reads =
             stream::iter(changed).map(|id| async move { self.find_entry(&id, arity).await });
         let current: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
-        let position = |it: &FoundVersion| {
-            let rank = it.attributes.as_ref().and_then(|it| it.rank);
-            rank::position(&it.id, rank)
+        let position = |version: &FoundVersion| {
+            let rank = version
+                .attributes
+                .as_ref()
+                .and_then(|attributes| attributes.rank);
+            rank::position(&version.id, rank)
         };
-        let belongs_here = |it: &FoundVersion| {
+        let belongs_here = |version: &FoundVersion| {
             let is_in_part =
-                after < Some(position(it)) && end.is_none_or(|end| position(it) <= end);
+                after < Some(position(version)) && end.is_none_or(|end| position(version) <= end);
             is_in_part
-                && template.matches(&it.tuple)
-                && template.origin.accepts(&it.id, it.author())
+                && template.matches(&version.tuple)
+                && template.origin.accepts(&version.id, version.author())
         };
         let confirmed = found.len();
         found.extend(current.into_iter().flatten().filter(belongs_here));

@@ -76,7 +76,7 @@ impl Client {
             .inspect(within)
             .await?
             .into_iter()
-            .filter_map(|it| it.report);
+            .filter_map(|replica| replica.report);
         let (reports, cluster): (Vec<_>, _) = (reports.collect(), self.cluster());
         if reports.is_empty() {
             return Err(Error::NoQuorum {
@@ -96,7 +96,7 @@ impl VerifiedEvidence {
     /// the text of a cluster file that lists the accused replicas.
     pub fn check(text: &str, cluster_file: &str) -> Result<Vec<Self>, EvidenceError> {
         let cluster = Cluster::parse(&TomlFile::given("the cluster file", cluster_file));
-        let cluster = &cluster.map_err(|it| EvidenceError::ClusterFile(it.to_string()))?;
+        let cluster = &cluster.map_err(|error| EvidenceError::ClusterFile(error.to_string()))?;
         let lines = (1..).zip(text.lines().map(str::trim));
         let lines = lines.filter(|(_, hex)| !hex.is_empty() && !hex.starts_with('#'));
         let verified = lines.map(|(line, hex)| {
@@ -148,7 +148,7 @@ impl VerifiedEvidence {
         self.evidence
             .statements
             .each_ref()
-            .map(|it| it.signature.of_root)
+            .map(|statement| statement.signature.of_root)
     }
 
     fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, EvidenceError> {

@@ -257,7 +257,7 @@ impl Held {
             }
             // The holder must learn of the loss first, because logging may block.
             drop((held_until, released));
-            let error = in_time.as_ref().and_then(|it| it.as_ref().err());
+            let error = in_time.as_ref().and_then(|result| result.as_ref().err());
             tracing::warn!(
                 error = error.map(tracing::field::display),
                 "cannot renew a lease"

@@ -41,7 +41,12 @@ impl Client {
     /// all correct replicas have stored its data. The timeout applies to each page of about 1000 spaces.
     pub async fn spaces(&self) -> Result<Vec<SpaceInfo>, Error> {
         let mut spaces = BTreeMap::<String, SpaceInfo>::new();
-        for usage in self.usages().await?.into_iter().filter(|it| it.bytes > 0) {
+        for usage in self
+            .usages()
+            .await?
+            .into_iter()
+            .filter(|usage| usage.bytes > 0)
+        {
             let space = spaces.entry(usage.name.base().into()).or_default();
             if usage.name.holds_keys() {
                 space.keys = usage.entries;

@@ -69,7 +69,7 @@ pub trait Query {
     /// space.out_all([("approve", 7), ("approve", 7)]).await?;
     /// // Counts clients instead of tuples, so that nobody approves twice.
     /// let approvals = space.rd_all(template!["approve", 7].with_author()).await?;
-    /// let voters: HashSet<_> = approvals.iter().filter_map(|it| it.author).collect();
+    /// let voters: HashSet<_> = approvals.iter().filter_map(|approval| approval.author).collect();
     /// assert_eq!(voters.len(), 1);
     /// # Ok(()) }
     /// ```

@@ -49,7 +49,7 @@ impl Follower {
                 return None;
             }
             let checkpoints = std::mem::take(&mut self.checkpoints).into_values();
-            shown = checkpoints.max_by_key(|it| it.transition.generation)?;
+            shown = checkpoints.max_by_key(|renewal| renewal.transition.generation)?;
         }
         self.checkpoints.clear();
         if let Some(file) = &self.file
@@ -68,7 +68,8 @@ impl TransitionFile {
     }
 
     fn add(&self, new: &Transition) -> io::Result<()> {
-        let is_ahead = |all: &[Transition]| all.iter().any(|it| it.generation >= new.generation);
+        let is_ahead =
+            |all: &[Transition]| all.iter().any(|known| known.generation >= new.generation);
         let mut all = self.read();
         // Another process has been faster, or the file is of another cluster.
         if is_ahead(&all) {
@@ -77,7 +78,7 @@ impl TransitionFile {
         if is_ahead(&all) {
             return Ok(());
         }
-        all.retain(|it| it.change().is_some());
+        all.retain(|known| known.change().is_some());
         all.push(new.clone());
         let directory = self.path.parent().unwrap_or(Path::new("."));
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
@@ -95,7 +96,7 @@ impl TransitionFile {
     /// Keeps the transitions that lead on from the cluster file. Returns the configuration after them.
     fn retain_valid(&self, transitions: &mut Vec<Transition>) -> Cluster {
         let mut newest = self.given.clone();
-        transitions.retain(|it| newest.after(it).map(|next| newest = next).is_ok());
+        transitions.retain(|transition| newest.after(transition).map(|next| newest = next).is_ok());
         newest
     }
 }
@@ -116,10 +117,10 @@ mod tests {
     }
 
     fn first() -> Cluster {
-        let replicas = [0, 1, 2, 3].map(|it| ReplicaInfo {
-            name: format!("s{it}"),
-            address: format!("s{it}:1"),
-            key: keys().key(it),
+        let replicas = [0, 1, 2, 3].map(|index| ReplicaInfo {
+            name: format!("s{index}"),
+            address: format!("s{index}:1"),
+            key: keys().key(index),
         });
         Cluster::new(CLUSTER, 1, &replicas, &policy_of(public(&key(9)))).expect("a cluster")
     }
@@ -160,9 +161,12 @@ mod tests {
     #[test]
     fn transitions_r95_one_replica_cannot_reveal_checkpoints_one_by_one() {
         let mut follower = Follower::new(None);
-        assert!((2..5).all(|it| follower.on_shown("s3", checkpoint(it)).is_none()));
+        assert!((2..5).all(|generation| follower.on_shown("s3", checkpoint(generation)).is_none()));
         let followed = follower.on_shown("s0", checkpoint(60));
-        assert_eq!(followed.map(|it| it.transition.generation), Some(60));
+        assert_eq!(
+            followed.map(|followed| followed.transition.generation),
+            Some(60)
+        );
     }
 
     #[test]

@@ -102,7 +102,7 @@ impl Policy {
         self.operators.remove(key);
         self.names.retain(|_, named| named != key);
         let spaces = self.spaces.values_mut().chain([&mut self.others]);
-        let rights = spaces.flat_map(|it| [&mut it.insert, &mut it.read, &mut it.take]);
+        let rights = spaces.flat_map(|rules| [&mut rules.insert, &mut rules.read, &mut rules.take]);
         for allow in rights {
             if let Allow::Keys(keys) = allow {
                 keys.remove(key);
@@ -287,7 +287,10 @@ impl Configuration {
     /// Returns the same replicas, `f` and policy at the start of another genesis.
     #[must_use]
     pub fn after_checkpoint(&self, genesis: Option<Genesis>) -> Self {
-        self.at(genesis.map_or(0, |it| it.generation.number), genesis)
+        self.at(
+            genesis.map_or(0, |genesis| genesis.generation.number),
+            genesis,
+        )
     }
 
     /// Returns the same replicas, `f` and policy in a generation that is that of `genesis`, or follows it by light changes.
@@ -309,13 +312,16 @@ impl Configuration {
     pub fn generation(&self) -> Generation {
         Generation {
             number: self.generation,
-            ..self.genesis.map(|it| it.generation).unwrap_or_default()
+            ..self
+                .genesis
+                .map(|genesis| genesis.generation)
+                .unwrap_or_default()
         }
     }
 
     /// Returns the number of the generation in which the write-ahead logs began. It names the store.
     pub fn initial_generation(&self) -> u64 {
-        self.genesis.map_or(0, |it| it.generation.number)
+        self.genesis.map_or(0, |genesis| genesis.generation.number)
     }
 
     pub fn id(&self) -> ConfigurationId {

@@ -102,7 +102,9 @@ impl Evidence {
             Kind::First | Kind::Prepare | Kind::Commit => {
                 self.conflict_of(|vote: Statement| (vote.id, vote.ballot))
             }
-            Kind::Promise => self.conflict_of(|it: PromisePayload| (it.id, it.ballot)),
+            Kind::Promise => {
+                self.conflict_of(|promise: PromisePayload| (promise.id, promise.ballot))
+            }
             Kind::Entry => self.conflict_of(|entry: EntryPayload| (entry.id, Ballot::ZERO)),
             Kind::Take
             | Kind::Snapshot

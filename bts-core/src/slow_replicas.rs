@@ -31,7 +31,11 @@ struct Score {
 impl SlowReplicas {
     /// Notes that a message of `replica` arrived in time. It was expected from `since` on.
     pub(crate) fn on_time(&mut self, replica: ReplicaId, since: Time, now: Time) {
-        if let Some(score) = self.0.get_mut(&replica).filter(|it| since >= it.counted_at) {
+        if let Some(score) = self
+            .0
+            .get_mut(&replica)
+            .filter(|score| since >= score.counted_at)
+        {
             (score.points, score.counted_at) = (score.points.saturating_sub(1), now);
         }
     }
@@ -55,7 +59,9 @@ impl SlowReplicas {
     }
 
     pub(crate) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
-        self.0.get(&replica).is_some_and(|it| it.slow_until > now)
+        self.0
+            .get(&replica)
+            .is_some_and(|score| score.slow_until > now)
     }
 }
 

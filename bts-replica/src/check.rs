@@ -23,8 +23,9 @@ pub(crate) fn check(dir: &Path, settings: Option<&Settings>) -> Result<String, S
     let history = settings.map(restore).transpose()?;
     // During a change, or on standby, the newest store belongs to an older configuration.
     let settings = history.as_ref().map(|history| &history.settings);
-    let settings = settings.filter(|it| {
-        it.id().is_some() && it.cluster.configuration().initial_generation() == stored.newest_store
+    let settings = settings.filter(|settings| {
+        settings.id().is_some()
+            && settings.cluster.configuration().initial_generation() == stored.newest_store
     });
     let dir = &data_dir.store(stored.newest_store);
     let (mut store, found) = DiskStore::inspect(dir)?;

@@ -37,7 +37,7 @@ pub(crate) fn condition(
     });
     let settings = &history.settings;
     let is_last = settings.cluster.configuration().generation().is_last();
-    let log_bytes = sizes.map_or(0, |it| it.used);
+    let log_bytes = sizes.map_or(0, |sizes| sizes.used);
     let expected_pause = monitor.pauses.borrow().expected(log_bytes);
     Condition {
         expected_pause_ms: expected_pause.as_millis() as u64,

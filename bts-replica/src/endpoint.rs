@@ -115,7 +115,7 @@ impl Endpoint {
                     }
                     self.update(&listener);
                 }
-                Ok(renewed) = async { self.host.wait_for(|it| it.renewals > renewals).await.map(|it| it.renewals) } => {
+                Ok(renewed) = async { self.host.wait_for(|host| host.renewals > renewals).await.map(|host| host.renewals) } => {
                     renewals = renewed;
                     self.update(&listener);
                 }
@@ -239,7 +239,7 @@ impl Endpoint {
             }
             tokio::select! {
                 ended = self.state.wait_for(has_ended) => return ended.is_ok(),
-                _ = pauses.wait_for(|it| it.current().is_none()) => {}
+                _ = pauses.wait_for(|pauses| pauses.current().is_none()) => {}
                 _ = link.closer.closed() => return false,
                 () = sleep(PAUSED_INTERVAL) => {}
             }
@@ -284,7 +284,7 @@ impl Endpoint {
             |state: &ServerState| state.history.transitions.after(about?.generation).cloned();
         let mut state = self.state.clone();
         let condition = state.borrow().condition(&self.monitor);
-        let ended = async { ending(&*state.wait_for(|it| ending(it).is_some()).await.ok()?) };
+        let ended = async { ending(&*state.wait_for(|state| ending(state).is_some()).await.ok()?) };
         tokio::select! {
             biased;
             Some(transition) = ended => Some(ChangeReply::Ended(Box::new(transition))),

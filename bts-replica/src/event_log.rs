@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(counters.count(EventKind::Forged, key(1)), None);
         drop(counters);
         let mut report = StatusReport::default();
-        event_log.add_to(&mut report, |it| *it == key(1));
+        event_log.add_to(&mut report, |client| *client == key(1));
         let of = |name: &str| report.counters.iter().find(|(n, _)| n == name).map(|c| c.1);
         assert_eq!(of("relayed a forged message"), Some(1003));
         assert_eq!(of("relayed a forged message (01010101)"), Some(1002));

@@ -91,16 +91,17 @@ impl Host {
             self.is_disk_failing = LockedDir::probe(dir).is_err_and(|error| !is_full(&error));
         }
         let sizes = history.sizes();
-        let limit = history.dir().map(|it| it.store_limit(settings));
-        let total =
-            |it: Sizes| limit.map_or(0, |limit| limit.with(it.used.saturating_add(it.free)));
+        let limit = history.dir().map(|dir| dir.store_limit(settings));
+        let total = |sizes: Sizes| {
+            limit.map_or(0, |limit| limit.with(sizes.used.saturating_add(sizes.free)))
+        };
         self.sizes = sizes;
         self.lacks_room_for_change = sizes
             .zip(limit)
-            .is_some_and(|(it, limit)| it.lacks_room_for_change(limit.archived));
+            .is_some_and(|(sizes, limit)| sizes.lacks_room_for_change(limit.archived));
         let division = sizes.and_then(|_| history.divide_disk());
         self.capacity = division.map(|division| Capacity::of(division.store_bytes, settings));
-        self.is_disk_filling = sizes.is_some_and(|it| is_filling(it, total(it)));
+        self.is_disk_filling = sizes.is_some_and(|sizes| is_filling(sizes, total(sizes)));
     }
 }
 
@@ -112,8 +113,8 @@ pub(crate) fn keep_measuring(
     let mut host = published.borrow().clone();
     let run = move || {
         while let Some(history) = history() {
-            published.send_if_modified(|it| {
-                it.busy_since = Some(Instant::now());
+            published.send_if_modified(|host| {
+                host.busy_since = Some(Instant::now());
                 false
             });
             host.measure(&history);

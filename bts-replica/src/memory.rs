@@ -29,10 +29,12 @@ fn bytes_in(file: &str, label: &str) -> Option<u64> {
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let paths = groups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     let ancestors = paths.flat_map(|path| Path::new(path.trim_start_matches('/')).ancestors());
-    let files = ancestors.flat_map(|it| {
+    let files = ancestors.flat_map(|group| {
         [
-            root.join(it).join("memory.max"),
-            root.join("memory").join(it).join("memory.limit_in_bytes"),
+            root.join(group).join("memory.max"),
+            root.join("memory")
+                .join(group)
+                .join("memory.limit_in_bytes"),
         ]
     });
     // Without a limit, a file says "max", or is missing.

@@ -84,7 +84,9 @@ async fn run_on<M: StateMachine>(
         monitor: monitor.clone(),
         handshakes,
         throttle: Arc::default(),
-        reconfiguration: reconfiguration.as_ref().map(|it| it.handle.clone()),
+        reconfiguration: reconfiguration
+            .as_ref()
+            .map(|reconfiguration| reconfiguration.handle.clone()),
     };
     // The data directory may have a newer configuration than the settings.
     endpoint.state.mark_changed();
@@ -102,7 +104,9 @@ async fn run_on<M: StateMachine>(
     };
     process.tasks.spawn(endpoint.accept(listener));
     let instructions = Instructions {
-        receiver: reconfiguration.as_mut().map(|it| &mut it.instructions),
+        receiver: reconfiguration
+            .as_mut()
+            .map(|reconfiguration| &mut reconfiguration.instructions),
         shutdown: pin!(shutdown),
     };
     let result = process.follow(instructions, make).await;

@@ -146,20 +146,21 @@ impl SessionRegistry {
         let is_near =
             |used: usize, limit: usize| used as u64 * 100 > limit as u64 * NEAR_LIMIT_PERCENT;
         let mut counts = self.counts();
-        counts
-            .ending
-            .retain(|_, it| it.not_after.elapsed().unwrap_or_default() < FORGOTTEN_AFTER);
+        counts.ending.retain(|_, certificate| {
+            certificate.not_after.elapsed().unwrap_or_default() < FORGOTTEN_AFTER
+        });
         let total = counts.sessions.values().map(BTreeMap::len).sum();
         let of_all = is_near(total, self.limits.sessions).then_some(None);
-        let busy = counts.sessions.iter().filter(|(key, it)| {
-            is_near(it.len(), self.limits.sessions_per_client) && is_shown(key)
+        let busy = counts.sessions.iter().filter(|(key, sessions)| {
+            is_near(sessions.len(), self.limits.sessions_per_client) && is_shown(key)
         });
         let sessions = of_all
             .into_iter()
             .chain(busy.map(|(key, _)| Some(*key)))
             .map(ClientWarning::Sessions);
         let ending = counts.ending.iter().filter(|(key, _)| is_shown(key));
-        let certificates = ending.map(|(_, it)| ClientWarning::Certificate(it.clone()));
+        let certificates =
+            ending.map(|(_, certificate)| ClientWarning::Certificate(certificate.clone()));
         sessions
             .chain(certificates)
             .take(REPORTED_LIMITS_MAX)

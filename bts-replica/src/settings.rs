@@ -312,7 +312,7 @@ impl SettingsFile {
                 (Durability::Sync(_), None) => Ok(()),
             };
         };
-        let Some(index) = index.filter(|it| ReplicaId(*it.get_ref()) != id) else {
+        let Some(index) = index.filter(|index| ReplicaId(*index.get_ref()) != id) else {
             return Ok(());
         };
         let last = configuration.size().replicas() - 1;

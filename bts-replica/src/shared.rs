@@ -187,7 +187,11 @@ impl Shared {
     /// Waits until the replica stops.
     pub(crate) async fn stopped(&self) {
         // This cannot fail, because `self` has the sender.
-        let _ = self.stop.subscribe().wait_for(|it| *it).await;
+        let _ = self
+            .stop
+            .subscribe()
+            .wait_for(|is_stopped| *is_stopped)
+            .await;
     }
 
     /// Waits until the replica stops, or continues in a later generation than this one.
@@ -195,7 +199,7 @@ impl Shared {
         let mut handshake = self.handshake.subscribe();
         tokio::select! {
             () = self.stopped() => {}
-            _ = handshake.wait_for(|it| it.generation() > generation) => {}
+            _ = handshake.wait_for(|handshake| handshake.generation() > generation) => {}
         }
     }
 

@@ -25,7 +25,7 @@ impl Description {
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let (_, certificate) =
             X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;
-        let key = Identity::from_der(der).map(|it| it.key_hex());
+        let key = Identity::from_der(der).map(|identity| identity.key_hex());
         let time = |t: x509_parser::time::ASN1Time| {
             OffsetDateTime::from_unix_timestamp(t.timestamp())
                 .map_err(|_| CertificateError::Malformed)

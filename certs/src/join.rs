@@ -72,11 +72,11 @@ impl Member {
             dir: dir.into(),
             code: JoinCode::new(role, name, key.public())?,
         };
-        let earlier = Self::open(dir, member.code.role.kind())?.map(|it| it.code);
+        let earlier = Self::open(dir, member.code.role.kind())?.map(|member| member.code);
         if member.settings().exists() && earlier.as_ref() != Some(&member.code) {
             return Err(JoinError::Occupied {
                 file: member.settings(),
-                other: earlier.map_or("another member".into(), |it| it.to_string()),
+                other: earlier.map_or("another member".into(), |code| code.to_string()),
             });
         }
         let request = member.signing_request();
@@ -140,7 +140,10 @@ impl Member {
         self.check_name(cluster)?;
         let file = settings_path(&self.dir, CLUSTER);
         let known = file.exists().then(|| Cluster::load(&file)).transpose()?;
-        if known.as_ref().is_some_and(|it| it.id() != cluster.id()) {
+        if known
+            .as_ref()
+            .is_some_and(|known| known.id() != cluster.id())
+        {
             return Err(JoinError::OtherCluster(file));
         }
         self.check_certificate(cluster, certificate)?;
@@ -184,8 +187,9 @@ impl Member {
         };
         let key = read(key_path(&self.dir, self.stem()))?;
         let identity = LocalIdentity::from_pem(chain.as_bytes(), key.as_bytes());
-        let identity = identity.map(|it| it.named(&self.code.name));
-        let verified = identity.and_then(|it| it.verify(cluster, self.code.role.kind()));
+        let identity = identity.map(|identity| identity.named(&self.code.name));
+        let verified =
+            identity.and_then(|identity| identity.verify(cluster, self.code.role.kind()));
         verified.map_err(|error| JoinError::NeedsCertificate {
             why: match error {
                 LoadError::Untrusted { source, .. } => source.to_string(),

@@ -69,7 +69,7 @@ impl PrivateKey {
             params.subject_alt_names = hosts.unwrap_or_default().subject_alt_names;
         }
         let request = params.serialize_request(&self.pair());
-        let pem = request.and_then(|it| it.pem());
+        let pem = request.and_then(|request| request.pem());
         pem.expect("these parts can be requested")
     }
 

@@ -41,7 +41,7 @@ impl Reports {
     /// Returns the median growth of a counter. If most reports are true, it lies between two true values.
     fn median_since(&self, earlier: &Self, name: &str) -> u64 {
         let read = |report: &StatusReport| {
-            let counter = report.counters.iter().find(|(it, _)| it == name);
+            let counter = report.counters.iter().find(|(counter, _)| counter == name);
             counter.map_or(0, |(_, count)| *count)
         };
         let growth = |(id, report)| Some(read(report).saturating_sub(read(earlier.0.get(id)?)));

@@ -136,7 +136,8 @@ impl Environment {
         // If the measurement was interrupted, its operations may write tuples until their clients have closed.
         self.close().await;
         let space = self.worker().await?.space;
-        let uses_tasks = |it: &Workload| matches!(it, Workload::Tasks | Workload::Backlog);
+        let uses_tasks =
+            |workload: &Workload| matches!(workload, Workload::Tasks | Workload::Backlog);
         if self.options.workloads().iter().any(uses_tasks) {
             let queue: Tasks<u64, u64> = space.tasks(QUEUE);
             queue.clear().await?;
@@ -204,12 +205,17 @@ impl Environment {
 
     /// Returns the processes of the temporary cluster.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.temporary.iter().flat_map(|it| it.0.pids()).collect()
+        self.temporary
+            .iter()
+            .flat_map(|temporary| temporary.0.pids())
+            .collect()
     }
 
     /// Fails if a replica of the temporary cluster has ended.
     pub(crate) fn check(&mut self) -> Result<(), ClusterError> {
-        self.temporary.as_mut().map_or(Ok(()), |it| it.0.check())
+        self.temporary
+            .as_mut()
+            .map_or(Ok(()), |temporary| temporary.0.check())
     }
 
     pub(crate) fn size(&self) -> ClusterSize {

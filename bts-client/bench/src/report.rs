@@ -23,20 +23,24 @@ type Column = (
 );
 
 const COLUMNS: &[Column] = &[
-    ("", "clients", 8, |it| Some(it.load.clients.to_string())),
-    ("in", "flight", 7, |it| Some(it.load.workers().to_string())),
-    ("", "ops/s", 8, |it| whole(it.per_second())),
-    ("p50", "us", 8, |it| whole(it.us(500)?)),
-    ("p99", "us", 8, |it| whole(it.us(990)?)),
-    ("p99.9", "us", 8, |it| whole(it.us(999)?)),
-    ("replicas", "CPU us/op", 10, |it| {
-        whole(it.us_per_op(it.cpu.replicas)?)
+    ("", "clients", 8, |figures| {
+        Some(figures.load.clients.to_string())
+    }),
+    ("in", "flight", 7, |figures| {
+        Some(figures.load.workers().to_string())
+    }),
+    ("", "ops/s", 8, |figures| whole(figures.per_second())),
+    ("p50", "us", 8, |figures| whole(figures.us(500)?)),
+    ("p99", "us", 8, |figures| whole(figures.us(990)?)),
+    ("p99.9", "us", 8, |figures| whole(figures.us(999)?)),
+    ("replicas", "CPU us/op", 10, |figures| {
+        whole(figures.us_per_op(figures.cpu.replicas)?)
     }),
     ("serial", "CPU us/op", 10, |figures| {
         whole(figures.us_per_op(figures.cpu.serial)?)
     }),
-    ("clients", "CPU us/op", 10, |it| {
-        whole(it.us_per_op(it.cpu.clients)?)
+    ("clients", "CPU us/op", 10, |figures| {
+        whole(figures.us_per_op(figures.cpu.clients)?)
     }),
 ];
 

@@ -96,7 +96,7 @@ impl Processes {
         while began.elapsed() < START_TIMEOUT {
             self.check()?;
             let links = client.links().into_iter();
-            if links.filter(|it| it.1 == LinkState::Connected).count() >= count {
+            if links.filter(|link| link.1 == LinkState::Connected).count() >= count {
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
@@ -105,7 +105,13 @@ impl Processes {
     }
 
     fn logs(&self) -> String {
-        let end = |it: &Process| format!("\nthe end of {}:\n{}", it.log.display(), it.end_of_log());
+        let end = |process: &Process| {
+            format!(
+                "\nthe end of {}:\n{}",
+                process.log.display(),
+                process.end_of_log()
+            )
+        };
         self.replicas.values().map(end).collect()
     }
 }

@@ -130,7 +130,7 @@ impl Rig {
         self.wait(|spans| {
             let mut roots = spans
                 .iter()
-                .filter(|it| it.name == root && it.parent.is_empty());
+                .filter(|span| span.name == root && span.parent.is_empty());
             roots.find(|root| has_quorum(spans, root, child)).cloned()
         })
     }
@@ -151,9 +151,9 @@ impl Rig {
 fn has_quorum(spans: &[Span], root: &Span, name: &str) -> bool {
     let children = spans
         .iter()
-        .filter(|it| it.trace == root.trace && it.parent == root.id);
-    let children = children.filter(|it| it.name == name && it.service == "bts-replica");
-    let replicas: BTreeSet<_> = children.map(|it| &it.instance).collect();
+        .filter(|span| span.trace == root.trace && span.parent == root.id);
+    let children = children.filter(|span| span.name == name && span.service == "bts-replica");
+    let replicas: BTreeSet<_> = children.map(|span| &span.instance).collect();
     replicas.len() >= 3
 }
 
@@ -187,7 +187,7 @@ fn spans_of(message: &[u8]) -> Vec<Span> {
     let attribute = |key: &str| {
         let found = fields(&resource, 1)
             .into_iter()
-            .find(|it| field(it, 1) == key.as_bytes());
+            .find(|attribute| field(attribute, 1) == key.as_bytes());
         text(field(&field(found.expect("an attribute"), 2), 1))
     };
     let spans = fields(message, 2)

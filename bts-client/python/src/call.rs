@@ -151,7 +151,9 @@ impl Call {
     /// time to poll again.
     fn poll(&self, py: Python<'_>, wakeups: &Wakeups, number: u64) -> PyResult<Option<(Output,)>> {
         let waker = Arc::new(Poller::EventLoop(wakeups.0.clone(), number)).into();
-        Ok(py.detach(|| self.poll_with(&waker))?.map(|it| (it,)))
+        Ok(py
+            .detach(|| self.poll_with(&waker))?
+            .map(|output| (output,)))
     }
 
     /// Cancels the operation, unless it has ended.

@@ -33,11 +33,14 @@ pub(crate) struct ClaimTtl(pub(crate) Duration);
 const SECONDS_MAX: f64 = 1e9;
 
 pub(crate) fn tuple(values: Vec<Value>) -> Tuple {
-    Tuple(values.into_iter().map(|it| it.0).collect())
+    Tuple(values.into_iter().map(|value| value.0).collect())
 }
 
 pub(crate) fn template(conditions: Vec<Condition>) -> Template {
-    conditions.into_iter().map(|it| it.0).collect()
+    conditions
+        .into_iter()
+        .map(|condition| condition.0)
+        .collect()
 }
 
 impl FromPyObject<'_, '_> for Value {

@@ -61,7 +61,7 @@ impl From<Failure> for PyErr {
             } => Python::attach(|py| {
                 let exception = py
                     .import("bts.errors")
-                    .and_then(|it| it.call_method1(class, (message, may_take_effect)));
+                    .and_then(|module| module.call_method1(class, (message, may_take_effect)));
                 exception.map_or_else(|error| error, Self::from_value)
             }),
         }

@@ -40,11 +40,11 @@ impl Keys {
         let (space, client) = (self.space.clone(), self.client.clone());
         self.runtime.call(async move {
             let keys = space.keys(&prefix).await?.into_iter();
-            Ok(Vec::from_iter(keys.map(|it| {
+            Ok(Vec::from_iter(keys.map(|info| {
                 (
-                    it.name,
-                    it.version,
-                    it.author.map(|key| client.name_of(key)),
+                    info.name,
+                    info.version,
+                    info.author.map(|key| client.name_of(key)),
                 )
             })))
         })
@@ -54,8 +54,8 @@ impl Keys {
         let (space, client) = (self.space.clone(), self.client.clone());
         self.runtime.call(async move {
             let locks = space.locks().await?.into_iter();
-            Ok(Vec::from_iter(locks.map(|it| {
-                (it.name, it.kind.name(), client.name_of(it.holder))
+            Ok(Vec::from_iter(locks.map(|lock| {
+                (lock.name, lock.kind.name(), client.name_of(lock.holder))
             })))
         })
     }
@@ -64,9 +64,12 @@ impl Keys {
         let (key, client) = (self.space.key(name), self.client.clone());
         self.runtime.call(async move {
             let found = key.get_with_author().await?;
-            let author = found.value.as_ref().and_then(|it| it.author);
+            let author = found.value.as_ref().and_then(|authored| authored.author);
             Ok(client.authored(
-                (found.value.map(|it| Value(it.value)), found.version),
+                (
+                    found.value.map(|authored| Value(authored.value)),
+                    found.version,
+                ),
                 author,
             ))
         })
@@ -101,7 +104,7 @@ impl Keys {
             Ok(runtime.stream(
                 key.watch()
                     .await?
-                    .map_ok(|it| (it.value.map(Value), it.version)),
+                    .map_ok(|versioned| (versioned.value.map(Value), versioned.version)),
             ))
         })
     }
@@ -135,7 +138,7 @@ impl Keys {
         let (election, runtime) = (self.space.election(name), self.runtime);
         runtime.call(async move {
             let leaders = election.watch().await?;
-            Ok(runtime.stream(leaders.map_ok(|it| Vec::from_iter(it.map(Value)))))
+            Ok(runtime.stream(leaders.map_ok(|leader| Vec::from_iter(leader.map(Value)))))
         })
     }
 
@@ -226,11 +229,9 @@ impl Log {
         let (log, client) = (self.log.clone(), self.client.clone());
         client.runtime.call(async move {
             let (runtime, values) = (client.runtime, log.read_with_authors(start, follow));
-            Ok(runtime.stream(
-                values.map_ok(move |(index, it)| {
-                    client.authored((index, Value(it.value)), it.author)
-                }),
-            ))
+            Ok(runtime.stream(values.map_ok(move |(index, authored)| {
+                client.authored((index, Value(authored.value)), authored.author)
+            })))
         })
     }
 }

@@ -40,7 +40,7 @@ impl Map {
     pub(crate) async fn start(runtime: Runtime, tasks: Tasks<Field, Field>) -> Result<Self, Error> {
         let (sender, mut chunks) = mpsc::channel::<Vec<Value>>(1);
         let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
-        let inputs = chunks.flat_map(stream::iter).map(|it| it.0);
+        let inputs = chunks.flat_map(stream::iter).map(|input| input.0);
         Ok(Self {
             runtime,
             map: Arc::new(Some(tasks.map_stream(inputs).await?).into()),
@@ -99,12 +99,15 @@ impl Map {
             let (mut items, mut verdicts, mut next) = (Vec::new(), Vec::new(), first);
             while let Some(result) = next {
                 items.push(item(result));
-                verdicts.extend(as_json(map.verdict()).map(|it| (items.len() - 1, it)));
+                verdicts.extend(as_json(map.verdict()).map(|verdict| (items.len() - 1, verdict)));
                 next = (items.len() < CHUNK)
                     .then(|| map.arrived_outcome())
                     .flatten();
             }
-            let (has_room, progress) = (inputs.is_some_and(|it| it.capacity() > 0), map.progress());
+            let (has_room, progress) = (
+                inputs.is_some_and(|inputs| inputs.capacity() > 0),
+                map.progress(),
+            );
             Ok(Some((
                 items,
                 verdicts,
@@ -118,11 +121,12 @@ impl Map {
     /// Adds inputs, after `next` has asked for them. The inputs end before one that is no field; the method returns its error.
     fn feed(&self, chunk: Vec<Bound<'_, PyAny>>, is_last: bool) -> Option<PyErr> {
         let mut error = None;
-        let field = |it: &Bound<'_, PyAny>| it.extract().map_err(|it| error = Some(it)).ok();
+        let field =
+            |input: &Bound<'_, PyAny>| input.extract().map_err(|cause| error = Some(cause)).ok();
         let fields = chunk.iter().map_while(field).collect();
         let mut inputs = lock(&self.inputs);
         // This fails only if the map has ended, which `next` reports.
-        let _ = inputs.as_ref().map(|it| it.try_send(fields));
+        let _ = inputs.as_ref().map(|inputs| inputs.try_send(fields));
         inputs.take_if(|_| is_last || error.is_some());
         error
     }

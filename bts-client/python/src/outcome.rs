@@ -10,7 +10,7 @@ use crate::convert::Value;
 pub(crate) type Errors = (&'static str, Vec<String>, Option<Value>);
 
 pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {
-    verdict.map(|it| serde_json::json!(it).to_string())
+    verdict.map(|verdict| serde_json::json!(verdict).to_string())
 }
 
 pub(crate) fn errors_of(failed: Failed) -> Errors {
@@ -26,5 +26,8 @@ pub(crate) enum Item {
 }
 
 pub(crate) fn item(result: Result<Field, Failed>) -> Item {
-    result.map_or_else(|it| Item::Failed(errors_of(it)), |it| Item::Done(Value(it)))
+    result.map_or_else(
+        |failed| Item::Failed(errors_of(failed)),
+        |result| Item::Done(Value(result)),
+    )
 }

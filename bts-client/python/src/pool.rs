@@ -176,7 +176,9 @@ impl Vacancy {
 impl Death {
     /// Ends the request. A negative exit code is the number of a signal.
     fn reaped(&self, exit_code: Option<i32>) {
-        let _ = lock(&self.reaped).take().map(|it| it.send(exit_code));
+        let _ = lock(&self.reaped)
+            .take()
+            .map(|sender| sender.send(exit_code));
     }
 }
 

@@ -91,7 +91,7 @@ impl Client {
             plain = plain.with_size_limit(bytes);
         }
         let [read, take] =
-            [readers, takers].map(|it| it.map(|names| self.keys_of(&names)).transpose());
+            [readers, takers].map(|clients| clients.map(|names| self.keys_of(&names)).transpose());
         let plain = plain.with_access(Access {
             read: read?,
             take: take?,
@@ -110,16 +110,16 @@ impl Client {
     fn spaces(&self) -> Call {
         let client = self.clone();
         self.runtime.call(async move {
-            let row = |it: SpaceInfo| {
-                let clients = it
+            let row = |space: SpaceInfo| {
+                let clients = space
                     .clients
                     .iter()
                     .map(|(key, bytes)| (client.name_of(*key), *bytes));
                 (
-                    it.name,
-                    it.tuples,
-                    it.keys,
-                    it.bytes,
+                    space.name,
+                    space.tuples,
+                    space.keys,
+                    space.bytes,
                     BTreeMap::from_iter(clients),
                 )
             };
@@ -191,7 +191,9 @@ impl Space {
             };
             let found = found.expect("the call has waited for a match");
             let fields = Vec::from_iter(found.tuple.0[..last].iter().cloned().map(Value));
-            let next = async |mut it: Streamed| Ok(it.next().await?.map(|bytes| (bytes, it)));
+            let next = async |mut streamed: Streamed| {
+                Ok(streamed.next().await?.map(|bytes| (bytes, streamed)))
+            };
             let stream = client.runtime.stream(stream::try_unfold(found, next));
             (fields, client.runtime.call(async { Ok(stream) }))
         })
@@ -202,7 +204,7 @@ impl Space {
         call!(self, |client, space| if wait {
             Some(client.found(space.rd(query).await?))
         } else {
-            space.rdp(query).await?.map(|it| client.found(it))
+            space.rdp(query).await?.map(|tuple| client.found(tuple))
         })
     }
 
@@ -234,7 +236,7 @@ impl Space {
         };
         call!(self, |client, space| {
             let old = space.try_swap(query, wait, replace).await?;
-            old.transpose()?.map(|it| client.found(it))
+            old.transpose()?.map(|tuple| client.found(tuple))
         })
     }
 
@@ -242,7 +244,7 @@ impl Space {
         let query = template(conditions).with_author();
         call!(self, |client, space| {
             let taken = space.take_up_to(limit, query).await?.into_iter();
-            taken.map(|it| client.found(it)).collect::<Vec<_>>()
+            taken.map(|tuple| client.found(tuple)).collect::<Vec<_>>()
         })
         .holding_gil()
     }
@@ -265,7 +267,7 @@ impl Space {
             let all = space.rd_all_stream(query);
             client
                 .runtime
-                .stream(all.map_ok(move |it| client.found(it)))
+                .stream(all.map_ok(move |tuple| client.found(tuple)))
         })
     }
 
@@ -281,8 +283,8 @@ impl Space {
             client
                 .runtime
                 .stream(events.map_ok(move |event| match event {
-                    Event::Written(it) => (false, Some(client.found(it))),
-                    Event::Taken(it) => (true, Some(client.found(it))),
+                    Event::Written(found) => (false, Some(client.found(found))),
+                    Event::Taken(found) => (true, Some(client.found(found))),
                     Event::Missed => (false, None),
                 }))
         })
@@ -398,15 +400,15 @@ impl Space {
         let space = self.unsealed()?.clone();
         Ok(self.client.runtime.call(async move {
             let all = space.workers().await?.into_iter();
-            let all = all.map(|it| {
+            let all = all.map(|worker| {
                 (
-                    it.queue,
-                    it.name,
-                    it.host,
-                    it.slots,
-                    it.finished,
-                    it.failed,
-                    it.full_for,
+                    worker.queue,
+                    worker.name,
+                    worker.host,
+                    worker.slots,
+                    worker.finished,
+                    worker.failed,
+                    worker.full_for,
                 )
             });
             Ok(all.collect::<Vec<_>>())
@@ -444,7 +446,9 @@ impl SealingKey {
         let (key, client) = (self.key.clone(), self.client.clone());
         client.runtime.call(async move {
             let members = key.members().await?.into_iter();
-            Ok(members.map(|it| client.name_of(it)).collect::<Vec<_>>())
+            Ok(members
+                .map(|member| client.name_of(member))
+                .collect::<Vec<_>>())
         })
     }
 }

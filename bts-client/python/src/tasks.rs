@@ -70,8 +70,8 @@ impl Queue {
         if let Some(id) = id {
             options = options.id(id);
         }
-        let options = options.after(after.iter().map(|it| &it.task));
-        let values: Vec<_> = values.into_iter().map(|it| it.0).collect();
+        let options = options.after(after.iter().map(|handle| &handle.task));
+        let values: Vec<_> = values.into_iter().map(|value| value.0).collect();
         Ok(call!(self, |queue| {
             let tasks = queue.tasks.push_all_with(values, options).await?;
             Vec::from_iter(tasks.into_iter().map(|task| queue.handle(task)))
@@ -85,7 +85,9 @@ impl Queue {
         deadline: Option<Seconds>,
     ) -> Result<Self, Failure> {
         let check = Check::by(self.client.keys_of(&attesters)?);
-        let check = check.agree(agree).deadline(deadline.map(|it| it.0));
+        let check = check
+            .agree(agree)
+            .deadline(deadline.map(|deadline| deadline.0));
         Ok(Self {
             tasks: self.tasks.clone().checked(check)?,
             ..self.clone()
@@ -217,9 +219,13 @@ impl Queue {
 
     /// Each item of the stream has an id, a task, its result or its errors, and its verdict.
     fn results(&self, follow: bool) -> Call {
-        let show = |it: Finished<Field, Field>| {
-            let (id, task, verdict) = (it.id, Value(it.task), as_json(it.verdict.as_ref()));
-            match it.result {
+        let show = |finished: Finished<Field, Field>| {
+            let (id, task, verdict) = (
+                finished.id,
+                Value(finished.task),
+                as_json(finished.verdict.as_ref()),
+            );
+            match finished.result {
                 Ok(result) => (id, task, Some(Value(result)), None, verdict),
                 Err(failed) => (id, task, None, Some(errors_of(failed)), verdict),
             }
@@ -248,7 +254,7 @@ impl Queue {
         Ok(call!(self, |queue| {
             let Self { client, tasks, .. } = queue;
             let all = stream::iter(states).flat_map(move |state| tasks.list(state));
-            (client.runtime).stream(all.map_ok(move |it| describe(&client, it)))
+            (client.runtime).stream(all.map_ok(move |info| describe(&client, info)))
         }))
     }
 
@@ -304,7 +310,10 @@ impl Handle {
     }
 
     fn info(&self) -> Call {
-        call!(self, |it| describe(&it.client, it.task.info().await?))
+        call!(self, |handle| describe(
+            &handle.client,
+            handle.task.info().await?
+        ))
     }
 
     fn holdups(&self) -> Call {
@@ -313,8 +322,8 @@ impl Handle {
 
     /// Each item of the stream has the fields of `bts.LogPart`.
     fn logs(&self, follow: bool) -> Call {
-        call!(self, |it| {
-            let client = it.client;
+        call!(self, |handle| {
+            let client = handle.client;
             let runtime = client.runtime;
             let show = move |part: LogPart| {
                 let text = String::from_utf8_lossy(&part.bytes).into_owned();
@@ -325,20 +334,20 @@ impl Handle {
                     text,
                 )
             };
-            runtime.stream(it.task.logs(follow).await?.map_ok(show))
+            runtime.stream(handle.task.logs(follow).await?.map_ok(show))
         })
     }
 
     fn cancel(&self) -> Call {
-        call!(self, |it| it.task.cancel().await?)
+        call!(self, |handle| handle.task.cancel().await?)
     }
 
     fn retry(&self) -> Call {
-        call!(self, |it| it.task.retry().await?)
+        call!(self, |handle| handle.task.retry().await?)
     }
 
     fn remove(&self) -> Call {
-        call!(self, |it| it.task.remove().await?)
+        call!(self, |handle| handle.task.remove().await?)
     }
 }
 
@@ -359,26 +368,30 @@ pub(crate) fn verify(
         text.parse::<PublicKey>().map_err(|_| invalid())
     };
     let keys = attesters.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
-    let verify =
-        |it: Receipt| it.verify_with_files(&keys, agree, (&task.0, &output.0), &files_of(files));
+    let verify = |receipt: Receipt| {
+        receipt.verify_with_files(&keys, agree, (&task.0, &output.0), &files_of(files))
+    };
     let verified = Receipt::from_json(receipt).and_then(verify);
-    let scope = serde_json::from_str(scope).map_err(|it| PyValueError::new_err(it.to_string()))?;
-    let verified = verified.and_then(|it| it.within(&scope));
+    let scope =
+        serde_json::from_str(scope).map_err(|error| PyValueError::new_err(error.to_string()))?;
+    let verified = verified.and_then(|verified| verified.within(&scope));
     let verified = verified.map_err(|error| Failure::new("ReceiptError", error, Effect::None))?;
     let signers = attesters
         .into_iter()
         .zip(keys)
-        .filter(|it| verified.signers.contains(&it.1));
-    Ok(signers.map(|it| it.0).collect())
+        .filter(|attester| verified.signers.contains(&attester.1));
+    Ok(signers.map(|signer| signer.0).collect())
 }
 
 fn files_of((sent, returned, directory): FileNames) -> Files {
     let files = sent
         .iter()
-        .fold(Files::default().within(directory), |files, it| {
-            files.sending(it)
+        .fold(Files::default().within(directory), |files, path| {
+            files.sending(path)
         });
-    returned.iter().fold(files, |files, it| files.returning(it))
+    returned
+        .iter()
+        .fold(files, |files, path| files.returning(path))
 }
 
 fn sentences(holdups: Vec<Holdup>) -> Vec<String> {

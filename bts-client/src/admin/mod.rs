@@ -237,9 +237,9 @@ impl Operator {
         });
         let weak_quorum = operator.cluster.configuration().size().weak_quorum();
         operator.expected_pause = reached_by(weak_quorum, estimates).map(Duration::from_millis);
-        replies.retain(|_, it| {
+        replies.retain(|_, reply| {
             matches!(
-                it,
+                reply,
                 Ok(ChangeReply::Serving {
                     has_capacity: false,
                     ..
@@ -469,7 +469,10 @@ impl Operator {
     }
 
     fn replicas(&self) -> Vec<ReplicaInfo> {
-        self.cluster.replicas().map(|(_, it)| it.clone()).collect()
+        self.cluster
+            .replicas()
+            .map(|(_, replica)| replica.clone())
+            .collect()
     }
 
     /// Checks that all new or moved replicas answer, and at least `n-f` replicas of the new configuration. Returns the hash of
@@ -591,7 +594,7 @@ impl Operator {
             let count = replies
                 .values()
                 .flatten()
-                .filter(|it| is_expected(it))
+                .filter(|reply| is_expected(reply))
                 .count();
             enough_since = (count >= needed).then(|| enough_since.unwrap_or_else(Instant::now));
             let until = enough_since.map_or(deadline, |since| since + STRAGGLER_WAIT);
@@ -612,7 +615,9 @@ impl Operator {
                             self.follower.on_shown(&name, shown)
                     {
                         self.cluster = next;
-                        return Ok(transition.change().map(|it| Polled::Ended(it.hash())));
+                        return Ok(transition
+                            .change()
+                            .map(|change| Polled::Ended(change.hash())));
                     }
                     replies.insert(name, reply);
                 }

@@ -99,7 +99,7 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
         let merging_since = Instant::now();
         let merged = merge.merge(files);
         files.check()?;
-        if let BackupProgress::Complete(genesis) = merged.map_err(|it| files.lost(it))? {
+        if let BackupProgress::Complete(genesis) = merged.map_err(|error| files.lost(error))? {
             return Ok(genesis);
         }
         progress.skip(merging_since.elapsed());
@@ -108,7 +108,7 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
             let others: Vec<_> = underway.values().copied().collect();
             let file = merge.file_to_fetch(source.replica, files, &others);
             let file = file.filter(|_| !needs_header);
-            underway.extend(file.map(|it| (source.replica, it)));
+            underway.extend(file.map(|file| (source.replica, file)));
             source.download = file.map(Download::new);
         }
         requests.push(source.ask(next.id()));

@@ -87,7 +87,9 @@ impl Writer {
 
     fn add(&mut self, part: FileId, bytes: &[u8]) -> Result<(), BackupError> {
         let all = [&part.hash.0[..], &part.length.to_be_bytes(), bytes];
-        let written = all.into_iter().try_for_each(|it| self.file.write_all(it));
+        let written = all
+            .into_iter()
+            .try_for_each(|piece| self.file.write_all(piece));
         written.map_err(failed(&self.path))
     }
 
@@ -99,7 +101,7 @@ impl Writer {
 
     pub(super) fn add_block(&mut self, block: &Block) -> Result<(), BackupError> {
         let mut all = [&block.next.0[..], &block.bytes].into_iter();
-        all.try_for_each(|it| self.file.write_all(it))
+        all.try_for_each(|piece| self.file.write_all(piece))
             .map_err(failed(&self.path))
     }
 
@@ -276,8 +278,8 @@ fn read_version(mut file: &File) -> io::Result<Option<u16>> {
     let line = String::from_utf8_lossy(&line);
     let number = line
         .strip_prefix(TITLE)
-        .and_then(|it| it.strip_suffix('\n'));
-    Ok(number.and_then(|it| it.parse().ok()))
+        .and_then(|rest| rest.strip_suffix('\n'));
+    Ok(number.and_then(|number| number.parse().ok()))
 }
 
 /// Returns each part from the current position on, with the offset of its bytes.

@@ -40,7 +40,7 @@ impl Scratch {
     }
 
     pub(super) fn read_stored(&self, file: FileId) -> Result<Vec<u8>, BackupError> {
-        self.read(file).map_err(|it| self.lost(it))
+        self.read(file).map_err(|error| self.lost(error))
     }
 
     pub(super) fn lost(&self, unreadable: Unreadable) -> BackupError {
@@ -55,12 +55,12 @@ impl Scratch {
 
 impl Files for Scratch {
     fn has(&self, file: FileId) -> bool {
-        fs::metadata(self.path(file)).is_ok_and(|it| it.len() == file.length)
+        fs::metadata(self.path(file)).is_ok_and(|metadata| metadata.len() == file.length)
     }
 
     fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
         let bytes = fs::read(self.path(file)).ok();
-        let intact = bytes.filter(|it| FileId::of(it) == file);
+        let intact = bytes.filter(|bytes| FileId::of(bytes) == file);
         intact.ok_or(Unreadable(file))
     }
 

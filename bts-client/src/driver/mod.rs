@@ -219,7 +219,10 @@ impl Driver {
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
             Command::PutBack(taken) => self.put_back(taken),
             Command::Explain(work, after, answer) => {
-                let step = self.calls.iter().find(|(_, it)| it.call.is(&work));
+                let step = self
+                    .calls
+                    .iter()
+                    .find(|(_, waiting)| waiting.call.is(&work));
                 let _ = answer.send(self.overdue(step.map(|(handle, _)| *handle), after));
             }
             Command::Ready {
@@ -428,7 +431,11 @@ impl Driver {
         let now = self.now();
         self.machine.accept(now, input, &mut self.outputs);
         for (handle, event) in self.outputs.watched.drain(..) {
-            if let Some(events) = self.calls.get(&handle).and_then(|it| it.events.as_ref()) {
+            if let Some(events) = self
+                .calls
+                .get(&handle)
+                .and_then(|waiting| waiting.events.as_ref())
+            {
                 // If the caller has dropped the watch, a `Cancel` command follows.
                 let _ = events.send(event);
             }

@@ -105,7 +105,9 @@ impl Pacer {
 
 /// Leases, claims and heartbeats are renewed by swaps whose replacements expire.
 fn may_be_renewal(new: &NewTuple) -> bool {
-    new.attributes.iter().any(|it| it.expiry.is_some())
+    new.attributes
+        .iter()
+        .any(|attributes| attributes.expiry.is_some())
 }
 
 #[cfg(test)]

@@ -160,13 +160,15 @@ impl ConnectionTable {
     pub(crate) fn pause(&self) -> Option<Pause> {
         let size = self.cluster().configuration().size();
         let states = self.states();
-        let connected = states.iter().filter(|it| **it == LinkState::Connected);
+        let connected = states
+            .iter()
+            .filter(|state| **state == LinkState::Connected);
         let pause_of = |state: &LinkState| match state {
             LinkState::Paused(pause) => Some(pause.0),
             _ => None,
         };
         let mut pauses: Vec<_> = states.iter().filter_map(pause_of).collect();
-        pauses.sort_by_key(|it| Reverse(it.duration_ms));
+        pauses.sort_by_key(|pause| Reverse(pause.duration_ms));
         let has_quorum = connected.count() + pauses.len() >= size.quorum();
         pauses.get(size.faults()).copied().filter(|_| has_quorum)
     }

@@ -116,12 +116,15 @@ impl Driver {
 
     /// Describes the step that runs, if any, when a call has used up its timeout `after`.
     pub(super) fn overdue(&self, step: Option<Handle>, after: Duration) -> Overdue {
-        let mut answered = step.map(|it| self.machine.answered(it)).unwrap_or_default();
+        let mut answered = step
+            .map(|step| self.machine.answered(step))
+            .unwrap_or_default();
         answered.retain(|replica, _| self.writers.contains_key(replica));
         // Silence says nothing about the replicas if earlier steps have left them little time.
-        let waiting = step.and_then(|it| self.calls.get(&it));
-        let waiting = waiting.filter(|_| step.is_some_and(|it| !self.pacer.holds(it)));
-        let had_time = waiting.is_some_and(|it| self.now().since(it.began) >= span(after / 2));
+        let waiting = step.and_then(|step| self.calls.get(&step));
+        let waiting = waiting.filter(|_| step.is_some_and(|step| !self.pacer.holds(step)));
+        let had_time =
+            waiting.is_some_and(|waiting| self.now().since(waiting.began) >= span(after / 2));
         let is_unanswered = had_time && answered.len() < self.size.quorum();
         Overdue {
             after,
@@ -161,7 +164,7 @@ impl Driver {
         let refused = accepting < size.quorum();
         let (finished, waiting) = std::mem::take(&mut self.quorum_waiters)
             .into_iter()
-            .partition(|it| connected || refused || it.deadline <= now);
+            .partition(|waiter| connected || refused || waiter.deadline <= now);
         self.quorum_waiters = waiting;
         let finished: Vec<QuorumWaiter> = finished;
         for waiter in finished {
@@ -183,7 +186,7 @@ impl Driver {
         let due = self.machine.deadline().map(|(at, _)| at).into_iter();
         let due = due.chain(self.machine.batch_until());
         let due = due.chain(self.deadlines.first().map(|(at, _)| *at));
-        let due = due.chain(self.quorum_waiters.iter().map(|it| it.deadline));
+        let due = due.chain(self.quorum_waiters.iter().map(|waiter| waiter.deadline));
         let due = due.chain(self.closing.iter().map(|(at, _)| *at));
         let now = self.now();
         let wait_us = due.map(|at| at.since(now).as_micros()).min();

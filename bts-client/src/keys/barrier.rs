@@ -64,7 +64,9 @@ impl Barrier {
     async fn withdraw(&self, round: u64) -> Result<bool, Error> {
         let Counter(key) = &self.arrivals;
         key.update(|current| {
-            let arrivals: i64 = current.value().map_or(Ok(0), |it| self.keys.decode(it))?;
+            let arrivals: i64 = current
+                .value()
+                .map_or(Ok(0), |field| self.keys.decode(field))?;
             let is_open = self.rounds_of(arrivals) <= round;
             Ok((
                 is_open.then(|| key.content(arrivals.saturating_sub(1).into())),

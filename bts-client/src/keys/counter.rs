@@ -56,7 +56,7 @@ impl Counter {
             keys.check_write().await?;
             queue.receive();
             queue.writes.retain(Write::begin_attempt);
-            let counts = self.sums(count, queue.writes.iter().map(|it| it.value));
+            let counts = self.sums(count, queue.writes.iter().map(|write| write.value));
             if let Some(&sum) = counts.iter().flatten().next_back()
                 && !keys.write(&current, self.0.content(sum.into())).await?
             {
@@ -76,7 +76,7 @@ impl Counter {
 
     fn count_of(&self, current: &KeyVersion) -> Result<i64, Error> {
         let Self(Key(keys)) = self;
-        let count = current.value().map_or(Ok(0), |it| keys.decode(it));
+        let count = current.value().map_or(Ok(0), |field| keys.decode(field));
         count.map_err(|_| keys.bad_value("a counter must be an integer".into()))
     }
 

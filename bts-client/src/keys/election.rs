@@ -42,7 +42,7 @@ impl Election {
         let changes = values
             .try_filter(move |value| ready(last.replace(value.clone()).as_ref() != Some(value)));
         Ok(ResultStream::new(changes.map(move |value| {
-            value?.map(|it| keys.decode(&it)).transpose()
+            value?.map(|stored| keys.decode(&stored)).transpose()
         })))
     }
 }

@@ -176,7 +176,7 @@ impl KeyGroup {
         let attributes = current
             .content
             .as_ref()
-            .and_then(|it| it.attributes.as_ref());
+            .and_then(|attributes| attributes.attributes.as_ref());
         match attributes.and_then(|attributes| attributes.take.as_ref()) {
             _ if current.is_permanent() => Err(Error::Permanent {
                 name: self.describe(),

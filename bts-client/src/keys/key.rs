@@ -65,7 +65,7 @@ impl Key {
     /// Returns the value and the version.
     pub async fn get<T: DeserializeOwned>(&self) -> Result<Versioned<T>, Error> {
         let Versioned { value, version } = self.get_with_author().await?;
-        let value = value.map(|it| it.value);
+        let value = value.map(|authored| authored.value);
         Ok(Versioned { value, version })
     }
 
@@ -246,7 +246,7 @@ impl Versions {
             .expect("the loop ends after a version has arrived");
         self.has_value = value.is_some();
         let missed = version - std::mem::replace(&mut self.next, version + 1);
-        let value = value.map(|it| self.key.0.decode(&it)).transpose()?;
+        let value = value.map(|stored| self.key.0.decode(&stored)).transpose()?;
         Ok(KeyChange {
             value,
             version,
@@ -258,7 +258,7 @@ impl Versions {
         let (id, value) = match event {
             Observed::Event(change) => (
                 change.id,
-                key::parse(&change.tuple).and_then(|(_, it)| it.cloned()),
+                key::parse(&change.tuple).and_then(|(_, value)| value.cloned()),
             ),
             Observed::Missed => {
                 let current = self.key.current().await?;

@@ -72,7 +72,7 @@ pub(crate) async fn keys(entries: &Entries, prefix: &str) -> Result<Vec<KeyInfo>
     list(entries, |id, stored, _, author| {
         let name = stored
             .strip_prefix("key/")
-            .filter(|it| it.starts_with(prefix))?;
+            .filter(|name| name.starts_with(prefix))?;
         // A malicious client can write other keys with the same name.
         (id.at(0) == key::id(id.space(), stored, 0)).then(|| KeyInfo {
             name: name.into(),
@@ -103,10 +103,10 @@ async fn list<T: Ord>(
     entries: &Entries,
     describe: impl Fn(&VersionId, &str, PublicKey, Option<PublicKey>) -> Option<T>,
 ) -> Result<Vec<T>, Error> {
-    let describe = |it: FoundVersion| {
-        let name = key::parse(&it.tuple).map(|(name, _)| name);
+    let describe = |found: FoundVersion| {
+        let name = key::parse(&found.tuple).map(|(name, _)| name);
         ready(Ok(name.and_then(|name| {
-            describe(&it.id, name, it.signer, it.author())
+            describe(&found.id, name, found.signer, found.author())
         })))
     };
     let keys = entries.unrestricted(entries.name.keys());

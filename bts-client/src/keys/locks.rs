@@ -176,9 +176,9 @@ impl RwLock {
         loop {
             let reads = (first..first + count).map(|index| keys.entries.get(keys.id(index)));
             let readers = try_join_all(reads).await?;
-            let reader = readers.iter().find(|it| it.value().is_some());
-            if reader.is_some() || readers.iter().any(|it| it.content.is_none()) {
-                return Ok(reader.map(|it| it.id.seq().0));
+            let reader = readers.iter().find(|reader| reader.value().is_some());
+            if reader.is_some() || readers.iter().any(|reader| reader.content.is_none()) {
+                return Ok(reader.map(|reader| reader.id.seq().0));
             }
             (first, count) = (first + count, (count * 2).min(READS_AT_ONCE));
         }

@@ -109,7 +109,7 @@ impl Log {
                     .writes
                     .pop_front()
                     .into_iter()
-                    .for_each(|it| it.answer(result.clone()));
+                    .for_each(|write| write.answer(result.clone()));
                 queue.receive();
                 is_done = true;
             }
@@ -146,7 +146,7 @@ impl Log {
     async fn find_end(&self, turn: Option<&KeyVersion>) -> Result<(), Error> {
         let known = self.known_len.load(Ordering::Relaxed);
         let hint = turn.and_then(KeyVersion::value);
-        match hint.and_then(|it| self.appenders.decode::<u64>(it).ok()) {
+        match hint.and_then(|hint| self.appenders.decode::<u64>(hint).ok()) {
             Some(hint) if hint > known && self.has_index(hint - 1).await? => {
                 self.known_len.fetch_max(hint, Ordering::Relaxed);
             }

@@ -99,7 +99,7 @@ pub(crate) async fn upload_source(
     source: &Arc<Source>,
     readers: Option<Vec<PublicKey>>,
 ) -> Result<Upload, Error> {
-    let mut first = Some(source.was_sent.lock().await).filter(|it| !**it);
+    let mut first = Some(source.was_sent.lock().await).filter(|was_sent| !**was_sent);
     // The upload of the same file for another task may have taken long.
     if first.is_none() {
         calls::note_progress();
@@ -124,7 +124,9 @@ pub(crate) async fn upload_source(
                 }
             }
             other => {
-                first.iter_mut().for_each(|it| **it = other.is_ok());
+                first
+                    .iter_mut()
+                    .for_each(|was_sent| **was_sent = other.is_ok());
                 return other;
             }
         }
@@ -284,7 +286,7 @@ pub(crate) async fn attach_all(
     uploads: Vec<Upload>,
     parent: &VersionId,
 ) -> Result<Vec<Attached>, Error> {
-    let attaching = stream::iter(uploads).map(|it| it.attach(parent.clone()));
+    let attaching = stream::iter(uploads).map(|upload| upload.attach(parent.clone()));
     Box::pin(attaching.buffered(CONCURRENT).try_collect()).await
 }
 

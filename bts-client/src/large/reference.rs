@@ -79,7 +79,8 @@ pub(crate) fn begins_like_reference(bytes: &[u8]) -> bool {
 /// Returns whether a version refers to a value that neither its signer nor the creator of its entry has uploaded.
 pub(crate) fn has_foreign_reference(tuple: &Tuple, id: &VersionId, signer: PublicKey) -> bool {
     let mut references = tuple.fields().iter().filter_map(Reference::parse);
-    references.any(|it| it.author != signer && Some(&it.author) != id.creator())
+    references
+        .any(|reference| reference.author != signer && Some(&reference.author) != id.creator())
 }
 
 /// Returns the total size of the values that these fields refer to.
@@ -87,7 +88,7 @@ pub(crate) fn referenced_bytes(fields: &[Field]) -> u64 {
     let sizes = fields
         .iter()
         .filter_map(Reference::parse)
-        .map(|it| it.root.length);
+        .map(|reference| reference.root.length);
     sizes.fold(0, u64::saturating_add)
 }
 
@@ -120,7 +121,7 @@ mod tests {
             key: Some([1; 32]),
         };
         let [text, bytes] =
-            [Field::from("a"), Field::Bytes(vec![])].map(|it| reference.to_field(&it));
+            [Field::from("a"), Field::Bytes(vec![])].map(|field| reference.to_field(&field));
         assert!(matches!((&text, &bytes), (Field::Text(_), Field::Bytes(_))));
         assert_eq!([&text, &bytes].map(Reference::parse), [Some(reference); 2]);
         let cut = Field::Bytes(bytes_of(&text)[..100].to_vec());

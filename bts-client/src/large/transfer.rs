@@ -137,7 +137,7 @@ fn links(shared: &Shared) -> (Arc<Cluster>, Vec<FileLink>) {
         }
     };
     let mut known = lock(&shared.transfers.links);
-    known.take_if(|it| it.0 != number);
+    known.take_if(|cached| cached.0 != number);
     let (_, links) = known.get_or_insert_with(|| (number, cluster.replicas().map(open).collect()));
     (Arc::clone(&cluster), links.clone())
 }
@@ -152,7 +152,7 @@ fn start<T: Send + 'static>(
     let until_closed = async move {
         tokio::select! {
             biased;
-            _ = closing.wait_for(|it| *it) => Err(Error::Closed),
+            _ = closing.wait_for(|is_closing| *is_closing) => Err(Error::Closed),
             done = work => done,
         }
     };
@@ -174,7 +174,7 @@ fn check_timeout(entries: &Entries, answers: impl Iterator<Item = Answer>) -> Re
     {
         calls::note_progress();
     }
-    let is_over = |it: &Duration| CallState::current().left_of(*it).is_zero();
+    let is_over = |timeout: &Duration| CallState::current().left_of(*timeout).is_zero();
     let Some(after) = entries.timeout.duration().filter(is_over) else {
         return Ok(());
     };
@@ -254,15 +254,16 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
         {
             return Ok(None);
         }
-        let now = Vec::from_iter(standings.iter().map(|it| *lock(it)));
-        let blocks = reached_by(size.quorum(), now.iter().map(|it| it.blocks)).unwrap_or(0);
+        let now = Vec::from_iter(standings.iter().map(|standing| *lock(standing)));
+        let blocks =
+            reached_by(size.quorum(), now.iter().map(|standing| standing.blocks)).unwrap_or(0);
         if blocks > reached {
             reached = blocks;
             calls::note_progress();
             show_progress(entries, blocks, length);
         }
         check_refusals(&now, size.replicas() - size.quorum())?;
-        check_timeout(entries, now.iter().map(|it| it.answer))?;
+        check_timeout(entries, now.iter().map(|standing| standing.answer))?;
     }
     calls::note_progress();
     show_progress(entries, u64::MAX, length);
@@ -275,18 +276,20 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
 /// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them is then correct.
 fn check_refusals(standings: &[Standing], spare: usize) -> Result<(), Error> {
     let reason = |of: fn(&FileRefusal) -> bool| {
-        let refusals = standings.iter().filter_map(|it| match it.answer {
-            Answer::Refused(why) => Some(why).filter(of),
-            Answer::None | Answer::Accepted => None,
-        });
+        let refusals = standings
+            .iter()
+            .filter_map(|standing| match standing.answer {
+                Answer::Refused(why) => Some(why).filter(of),
+                Answer::None | Answer::Accepted => None,
+            });
         let refusals = Vec::from_iter(refusals);
         refusals.get(spare).map(ToString::to_string)
     };
     use FileRefusal::{DiskFull, QuotaFull, TooLarge, WrongBlock};
-    if let Some(why) = reason(|it| matches!(it, TooLarge { .. } | WrongBlock)) {
+    if let Some(why) = reason(|refusal| matches!(refusal, TooLarge { .. } | WrongBlock)) {
         return Err(Error::invalid("file")(why));
     }
-    match reason(|it| matches!(it, TooLarge { .. } | QuotaFull { .. } | DiskFull)) {
+    match reason(|refusal| matches!(refusal, TooLarge { .. } | QuotaFull { .. } | DiskFull)) {
         Some(why) => Err(Error::NoRoomForFile(why)),
         None => Ok(()),
     }
@@ -319,7 +322,7 @@ async fn send_to(
     let mut pause = PAUSE_MIN;
     loop {
         while let Some(index) =
-            next.filter(|it| *it < root.blocks() && link.has_room(pending.len()))
+            next.filter(|index| *index < root.blocks() && link.has_room(pending.len()))
         {
             let block = source.block(index).await?;
             pending.push_back((Some(index), put(Some((index, block)))));
@@ -484,13 +487,18 @@ pub(crate) async fn usage(entries: &Entries) -> Result<FileUsage, Error> {
 /// Each number of the result lies between those of two correct replicas, if these are the reports of a quorum.
 fn median_of(reports: Vec<FileReport>) -> FileUsage {
     let half = reports.len().div_ceil(2);
-    let quota_bytes = reached_by(half, reports.iter().map(|it| it.quota_bytes)).unwrap_or(0);
+    let quota_bytes =
+        reached_by(half, reports.iter().map(|report| report.quota_bytes)).unwrap_or(0);
     let used = reports
         .into_iter()
-        .map(|it| BTreeMap::from_iter(it.used_bytes));
+        .map(|report| BTreeMap::from_iter(report.used_bytes));
     let used = Vec::from_iter(used);
     let median = |client: &PublicKey| {
-        let bytes = reached_by(half, used.iter().filter_map(|it| it.get(client).copied()))?;
+        let bytes = reached_by(
+            half,
+            used.iter()
+                .filter_map(|by_client| by_client.get(client).copied()),
+        )?;
         (bytes > 0).then_some((*client, bytes))
     };
     let clients = used
@@ -507,7 +515,7 @@ fn median_of(reports: Vec<FileReport>) -> FileUsage {
 /// Returns the quota of this client key for files, in bytes. It is at least 1.
 pub(crate) async fn quota(entries: &Entries) -> Result<u64, Error> {
     let known = &entries.shared.transfers.quota;
-    if let Some((quota, _)) = lock(known).filter(|it| uptime() < it.1 + QUOTA_KNOWN_FOR) {
+    if let Some((quota, _)) = lock(known).filter(|cached| uptime() < cached.1 + QUOTA_KNOWN_FOR) {
         return Ok(quota);
     }
     let quota = usage(entries).await?.quota_bytes.max(1);

@@ -215,7 +215,10 @@ fn next_value(stored: &Field, hidden: &mut &[u8]) -> Option<Field> {
     let (bytes, rest) = rest.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?)?;
     *hidden = rest;
     Some(
-        match FieldType::ALL.into_iter().find(|it| tag(*it) == *stored)? {
+        match FieldType::ALL
+            .into_iter()
+            .find(|field_type| tag(*field_type) == *stored)?
+        {
             FieldType::Int | FieldType::Uint => Field::Int(
                 i128::from_le_bytes(bytes.try_into().ok()?)
                     .try_into()
@@ -271,7 +274,7 @@ mod tests {
         let matches = |template: Template| {
             cipher()
                 .seal_template(&template)
-                .map(|it| it.matches(&stored))
+                .map(|sealed| sealed.matches(&stored))
                 .ok()
         };
         assert_eq!(

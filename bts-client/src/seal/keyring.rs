@@ -343,7 +343,9 @@ mod tests {
     /// Appends a value to the log. Returns whether it is a valid record.
     fn append(all: &[Keyring; 3], value: Result<Vec<u8>, SealingKeyError>) -> bool {
         let value = value.expect("a record");
-        all.each_ref().map(|it| it.apply(it.next_slot(), &value)) == [true; 3]
+        all.each_ref()
+            .map(|keyring| keyring.apply(keyring.next_slot(), &value))
+            == [true; 3]
     }
 
     #[test]
@@ -355,8 +357,11 @@ mod tests {
                 .expect("a member")
         };
         let opens = |stored: &Tuple| {
-            all.each_ref()
-                .map(|it| it.open(&it.space, stored.clone(), alice.founder).is_ok())
+            all.each_ref().map(|keyring| {
+                keyring
+                    .open(&keyring.space, stored.clone(), alice.founder)
+                    .is_ok()
+            })
         };
         assert!(append(all, alice.first_record(&[], &[bob.public_key()])));
         let old = seal();

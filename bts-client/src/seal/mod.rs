@@ -84,7 +84,7 @@ impl SealingKey {
     pub(crate) async fn load(entries: &Entries, founder: PublicKey) -> Result<Self, Error> {
         let key = Self::empty(entries, founder);
         let marker = marker(entries).get::<Field>().await?.value;
-        let known = marker.and_then(|it| codec::decode_payload(bytes_of(&it)).ok());
+        let known = marker.and_then(|marker| codec::decode_payload(bytes_of(&marker)).ok());
         let known: Vec<Slot> = known.unwrap_or_default();
         apply_known(entries, &key.keyring, known.clone()).await?;
         update_keyring(entries, &key.keyring).await?;
@@ -126,7 +126,7 @@ impl SealingKey {
     pub async fn replace(&self, add: &[PublicKey], remove: &[PublicKey]) -> Result<(), Error> {
         calls::run(async {
             let members = self.members().await?;
-            if let Some(unknown) = remove.iter().find(|it| !members.contains(it)) {
+            if let Some(unknown) = remove.iter().find(|key| !members.contains(key)) {
                 return Err(SealingKeyError::UnknownMember(*unknown).into());
             }
             self.append(|keyring| keyring.next_record(add, remove))

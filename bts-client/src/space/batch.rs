@@ -93,7 +93,10 @@ impl<M: Mode> Space<M> {
             }
             match error.filter(|_| taken.is_empty()) {
                 Some(error) => Err(error),
-                None => taken.into_iter().map(|it| read::<Q>(it.keep())).collect(),
+                None => taken
+                    .into_iter()
+                    .map(|taken| read::<Q>(taken.keep()))
+                    .collect(),
             }
         })
         .await

@@ -191,8 +191,13 @@ impl<M: Mode> Space<M> {
         // tuples of other lengths.
         let fields = found.tuple.fields();
         let references = fields.iter().filter_map(Reference::parse);
-        let uploads = references
-            .filter_map(|it| Some(Suspect::Upload(found.author()?, fields.len(), it.root)));
+        let uploads = references.filter_map(|reference| {
+            Some(Suspect::Upload(
+                found.author()?,
+                fields.len(),
+                reference.root,
+            ))
+        });
         let suspects: Vec<_> = [Suspect::Content(found.hash)]
             .into_iter()
             .chain(uploads)
@@ -206,7 +211,7 @@ impl<M: Mode> Space<M> {
         let unreadable = &self.entries.shared.unreadable;
         if suspects
             .iter()
-            .any(|it| unreadable.get(&attempt(it)).is_some())
+            .any(|suspect| unreadable.get(&attempt(suspect)).is_some())
         {
             return Ok(None);
         }
@@ -230,7 +235,7 @@ impl<M: Mode> Space<M> {
         };
         suspects[..blamed]
             .iter()
-            .for_each(|it| unreadable.set(attempt(it), ()));
+            .for_each(|suspect| unreadable.set(attempt(suspect), ()));
         let reason = defect.to_string();
         let error = Error::Unreadable { signer, reason };
         tracing::warn!("{error}. Operations skip it, and `bts purge` removes damaged tuples");
@@ -248,7 +253,10 @@ impl<M: Mode> Space<M> {
             return Ok((new, uploads));
         }
         let entries = &self.entries;
-        let readers = new.attributes.as_ref().and_then(|it| it.read.clone());
+        let readers = new
+            .attributes
+            .as_ref()
+            .and_then(|attributes| attributes.read.clone());
         let mut moved = Vec::new();
         if let Some((position, bytes)) = stream {
             // A client that may not write learns that before it reads the whole file.
@@ -266,7 +274,9 @@ impl<M: Mode> Space<M> {
         #[cfg(feature = "seal")]
         if let Encoding::Sealed(keyring) = &self.encoding {
             let fields = new.tuple.0.iter_mut().enumerate();
-            for (_, field) in fields.filter(|it| !moved.contains(&it.0) && is_reference(it.1)) {
+            for (_, field) in
+                fields.filter(|field| !moved.contains(&field.0) && is_reference(field.1))
+            {
                 let key = self.encoding.new_file_key();
                 uploads.push(Box::pin(large::upload(entries, field, readers.clone(), key)).await?);
             }
@@ -407,7 +417,7 @@ impl<M: Mode> Space<M> {
                     .entries
                     .find_entry(id, stored.arity())
                     .await?
-                    .is_none_or(|it| it.tuple != stored);
+                    .is_none_or(|found| found.tuple != stored);
             return Ok(if is_removed {
                 Decoded::Removed
             } else {

@@ -197,7 +197,7 @@ impl<M: Mode> Space<M> {
     #[must_use]
     pub fn with_access(&self, mut access: Access) -> Self {
         let me = self.entries.shared.public_key();
-        let takers = access.take.as_mut().filter(|it| !it.is_empty());
+        let takers = access.take.as_mut().filter(|takers| !takers.is_empty());
         for list in access.read.iter_mut().chain(takers) {
             list.extend((!list.contains(&me)).then_some(me));
         }

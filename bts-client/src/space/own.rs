@@ -41,7 +41,7 @@ impl Space {
             let mut all = pin!(anchors.list(Template::new(vec![Pattern::Any; Anchor::FIELDS])));
             while let Some(anchor) = all.try_next().await? {
                 let parent = parent_of(&anchor).filter(|_| anchor.signer == me);
-                parents.extend(parent.map(|it| (it, false)));
+                parents.extend(parent.map(|parent| (parent, false)));
             }
             let note_uploads = |found: &FoundVersion| {
                 // Only this client's own data keeps a file. Otherwise another client could keep it for good, by a swap.
@@ -59,7 +59,7 @@ impl Space {
             let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
             // A needed anchor disappears with its tuple.
             let is_needed = |anchor: &FoundVersion| {
-                parent_of(anchor).is_some_and(|it| parents.get(&it) != Some(&false))
+                parent_of(anchor).is_some_and(|parent| parents.get(&parent) != Some(&false))
             };
             let lengths = Anchor::FIELDS..=Anchor::FIELDS;
             Ok(tuples + keys + remove_own(anchors, lengths, is_needed).await?)
@@ -107,15 +107,16 @@ async fn remove_own(
 
 fn parent_of(anchor: &FoundVersion) -> Option<VersionId> {
     let expiry = anchor.attributes.as_ref()?.expiry.as_ref()?;
-    expiry.parent.as_ref().map(|it| it.at(0))
+    expiry.parent.as_ref().map(|parent| parent.at(0))
 }
 
 /// Returns whether only its signer may take a version, which expires soon unless the signer renews it.
 fn is_lease(found: &FoundVersion) -> bool {
-    found.attributes.as_ref().is_some_and(|it| {
-        let is_short = |it: &Expiry| {
-            it.parent.is_none() && u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis()
+    found.attributes.as_ref().is_some_and(|attributes| {
+        let is_short = |expiry: &Expiry| {
+            expiry.parent.is_none() && u128::from(expiry.ttl_ms) <= Lease::TTL_MAX.as_millis()
         };
-        it.expiry.as_ref().is_some_and(is_short) && it.take == Some(vec![found.signer])
+        attributes.expiry.as_ref().is_some_and(is_short)
+            && attributes.take == Some(vec![found.signer])
     })
 }

@@ -105,8 +105,12 @@ impl<M: Mode> Space<M> {
         let Some(found) = calls::run(space.find_and_decode(template, wait)).await? else {
             return Ok(None);
         };
-        let reference = space.streamed_reference(&found.tuple).map(|it| it.1);
-        let start = |it: Reference| Ok::<_, Error>(Rest::Stored(Reader::start(&self.entries, it)?));
+        let reference = space
+            .streamed_reference(&found.tuple)
+            .map(|streamed| streamed.1);
+        let start = |reference: Reference| {
+            Ok::<_, Error>(Rest::Stored(Reader::start(&self.entries, reference)?))
+        };
         let rest = reference.map(start).transpose()?;
         Ok(Some(space.streamed(found.tuple, rest)))
     }
@@ -123,7 +127,7 @@ impl<M: Mode> Space<M> {
         let Some(taken) = calls::run(space.take_one::<Template>(template, wait)).await? else {
             return Ok(None);
         };
-        let rest = taken.stream.clone().map(|it| Rest::Local(it.1, 0));
+        let rest = taken.stream.clone().map(|stream| Rest::Local(stream.1, 0));
         let mut streamed = space.streamed(taken.found().tuple.clone(), rest);
         streamed.taken = Some(Box::new(taken));
         Ok(Some(streamed))
@@ -176,14 +180,14 @@ impl<M: Mode> Space<M> {
     /// `rest` has the bytes of the streamed field, unless the tuple has them.
     fn streamed(&self, mut tuple: Tuple, rest: Option<Rest>) -> Streamed {
         let reference = self.streamed_reference(&tuple);
-        let inline = match self.streamed.and_then(|it| tuple.0.get_mut(it)) {
+        let inline = match self.streamed.and_then(|position| tuple.0.get_mut(position)) {
             Some(Field::Text(text)) => std::mem::take(text).into_bytes(),
             Some(Field::Bytes(bytes)) => std::mem::take(bytes),
             _ => Vec::new(),
         };
         Streamed {
             tuple,
-            length: reference.map_or(inline.len() as u64, |it| it.1.root.length),
+            length: reference.map_or(inline.len() as u64, |streamed| streamed.1.root.length),
             entries: self.entries.clone(),
             rest: rest.unwrap_or_else(|| Rest::Local(Arc::new(Bytes::Memory(inline)), 0)),
             taken: None,
@@ -233,7 +237,7 @@ impl Streamed {
                     }
                 };
                 *next += 1;
-                Some(block).filter(|it| !it.is_empty())
+                Some(block).filter(|block| !block.is_empty())
             }
         };
         if let Some(taken) = self.taken.take_if(|_| bytes.is_none()) {

@@ -108,7 +108,7 @@ impl Census {
             }
         };
         let tasks = tuple::template([(Position::Kind, TASK.into())]);
-        let by = [Position::Queue, Position::State, Position::Group].map(|it| it as u8);
+        let by = [Position::Queue, Position::State, Position::Group].map(|position| position as u8);
         let (ordinary, checked, workers, dropped) = tokio::try_join!(
             count(tasks, &by, verify_ordinary),
             count(entry::template([]), &entry::COUNTED_BY, verify_checked),
@@ -199,7 +199,7 @@ pub(super) async fn settled_queues(
     space: &Space,
     only: Option<&str>,
 ) -> Result<Vec<QueueInfo>, Error> {
-    let is_wanted = |name: &str| only.is_none_or(|it| it == name);
+    let is_wanted = |name: &str| only.is_none_or(|only| only == name);
     let mut census = Census::take(space, OnOverflow::List).await?;
     let mut has_changed = false;
     if census.has_undecided {
@@ -224,7 +224,7 @@ pub(super) async fn settled_queues(
     Ok(census
         .queues
         .into_values()
-        .filter(|it| is_wanted(&it.name))
+        .filter(|queue| is_wanted(&queue.name))
         .collect())
 }
 
@@ -241,10 +241,10 @@ pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> Error {
     let census = Census::take(&queue.space, OnOverflow::Fail)
         .await
         .unwrap_or_default();
-    let dropped = census.queues.get(&queue.name).filter(|it| it.dropped > 0).map(|it| {
+    let dropped = census.queues.get(&queue.name).filter(|info| info.dropped > 0).map(|info| {
         format!(
             "workers have dropped about {} results to make room, which they never do to those that you ask to keep",
-            it.dropped
+            info.dropped
         )
     });
     Error::TaskGone {
@@ -258,11 +258,11 @@ pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> Error {
 
 fn similar(census: &Census, name: &str) -> Option<String> {
     let own = census.queues.get(name).cloned().unwrap_or_default();
-    let has_more = |it: &&QueueInfo| {
-        (own.total() == 0 && it.total() > 0) || (own.workers == 0 && it.workers > 0)
+    let has_more = |other: &&QueueInfo| {
+        (own.total() == 0 && other.total() > 0) || (own.workers == 0 && other.workers > 0)
     };
     let distance =
-        |it: &&QueueInfo| strsim::osa_distance(&it.name.to_lowercase(), &name.to_lowercase());
+        |other: &&QueueInfo| strsim::osa_distance(&other.name.to_lowercase(), &name.to_lowercase());
     let nearest = census
         .queues
         .values()

@@ -120,7 +120,7 @@ impl Found {
     /// Returns the target that stands for this task, and for no later one with its id.
     pub(super) fn target(&self) -> Target {
         match self {
-            Self::Ordinary(it) => Target::Ordinary(it.version.at(0)),
+            Self::Ordinary(stored) => Target::Ordinary(stored.version.at(0)),
             Self::Checked(tally) => Target::Checked(tally.entry.version.at(0)),
         }
     }
@@ -231,7 +231,7 @@ impl Found {
             Self::Ordinary(stored) => worker_of(&stored.task),
             Self::Checked(tally) => {
                 let runs = tally.all_runs(queue).await?;
-                runs.iter().find_map(|it| worker_of(&it.task))
+                runs.iter().find_map(|run| worker_of(&run.task))
             }
         })
     }

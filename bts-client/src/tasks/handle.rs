@@ -118,7 +118,7 @@ impl<R> Handle<R> {
     pub async fn remove_if(&self, qualifies: impl Fn(TaskState) -> bool) -> Result<bool, Error> {
         calls::run(async {
             let seen = lock(&self.finished).take();
-            if let Some(seen) = seen.filter(|it| qualifies(it.state)) {
+            if let Some(seen) = seen.filter(|seen| qualifies(seen.state)) {
                 let entries = self.queue.entries();
                 if entries
                     .compare_and_swap(&seen.version, seen.hash, None)
@@ -149,8 +149,10 @@ impl<R> Handle<R> {
             }
             (target, _) => target.find(&queue, &self.id).await?,
         };
-        found.iter().try_for_each(|it| it.check_submitter(&queue))?;
-        if let Some(open) = found.take_if(|it| !it.state().is_finished()) {
+        found
+            .iter()
+            .try_for_each(|found| found.check_submitter(&queue))?;
+        if let Some(open) = found.take_if(|found| !found.state().is_finished()) {
             let left = CallState::current().left_of(after);
             let patient = queue.without_timeout();
             let ended = tokio::time::timeout(left, open.until_ended(&patient)).await;
@@ -256,7 +258,9 @@ impl<R> Handle<R> {
     /// Cancels the task, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its claim.
     pub async fn cancel(&self) -> Result<bool, Error> {
         calls::run(async {
-            let changed = self.change(|it| !it.is_finished(), Change::Cancel).await?;
+            let changed = self
+                .change(|state| !state.is_finished(), Change::Cancel)
+                .await?;
             self.or_gone(changed).await
         })
         .await
@@ -266,7 +270,7 @@ impl<R> Handle<R> {
     /// a checked task again, with a new deadline. The delay and the dependencies of the push still apply.
     pub async fn retry(&self) -> Result<bool, Error> {
         calls::run(async {
-            let has_no_result = |it| matches!(it, TaskState::Failed | TaskState::Cancelled);
+            let has_no_result = |state| matches!(state, TaskState::Failed | TaskState::Cancelled);
             let changed = self.change(has_no_result, Change::Retry).await?;
             self.or_gone(changed).await
         })

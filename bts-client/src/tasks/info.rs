@@ -89,8 +89,8 @@ impl TaskInfo {
             "worker": self.worker,
             "author": self.author.map(&client),
             "pushed": unix(self.pushed).as_secs_f64(),
-            "due": self.due.map(|it| unix(it).as_secs_f64()),
-            "duration": self.duration.map(|it| it.as_secs_f64()),
+            "due": self.due.map(|due| unix(due).as_secs_f64()),
+            "duration": self.duration.map(|duration| duration.as_secs_f64()),
             "errors": self.errors,
             "report": self.report,
             "after": self.after,
@@ -104,17 +104,17 @@ impl Found {
         let (_, terms, input) = self.push();
         let manifest = Parcel::open(terms.form, input.clone())
             .ok()
-            .and_then(|it| it.manifest);
+            .and_then(|parcel| parcel.manifest);
         let mut info = match self {
             Self::Ordinary(stored) => of_ordinary(*stored),
             Self::Checked(tally) => of_checked(queue, &tally),
         };
-        info.input = info.input.map(|it| expanded(&it).into_owned());
+        info.input = info.input.map(|input| expanded(&input).into_owned());
         if let Some(manifest) = manifest {
             info.files = manifest
                 .files
                 .keys()
-                .map(|it| it.as_path().into())
+                .map(|name| name.as_path().into())
                 .collect();
             let returns = manifest.returns.iter();
             info.returns = returns.map(|pattern| pattern.as_str().into()).collect();
@@ -140,7 +140,7 @@ fn of_ordinary(stored: Stored) -> TaskInfo {
         inputs: task.inputs(),
         attempts: history.failures.saturating_add(is_active.into()),
         lost_claims: task.lost_claims(),
-        worker: Some(history.worker.clone()).filter(|it| !it.is_empty()),
+        worker: Some(history.worker.clone()).filter(|worker| !worker.is_empty()),
         author: stored.author.filter(|_| is_active && !history.is_passed_on),
         due: history
             .due
@@ -157,7 +157,7 @@ fn of_ordinary(stored: Stored) -> TaskInfo {
 fn of_checked(queue: &Queue, tally: &Tally) -> TaskInfo {
     let task = &tally.entry.task;
     let reason = task.failure_reason();
-    let error = reason.map(|it| match it {
+    let error = reason.map(|reason| match reason {
         FailureReason::Cancelled => CANCELLED,
         _ => DISPUTED,
     });
@@ -216,12 +216,12 @@ fn first_input(form: Form, input: &Field) -> Option<Field> {
 }
 
 pub(super) fn unfinished_dependencies(task: &Task) -> Vec<String> {
-    let list = Dependencies::parse(&task.dependencies).map(|it| it.list);
+    let list = Dependencies::parse(&task.dependencies).map(|dependencies| dependencies.list);
     let list = list
         .filter(|_| task.state() == TaskState::Blocked)
         .unwrap_or_default();
     let left = list.into_iter().take(task.history.dependencies_left);
-    left.map(|it| it.id).collect()
+    left.map(|dependency| dependency.id).collect()
 }
 
 fn time(unix_ms: u64) -> SystemTime {

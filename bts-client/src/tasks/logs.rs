@@ -92,7 +92,7 @@ pub(super) async fn read(
         following,
     };
     reader.read_on().await?;
-    let next = |mut it: Reader| async { Ok(it.next().await?.map(|part| (part, it))) };
+    let next = |mut reader: Reader| async { Ok(reader.next().await?.map(|part| (part, reader))) };
     Ok(ResultStream::new(stream::try_unfold(reader, next)))
 }
 
@@ -153,7 +153,7 @@ impl Reader {
             ),
             (None, Some(trusted)) => trusted
                 .iter()
-                .map(|it| (Origin::Author(*it), None))
+                .map(|key| (Origin::Author(*key), None))
                 .collect(),
             (None, None) => vec![(Origin::Any, None)],
         };

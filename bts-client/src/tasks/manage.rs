@@ -54,7 +54,10 @@ impl<T, R> Tasks<T, R> {
             .map_ok(Found::from);
         let checked = entry::in_queue(&self.queue, [(Position::State, state.name().into())]);
         let all = ordinary.chain(list_checked(&self.queue, checked));
-        self.described(all.try_filter(move |it| ready(it.state() == state)).boxed())
+        self.described(
+            all.try_filter(move |found| ready(found.state() == state))
+                .boxed(),
+        )
     }
 
     /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not. Unlike [`list`](Self::list), this reads no ordinary task.
@@ -74,7 +77,7 @@ impl<T, R> Tasks<T, R> {
             // A listing could otherwise meet the same task again, after it has failed once more.
             let ordinary: Vec<_> = queue.list(queue.tasks(failed())).try_collect().await?;
             let checked = list_checked(queue, entry::own(queue, failed()));
-            let checked = checked.try_filter(|it| ready(it.check_submitter(queue).is_ok()));
+            let checked = checked.try_filter(|found| ready(found.check_submitter(queue).is_ok()));
             let mut retried = retry_all(queue, checked.try_collect().await?).await?;
             for wave in Box::pin(in_waves(queue, ordinary)).await? {
                 retried += retry_all(queue, wave).await?;
@@ -89,7 +92,7 @@ impl<T, R> Tasks<T, R> {
     pub async fn clear(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
-            let is_foreign = |it: &FoundVersion| *it.id.origin() != queue.me();
+            let is_foreign = |found: &FoundVersion| *found.id.origin() != queue.me();
             let (tasks, checked, runs) = tokio::try_join!(
                 queue.remove_all(queue.tasks([]), |_| true),
                 queue.remove_all(entry::in_queue(queue, []), |_| true),
@@ -124,7 +127,7 @@ impl<T, R> Tasks<T, R> {
         listed: BoxStream<'static, Result<Found, Error>>,
     ) -> ResultStream<TaskInfo> {
         let queue = self.queue.clone();
-        ResultStream::new(listed.map_ok(move |it| it.info(&queue)))
+        ResultStream::new(listed.map_ok(move |found| found.info(&queue)))
     }
 }
 
@@ -156,13 +159,14 @@ pub(super) fn list_checked(
             async move { Found::settled(&queue, entry).await }
         };
         let settled = listed.map_ok(settle).try_buffered(CHECKED_AT_ONCE);
-        Ok::<_, Error>(settled.try_filter_map(|it| ready(Ok(it))))
+        Ok::<_, Error>(settled.try_filter_map(|found| ready(Ok(found))))
     };
     stream::once(listing).try_flatten().boxed()
 }
 
 async fn retry_all(queue: &Queue, tasks: Vec<Found>) -> Result<u64, Error> {
-    let retry = |it: Found| it.change(queue, |it| it == TaskState::Failed, Change::Retry);
+    let retry =
+        |found: Found| found.change(queue, |state| state == TaskState::Failed, Change::Retry);
     let count = |sum, changed| ready(Ok(sum + u64::from(changed == Some(true))));
     stream::iter(tasks)
         .map(retry)
@@ -180,21 +184,24 @@ async fn in_waves(queue: &Queue, failed: Vec<Stored>) -> Result<Vec<Vec<Found>>,
         if stored.task.failure_reason() == Some(FailureReason::Dependency)
             && let Some(all) = queue.dependencies_of(&stored).await?
         {
-            after.extend(all.list.into_iter().map(|it| it.id));
+            after.extend(all.list.into_iter().map(|dependency| dependency.id));
         }
         left.push((stored, after));
     }
     let mut waves = Vec::new();
     while !left.is_empty() {
-        let ids: HashSet<_> = left.iter().map(|(it, _)| it.task.id.clone()).collect();
+        let ids: HashSet<_> = left
+            .iter()
+            .map(|(stored, _)| stored.task.id.clone())
+            .collect();
         let is_free =
-            |(_, after): &mut (Stored, Vec<String>)| !after.iter().any(|it| ids.contains(it));
+            |(_, after): &mut (Stored, Vec<String>)| !after.iter().any(|id| ids.contains(id));
         let mut wave: Vec<_> = left.extract_if(.., is_free).collect();
         if wave.is_empty() {
             // Ids were used again, so the tasks seem to form a cycle.
             wave = std::mem::take(&mut left);
         }
-        waves.push(wave.into_iter().map(|(it, _)| it.into()).collect());
+        waves.push(wave.into_iter().map(|(stored, _)| stored.into()).collect());
     }
     Ok(waves)
 }

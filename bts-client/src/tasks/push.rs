@@ -141,7 +141,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         self.queue.check_name()?;
         let fields = tasks
             .into_iter()
-            .map(|it| to_task_field::<T>(it.borrow(), self.check.is_some()));
+            .map(|task| to_task_field::<T>(task.borrow(), self.check.is_some()));
         fields
             .collect::<Result<_, _>>()
             .map_err(Error::invalid("task"))
@@ -253,7 +253,7 @@ impl<T, R> Tasks<T, R> {
         let invalid = Error::invalid("dependency");
         after
             .iter()
-            .try_for_each(|it| check_id(&it.id))
+            .try_for_each(|dependency| check_id(&dependency.id))
             .map_err(Error::invalid("id"))?;
         let find = async |index: usize| {
             let Dependency { id, target } = &after[index];
@@ -299,11 +299,11 @@ impl<T, R> Tasks<T, R> {
     }
 
     fn task_with(&self, input: Field, options: &Push) -> Task {
-        let delay_ms = Some(millis(options.delay)).filter(|it| *it > 0);
+        let delay_ms = Some(millis(options.delay)).filter(|delay_ms| *delay_ms > 0);
         let terms = Terms {
             priority: options.priority,
             // The clock is cut off after the milliseconds.
-            not_before: delay_ms.map(|it| it.saturating_add(now_ms() + 1)),
+            not_before: delay_ms.map(|delay_ms| delay_ms.saturating_add(now_ms() + 1)),
             ..self.terms.clone()
         };
         let mut task = self.queue.new_task(input, terms);

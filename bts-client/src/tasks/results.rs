@@ -73,7 +73,7 @@ where
         if !self.is_only_checked {
             let ordinary = queue
                 .list(finished_ordinary(queue))
-                .map_ok(|it| Listed::Ordinary(it.version, Box::new(it.task)));
+                .map_ok(|stored| Listed::Ordinary(stored.version, Box::new(stored.task)));
             all = ordinary.chain(all).boxed();
         }
         read_all(queue.clone(), all)
@@ -105,7 +105,7 @@ fn finished_checked(queue: &Queue) -> Template {
 }
 
 async fn follow_ordinary(queue: &Queue) -> Result<Results, Error> {
-    let round_of = |it: &Reported| Some(Task::parse(&it.tuple).ok()?.history.place);
+    let round_of = |reported: &Reported| Some(Task::parse(&reported.tuple).ok()?.history.place);
     let reports =
         submit::follow(queue.entries().clone(), finished_ordinary(queue), round_of).await?;
     let queue = queue.clone();
@@ -120,7 +120,8 @@ async fn follow_ordinary(queue: &Queue) -> Result<Results, Error> {
 }
 
 async fn follow_checked(queue: &Queue) -> Result<Results, Error> {
-    let round_of = |it: &Reported| Some(Checked::parse(&it.tuple).ok()?.roster.round.place);
+    let round_of =
+        |reported: &Reported| Some(Checked::parse(&reported.tuple).ok()?.roster.round.place);
     let reports =
         submit::follow(queue.entries().clone(), finished_checked(queue), round_of).await?;
     let queue = queue.clone();

@@ -201,12 +201,12 @@ impl<T, R> Tasks<T, R> {
     ///     let worker = squares.trusting([alice.public_key()]).worker();
     ///     tokio::spawn(worker.run(move |number, _| async move { number * number + error }));
     /// }
-    /// let attesters = [&paris, &oslo, &lima].map(|it| it.public_key());
+    /// let attesters = [&paris, &oslo, &lima].map(|client| client.public_key());
     /// let squares = alice.space("default")?.tasks::<u64, u64>("squares").checked(Check::by(attesters))?;
     /// let ended = squares.push(7).await?.ended().await?;
     /// assert_eq!(ended.result?, 49);
     ///
-    /// let receipt = ended.verdict.and_then(|it| it.receipt).expect("the task has succeeded");
+    /// let receipt = ended.verdict.and_then(|verdict| verdict.receipt).expect("the task has succeeded");
     /// receipt.verify(&attesters, None, &7, &49)?;
     /// # Ok(()) }
     /// ```

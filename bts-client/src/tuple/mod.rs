@@ -57,7 +57,9 @@ pub fn type_name(field_type: FieldType) -> &'static str {
 
 /// Returns the type of a field. An integer counts as unsigned only if it is too large for an `i64`.
 pub(crate) fn type_of(field: &Field) -> FieldType {
-    let found = FieldType::ALL.into_iter().find(|it| it.accepts(field));
+    let found = FieldType::ALL
+        .into_iter()
+        .find(|field_type| field_type.accepts(field));
     found.expect("each field has a type")
 }
 

@@ -67,7 +67,7 @@ fn expand(mut rest: &[u8]) -> Option<Field> {
         return Some(bytes.into());
     }
     let mut json = Vec::new();
-    while let Some(start) = rest.iter().position(|it| *it == LIST) {
+    while let Some(start) = rest.iter().position(|byte| *byte == LIST) {
         json.extend(&rest[..start]);
         let (length, after) = rest[start + 1..].split_first_chunk()?;
         let (bytes, after) =

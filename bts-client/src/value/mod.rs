@@ -121,10 +121,14 @@ fn is_ambiguous<T: DeserializeOwned>(text: &str) -> bool {
 pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
     const CUT: &str = " ... ";
     fn fitting(characters: impl Iterator<Item = char>, mut left: usize) -> usize {
-        let fits = |it: &char| {
-            let escaped = if it.is_ascii_control() { 6 } else { 2 };
-            let is_escaped = it.is_ascii_control() || matches!(it, '"' | '\\');
-            let rest = left.checked_sub(if is_escaped { escaped } else { it.len_utf8() });
+        let fits = |character: &char| {
+            let escaped = if character.is_ascii_control() { 6 } else { 2 };
+            let is_escaped = character.is_ascii_control() || matches!(character, '"' | '\\');
+            let rest = left.checked_sub(if is_escaped {
+                escaped
+            } else {
+                character.len_utf8()
+            });
             rest.map(|rest| left = rest).is_some()
         };
         characters.take_while(fits).map(char::len_utf8).sum()
@@ -296,7 +300,7 @@ mod tests {
         #[test]
         fn value_arrives_unchanged_or_is_refused(mut value in any::<Nested>(), float in prop::num::f64::ANY) {
             value.0 = value.0.map(|inner| inner.map(|_| float));
-            let is_storable = value.4.is_finite() && value.0.is_none_or(|it| it.is_some_and(f64::is_finite));
+            let is_storable = value.4.is_finite() && value.0.is_none_or(|inner| inner.is_some_and(f64::is_finite));
             let back = to_field(&value).and_then(|field| from_field::<Nested>(&field));
             // The text tells 0.0 from -0.0.
             prop_assert_eq!(format!("{:?}", back.ok()), format!("{:?}", is_storable.then_some(value)));
@@ -304,7 +308,7 @@ mod tests {
 
         #[test]
         fn value_of_any_field_arrives_unchanged(field in any_field()) {
-            prop_assert_eq!(to_field(&field).and_then(|it| from_field(&it)), Ok(field));
+            prop_assert_eq!(to_field(&field).and_then(|stored| from_field(&stored)), Ok(field));
         }
     }
 

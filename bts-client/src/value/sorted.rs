@@ -49,10 +49,10 @@ impl<S: Serializer> Serializer for Sorted<S> {
     type SerializeMap = SortedMap<S::SerializeMap>;
 
     forward! { plain:
-        serialize_bool(it: bool), serialize_char(it: char), serialize_str(it: &str), serialize_bytes(it: &[u8]),
-        serialize_i8(it: i8), serialize_i16(it: i16), serialize_i32(it: i32), serialize_i64(it: i64), serialize_i128(it: i128),
-        serialize_u8(it: u8), serialize_u16(it: u16), serialize_u32(it: u32), serialize_u64(it: u64), serialize_u128(it: u128),
-        serialize_f32(it: f32), serialize_f64(it: f64), serialize_none(), serialize_unit(), serialize_unit_struct(name: Name),
+        serialize_bool(value: bool), serialize_char(value: char), serialize_str(value: &str), serialize_bytes(value: &[u8]),
+        serialize_i8(value: i8), serialize_i16(value: i16), serialize_i32(value: i32), serialize_i64(value: i64), serialize_i128(value: i128),
+        serialize_u8(value: u8), serialize_u16(value: u16), serialize_u32(value: u32), serialize_u64(value: u64), serialize_u128(value: u128),
+        serialize_f32(value: f32), serialize_f64(value: f64), serialize_none(), serialize_unit(), serialize_unit_struct(name: Name),
         serialize_unit_variant(name: Name, index: u32, variant: Name)
     }
 

@@ -99,10 +99,11 @@ impl BlockedTakes {
             Some((*from, offers.iter().rfind(|offer| offer.id == *id)?))
         });
         let last: Vec<_> = last.collect();
-        let is_complete = last.len() >= quorum && last.iter().any(|(_, it)| it.full.is_some());
+        let is_complete =
+            last.len() >= quorum && last.iter().any(|(_, offer)| offer.full.is_some());
         is_complete.then(|| {
             last.into_iter()
-                .map(|(from, it)| (from, it.clone()))
+                .map(|(from, offer)| (from, offer.clone()))
                 .collect()
         })
     }

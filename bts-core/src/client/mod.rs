@@ -297,7 +297,9 @@ impl Client {
     fn on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {
         let (read, blocked) = (reply.request, &mut self.shared.blocked_takes);
         let offered = match &reply.body {
-            ReplyBody::NewMatch(it) if blocked.note_offer(from, read, it) => Some(it.id.clone()),
+            ReplyBody::NewMatch(offer) if blocked.note_offer(from, read, offer) => {
+                Some(offer.id.clone())
+            }
             _ => None,
         };
         self.pass_on_reply(now, from, reply, out);
@@ -333,7 +335,7 @@ impl Client {
         let is_idle = |op_id: &_| {
             self.running
                 .get(op_id)
-                .is_some_and(|it| it.operation.is_choosing())
+                .is_some_and(|running| running.operation.is_choosing())
         };
         if let Some(offers) = blocked.complete_offers(id, quorum)
             && let Some(op_id) = { blocked.like(read).find(is_idle) }

@@ -328,7 +328,10 @@ impl KeyVersion {
 
     /// Returns whether nobody can ever replace this version.
     pub fn is_permanent(&self) -> bool {
-        let attributes = self.content.as_ref().and_then(|it| it.attributes.as_ref());
+        let attributes = self
+            .content
+            .as_ref()
+            .and_then(|content| content.attributes.as_ref());
         attributes.is_some_and(Attributes::is_permanent)
     }
 }

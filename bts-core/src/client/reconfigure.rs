@@ -33,7 +33,7 @@ impl Client {
             }
             self.running
                 .entry(op_id)
-                .and_modify(|it| it.answered.clear());
+                .and_modify(|running| running.answered.clear());
             self.step(now, op_id, out, |operation, step| {
                 if operation.abandon_if_old(step) {
                     return Some(Outcome::Refused(Refused::TooOld));

@@ -86,7 +86,7 @@ impl Acceptor {
             .voted
             .map(|(ballot, hash)| (VoteKind::Prepare, ballot, hash));
         let prepared = self.prepared.as_ref().map(|prepared| prepared.statement());
-        let commit = prepared.map(|it| (VoteKind::Commit, it.ballot, it.hash));
+        let commit = prepared.map(|prepared| (VoteKind::Commit, prepared.ballot, prepared.hash));
         let votes = [first, prepare, commit].into_iter().flatten();
         votes.map(move |(kind, ballot, hash)| {
             let id = id.clone();

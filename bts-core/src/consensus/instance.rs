@@ -139,7 +139,7 @@ impl<V: Value> Instance<V> {
         knows: impl Fn(&TakeHash) -> bool,
     ) -> Option<(Vec<ValidPromise<V>>, Choice<V>)> {
         let is_usable = |promise: &&ValidPromise<V>| {
-            let prepared = promise.prepared().map(|it| it.statement().hash);
+            let prepared = promise.prepared().map(|prepared| prepared.statement().hash);
             promise.payload().ballot == ballot && prepared.is_none_or(|hash| knows(&hash))
         };
         let promises = self.promises.values().map(|(promise, _)| promise);
@@ -179,7 +179,10 @@ impl<V: Value> Instance<V> {
 
     /// Returns the highest ballot that this many replicas are known to have reached.
     fn reached_by(&self, replicas: usize) -> Ballot {
-        let ballots = self.promises.values().map(|(it, _)| it.payload().ballot);
+        let ballots = self
+            .promises
+            .values()
+            .map(|(promise, _)| promise.payload().ballot);
         reached_by(replicas, ballots).unwrap_or_default()
     }
 }

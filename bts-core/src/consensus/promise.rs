@@ -36,7 +36,9 @@ impl PromisePayload {
             id: id.clone(),
             ballot,
             first: own.first(),
-            prepared: own.prepared().map(|it| it.certificate().clone()),
+            prepared: own
+                .prepared()
+                .map(|prepared| prepared.certificate().clone()),
             takes,
         }
     }

@@ -211,7 +211,12 @@ fn is_plain_deletion(take: &TakeRequest) -> bool {
 
 fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malformed> {
     tuple.check()?;
-    let ranks = attributes.map(|it| [it.rank, it.patch.as_ref().and_then(|patch| patch.rank)]);
+    let ranks = attributes.map(|attributes| {
+        [
+            attributes.rank,
+            attributes.patch.as_ref().and_then(|patch| patch.rank),
+        ]
+    });
     if !ranks.into_iter().flatten().flatten().all(Rank::is_in_range) {
         return Err(Malformed::RankOutOfRange);
     }

@@ -118,7 +118,7 @@ impl FromStr for PublicKey {
 
     fn from_str(text: &str) -> Result<Self, BadPublicKey> {
         let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok();
-        let bytes = bytes.and_then(|it| it.try_into().ok());
+        let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
         bytes.map(Self).ok_or(BadPublicKey)
     }
 }

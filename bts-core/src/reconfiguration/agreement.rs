@@ -203,10 +203,10 @@ impl Agreement {
     /// Keeps a valid promise, with the value of its prepared certificate. A proposer may have to propose this value.
     fn on_promise(&mut self, signed: SignedBytes, value: Option<StopOutcome>) {
         let signed = self.verifier.signed_promise(signed).ok();
-        let signed = signed.filter(|it| it.promise.id == Self::id());
+        let signed = signed.filter(|signed| signed.promise.id == Self::id());
         let check = |signed| ValidPromise::new(&self.verifier, signed, |_| None, |_| true).ok();
         if let Some(promise) = signed.and_then(check)
-            && promise.prepared().map(|it| it.statement().hash)
+            && promise.prepared().map(|prepared| prepared.statement().hash)
                 == value.as_ref().map(StopOutcome::hash)
         {
             self.instance.add_promise(promise, Vec::from_iter(value));
@@ -232,7 +232,7 @@ impl Agreement {
         };
         let (size, timeout) = (self.size(), first_timeout.times(1 << self.doublings()));
         let proposed = self.proposed_by(self.proposer());
-        let is_refuted = proposed.is_some_and(|it| values.is_refuted(it));
+        let is_refuted = proposed.is_some_and(|proposed| values.is_refuted(proposed));
         let has_timed_out = self
             .reached_at
             .is_some_and(|at| is_refuted || at + timeout <= now);
@@ -271,7 +271,10 @@ impl Agreement {
         };
         self.own.proposal = outcome.map(|outcome| StopProposal {
             outcome,
-            promises: promises.iter().map(|it| it.signed().clone()).collect(),
+            promises: promises
+                .iter()
+                .map(|promise| promise.signed().clone())
+                .collect(),
         });
         self.count_own();
     }
@@ -346,11 +349,11 @@ fn restore(verifier: &Verifier, own: &Ballots) -> Result<Acceptor, InvalidMessag
         .promise
         .clone()
         .map(|(signed, _)| verifier.signed_promise(signed));
-    let promised = promise.transpose()?.map(|it| it.promise.ballot);
+    let promised = promise.transpose()?.map(|signed| signed.promise.ballot);
     let vote = own.prepare.clone().map(|vote| verifier.vote(vote));
     let voted = vote
         .transpose()?
-        .map(|it| (it.statement().ballot, it.statement().hash));
+        .map(|vote| (vote.statement().ballot, vote.statement().hash));
     let prepared = own
         .commit
         .clone()

@@ -63,7 +63,11 @@ impl Approvals {
     ) -> Result<SignedChange, InvalidChange> {
         received.operators(current)?;
         // Stores only the sender's own approval. Otherwise a replayed approval could displace a newer one.
-        if let Some(own) = received.approvals.iter().find(|it| it.signer == from) {
+        if let Some(own) = received
+            .approvals
+            .iter()
+            .find(|approval| approval.signer == from)
+        {
             let own = SignedChange {
                 change: received.change.clone(),
                 approvals: vec![own.clone()],
@@ -71,11 +75,13 @@ impl Approvals {
             self.of_operators.insert(from, own);
         }
         let held = self.of_operators.values();
-        let equal = held.filter(|it| it.change == received.change);
+        let equal = held.filter(|held| held.change == received.change);
         let all = equal
-            .flat_map(|it| &it.approvals)
+            .flat_map(|held| &held.approvals)
             .chain(&received.approvals);
-        let all: BTreeMap<_, _> = all.map(|it| (it.signer, it.clone())).collect();
+        let all: BTreeMap<_, _> = all
+            .map(|approval| (approval.signer, approval.clone()))
+            .collect();
         Ok(SignedChange {
             change: received.change,
             approvals: all.into_values().collect(),

@@ -108,17 +108,19 @@ impl Manifest {
     /// Returns whether a correct replica could have written these chunks: none is repeated or too long, and only the last one of
     /// each list is short. So a limit on bytes also bounds the number of files, and the memory for one of them.
     pub(super) fn is_well_formed(&self) -> bool {
-        let distinct: BTreeSet<_> = self.all().map(|it| it.hash).collect();
-        let short = self.all().filter(|it| it.length < CHUNK_BYTES_MIN);
+        let distinct: BTreeSet<_> = self.all().map(|chunk| chunk.hash).collect();
+        let short = self.all().filter(|chunk| chunk.length < CHUNK_BYTES_MIN);
         distinct.len() == self.0.len()
             && short.count() <= List::ALL.len()
-            && self.all().all(|it| it.length <= 2 * CHUNK_BYTES_MAX)
+            && self.all().all(|chunk| chunk.length <= 2 * CHUNK_BYTES_MAX)
     }
 }
 
 /// Returns the length of these chunks together.
 pub(super) fn length_of(chunks: impl Iterator<Item = FileId>) -> u64 {
-    chunks.map(|it| it.length).fold(0, u64::saturating_add)
+    chunks
+        .map(|chunk| chunk.length)
+        .fold(0, u64::saturating_add)
 }
 
 /// Writes an archive. The result depends only on the items of each list, and on their order.
@@ -241,11 +243,11 @@ impl Fetch {
     pub(super) fn update(&mut self, files: &dyn Files) {
         if self.manifest.is_none() {
             self.manifest = Manifest::read(self.archive, files).ok();
-            let chunks = self.manifest.iter().flat_map(|it| &it.0);
+            let chunks = self.manifest.iter().flat_map(|manifest| &manifest.0);
             let wanted = chunks.filter(|(list, _)| *list != List::Certificates);
             self.wanted = wanted.map(|(_, chunk)| *chunk).collect();
         }
-        while self.wanted.pop_if(|it| files.has(*it)).is_some() {}
+        while self.wanted.pop_if(|chunk| files.has(*chunk)).is_some() {}
     }
 
     /// Also fetches these chunks of certificates, which are lacking.
@@ -262,7 +264,11 @@ impl Fetch {
         if self.manifest.is_none() {
             return Some(self.archive);
         }
-        while let Some(at) = self.wanted.iter().rposition(|it| !underway.contains(it)) {
+        while let Some(at) = self
+            .wanted
+            .iter()
+            .rposition(|chunk| !underway.contains(chunk))
+        {
             if !files.has(self.wanted[at]) {
                 return Some(self.wanted[at]);
             }
@@ -281,8 +287,8 @@ pub(super) fn keep_only(
     for archive in archives {
         let manifest = Manifest::read(archive, files).ok()?;
         // A faulty replica could name other files with a false length.
-        let stored = manifest.all().filter(|it| files.has(*it));
-        kept.extend(stored.chain([archive]).map(|it| it.hash));
+        let stored = manifest.all().filter(|chunk| files.has(*chunk));
+        kept.extend(stored.chain([archive]).map(|file| file.hash));
     }
     Some(FileOp::KeepOnly(kept))
 }

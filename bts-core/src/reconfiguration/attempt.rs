@@ -166,7 +166,7 @@ impl Attempt {
         let signers = successor
             .snapshots
             .iter()
-            .map(|it| self.snapshots.announce(it));
+            .map(|header| self.snapshots.announce(header));
         let choice: Choice = signers.collect::<Option<_>>()?;
         (choice.len() == successor.snapshots.len()).then_some(choice)
     }
@@ -219,9 +219,15 @@ impl Attempt {
         let least = self.size().all_but_f();
         let cheapest =
             (least..=usable.len()).map(|count| usable[..count].iter().copied().collect());
-        let without = |one| usable.iter().filter(|it| *it != one).copied().collect();
+        let without = |one| {
+            usable
+                .iter()
+                .filter(|replica| *replica != one)
+                .copied()
+                .collect()
+        };
         let mut choices = cheapest.chain(usable.iter().rev().map(without));
-        choices.find(|it: &Choice| it.len() >= least && !self.failed.contains(it))
+        choices.find(|choice: &Choice| choice.len() >= least && !self.failed.contains(choice))
     }
 
     fn propose(&mut self, files: &dyn Files) -> Option<Successor> {
@@ -237,7 +243,9 @@ impl Attempt {
         self.checking = None;
         match self.merge(&choice, change.as_ref(), None, files) {
             Merged::Stored(genesis) => {
-                let headers = choice.iter().map(|it| self.snapshots.of(*it).0.clone());
+                let headers = choice
+                    .iter()
+                    .map(|replica| self.snapshots.of(*replica).0.clone());
                 let snapshots = headers.collect();
                 self.valid = Some(Successor {
                     change,
@@ -274,7 +282,7 @@ impl Attempt {
             self.snapshots.start_over(files);
         }
         let usable = self.snapshots.usable();
-        if self.has_given_up() || !choice.iter().all(|it| usable.contains(it)) {
+        if self.has_given_up() || !choice.iter().all(|replica| usable.contains(replica)) {
             return false;
         }
         let change = successor.change.as_ref();
@@ -303,9 +311,9 @@ impl Attempt {
         }
         let named: Vec<_> = choice
             .iter()
-            .map(|it| (*it, self.snapshots.of(*it).1))
+            .map(|replica| (*replica, self.snapshots.of(*replica).1))
             .collect();
-        let drops = change.map_or(&[][..], |it| &it.change.drops);
+        let drops = change.map_or(&[][..], |signed| &signed.change.drops);
         let checks_max =
             self.budget().as_micros() / self.merges_per_budget() / MICROSECONDS_PER_CHECK;
         let checks = self.checks_for(choice).min(checks_max);
@@ -343,7 +351,11 @@ impl Attempt {
     /// Returns how many signatures a merge may check before it is interrupted. The first run has time for correct snapshots, and
     /// each repetition doubles this. So an expensive choice cannot hold up the replica for long after its ballot has ended.
     fn checks_for(&self, choice: &Choice) -> u64 {
-        if let Some((_, checks)) = self.interrupted.as_ref().filter(|(it, _)| it == choice) {
+        if let Some((_, checks)) = self
+            .interrupted
+            .as_ref()
+            .filter(|(interrupted, _)| interrupted == choice)
+        {
             return checks.saturating_mul(2);
         }
         let usual = self.merge_time().max(self.usual_check_time());
@@ -382,6 +394,6 @@ impl Values for Outcomes<'_> {
     }
 
     fn is_refuted(&mut self, outcome: &StopOutcome) -> bool {
-        matches!(outcome, StopOutcome::Successor(it) if self.attempt.choice_of(it).is_none())
+        matches!(outcome, StopOutcome::Successor(successor) if self.attempt.choice_of(successor).is_none())
     }
 }

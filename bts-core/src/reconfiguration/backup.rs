@@ -103,7 +103,7 @@ impl BackupMerge {
                     | MergeError::TooManyFaults(_),
                 ) => break,
             };
-            choice.retain(|it| *it != doubtful);
+            choice.retain(|replica| *replica != doubtful);
         }
         self.too_few = usable;
         Ok(BackupProgress::Incomplete)

@@ -66,7 +66,7 @@ impl<'a> BoundedMerge<'a> {
             (Some(obstacle), _) => Failure::Obstacle(obstacle),
             (None, None) => Failure::Obstacle(Obstacle::OutOfTime),
             (None, Some(Err(error))) => Failure::Merge(error),
-            (None, Some(Ok(genesis))) if proposed.is_some_and(|it| it != genesis) => {
+            (None, Some(Ok(genesis))) if proposed.is_some_and(|proposed| proposed != genesis) => {
                 Failure::OtherResult
             }
             (None, Some(Ok(genesis))) => return Ok(genesis),

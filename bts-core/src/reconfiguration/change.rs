@@ -289,7 +289,7 @@ impl Successor {
 impl Transition {
     /// Returns the change, or `None` for a checkpoint or a backup.
     pub fn change(&self) -> Option<&ConfigurationChange> {
-        self.successor.change.as_ref().map(|it| &it.change)
+        self.successor.change.as_ref().map(|signed| &signed.change)
     }
 
     /// Verifies that this transition ends the `known` configuration, in this generation or a later one, and returns the next one.
@@ -331,7 +331,7 @@ impl Transitions {
     pub fn add(&mut self, transition: Transition) -> Option<u64> {
         let needless = self.0.pop_if(|last| last.change().is_none());
         self.0.push(transition);
-        needless.map(|it| it.generation)
+        needless.map(|needless| needless.generation)
     }
 
     /// Returns the transitions, oldest first.
@@ -341,7 +341,9 @@ impl Transitions {
 
     /// Returns the transition that leads on from this generation, if it has ended.
     pub fn after(&self, generation: u64) -> Option<&Transition> {
-        self.0.iter().find(|it| it.generation > generation)
+        self.0
+            .iter()
+            .find(|transition| transition.generation > generation)
     }
 }
 

@@ -44,8 +44,8 @@ impl MergedState {
             anchor.is_some_and(|anchor| files.contains(&Selection::File(anchor.file.name())))
         };
         let is_selected = |swap: &&Verified<TakeRequest>| {
-            let contains = |it: &&Selection| {
-                it.contains(&swap.id, &swap.client, swap.replacement_attributes())
+            let contains = |selection: &&Selection| {
+                selection.contains(&swap.id, &swap.client, swap.replacement_attributes())
             };
             is_selected_anchor(swap) || (!swap.deletes_key() && drops.iter().any(contains))
         };
@@ -55,7 +55,8 @@ impl MergedState {
             self.swapped.remove(&id);
             let is_key = matches!(id.kind(), EntryKind::Key(KeyId { is_log: false, .. }));
             let value = swap.replacement.as_ref().filter(|_| is_key);
-            let Some(deleted) = value.and_then(|it| key::deleted_tuple(&id, &it.tuple)) else {
+            let Some(deleted) = value.and_then(|value| key::deleted_tuple(&id, &value.tuple))
+            else {
                 removed.insert(&id);
                 continue;
             };

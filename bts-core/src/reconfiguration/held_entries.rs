@@ -78,7 +78,7 @@ impl Item {
 impl Cursor {
     fn head(&self) -> Option<&Item> {
         let next = self.next.as_ref();
-        next.filter(|it| it.index < it.chunk.items.len())
+        next.filter(|next| next.index < next.chunk.items.len())
     }
 }
 
@@ -107,13 +107,13 @@ impl<'a> HeldEntries<'a> {
         let heads = self.cursors.iter().filter_map(Cursor::head);
         // Only items with the least id are compared further. Long items of faulty replicas may wait behind all others.
         let id = heads.clone().map(Item::id).min();
-        let heads = heads.filter(|it| Some(it.id()) == id);
+        let heads = heads.filter(|head| Some(head.id()) == id);
         let Some(least) = heads.min_by(|a, b| compare(trusting, a, b)).cloned() else {
             return Ok(None);
         };
         let mut copies = Vec::with_capacity(self.cursors.len());
         for cursor in &mut self.cursors {
-            let is_copy = |it: &Item| compare(trusting, it, &least).is_eq();
+            let is_copy = |item: &Item| compare(trusting, item, &least).is_eq();
             if cursor.head().is_some_and(is_copy)
                 && let Some(copy) = &mut cursor.next
             {
@@ -138,7 +138,7 @@ impl<'a> HeldEntries<'a> {
     fn valid_copy<'b>(&self, copies: &'b [Item]) -> Result<&'b Item, MergeError> {
         let weak_quorum = self.checking.configuration().size().weak_quorum();
         let is_confirmed = |copy: &&Item| {
-            let equal = copies.iter().filter(|it| it.is_same(copy));
+            let equal = copies.iter().filter(|other| other.is_same(copy));
             equal.take(weak_quorum).count() == weak_quorum
         };
         match copies.iter().find(is_confirmed) {
@@ -154,8 +154,8 @@ impl<'a> HeldEntries<'a> {
             && let Some(file) = self.cursors[cursor].later.pop_front()
         {
             let of = self.cursors[cursor].replica;
-            let mut open = self.cursors.iter().flat_map(|it| &it.next);
-            let chunk = match open.find(|it| it.chunk.file == file) {
+            let mut open = self.cursors.iter().flat_map(|cursor| &cursor.next);
+            let chunk = match open.find(|item| item.chunk.file == file) {
                 Some(other) => Rc::clone(&other.chunk),
                 None => Rc::new(read_chunk(of, file, self.files)?),
             };

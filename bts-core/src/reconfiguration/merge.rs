@@ -72,7 +72,10 @@ pub fn merge(
     files: &dyn Files,
 ) -> Result<MergedState, MergeError> {
     let size = ending.configuration().size();
-    let by_replica: BTreeMap<_, _> = snapshots.iter().map(|it| (it.replica, *it)).collect();
+    let by_replica: BTreeMap<_, _> = snapshots
+        .iter()
+        .map(|snapshot| (snapshot.replica, *snapshot))
+        .collect();
     if by_replica.len() != snapshots.len() || snapshots.len() < size.all_but_f() {
         return Err(MergeError::TooFew);
     }
@@ -110,7 +113,7 @@ impl Merge<'_> {
     }
 
     fn keep_decisions(&mut self) -> Result<(), MergeError> {
-        for decided in self.snapshots.iter().flat_map(|it| &it.decided) {
+        for decided in self.snapshots.iter().flat_map(|snapshot| &snapshot.decided) {
             let id = &decided.id;
             match self.merged.decided.get(id) {
                 Some(known) if known.hash() == decided.hash() => {}
@@ -188,7 +191,9 @@ impl Merge<'_> {
             let entry = drops.first().and_then(|_| held.decode(&item));
             let is_dropped = entry.is_some_and(|entry| {
                 let (author, attributes) = (entry.signer(), entry.attributes.as_ref());
-                drops.iter().any(|it| it.contains(id, &author, attributes))
+                drops
+                    .iter()
+                    .any(|selection| selection.contains(id, &author, attributes))
             });
             if is_dropped {
                 removed.insert(id)
@@ -225,13 +230,17 @@ impl Merge<'_> {
     /// Finds the entries that `f+1` snapshots report as removed. Fails if a removal report is neither confirmed nor refuted
     ///
     fn find_removed(&self) -> Result<RemovedRanges, MergeError> {
-        let reports: Vec<_> = self.snapshots.iter().map(|it| &it.removed).collect();
+        let reports: Vec<_> = self
+            .snapshots
+            .iter()
+            .map(|snapshot| &snapshot.removed)
+            .collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &reports);
         let mut confirmed = removed.clone();
         // A recovered take request does not confirm a removal report. A replica that has collected the decision has dropped its
         // votes too, so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
-        for (id, _) in decided.filter(|it| it.1.replacement.is_none()) {
+        for (id, _) in decided.filter(|decided| decided.1.replacement.is_none()) {
             confirmed.insert(id);
         }
         let unrefuted = RemovedRanges::in_at_least(

@@ -132,12 +132,12 @@ impl Reconfigurer {
         // The stored resumption and status may belong to an earlier generation or stop.
         let after = stored
             .resumption
-            .filter(|it| it.verify(machine.configuration()).is_ok());
+            .filter(|resumption| resumption.verify(machine.configuration()).is_ok());
         machine.stop = NextStop::new(machine.configuration(), after);
         if let Some(change) = stored
             .status
             .as_ref()
-            .and_then(|it| it.wishes.change.clone())
+            .and_then(|status| status.wishes.change.clone())
         {
             let _ = machine.count_approvals(machine.public_key(), change);
         }
@@ -175,7 +175,7 @@ impl Reconfigurer {
             Phase::Fetching(_) => {
                 let ended = self.configuration().generation().number.saturating_sub(1);
                 let last = self.transitions.after(ended);
-                last.is_none_or(|it| it.change().is_some())
+                last.is_none_or(|last| last.change().is_some())
             }
         };
         Some(if is_change {
@@ -212,7 +212,7 @@ impl Reconfigurer {
             Input::Tick => {}
         }
         // A merge writes its files at once. A pending deletion, which was planned without them, would include them.
-        if !out.files.iter().any(|it| matches!(it, FileOp::KeepOnly(_))) {
+        if !out.files.iter().any(|op| matches!(op, FileOp::KeepOnly(_))) {
             self.agree(now, files, out);
         }
         self.start_if_fetched(files, out);
@@ -295,7 +295,7 @@ impl Reconfigurer {
         if configuration != self.configuration().id() {
             return ChangeReply::Waiting;
         }
-        if is_peer && let Some(stored) = self.part.as_ref().and_then(|it| it.stored.clone()) {
+        if is_peer && let Some(stored) = self.part.as_ref().and_then(|part| part.stored.clone()) {
             return ChangeReply::Stopped(Some(Box::new(stored)));
         }
         match &self.phase {
@@ -338,7 +338,7 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) -> ChangeReply {
-        let resumed = wishes.after.as_ref().map(|it| it.stop);
+        let resumed = wishes.after.as_ref().map(|after| after.stop);
         if let Some(resumption) = wishes.after {
             self.on_resumption(now, resumption, files, out);
         }
@@ -350,7 +350,7 @@ impl Reconfigurer {
             .stop
             .after
             .as_ref()
-            .filter(|it| Some(it.stop) > resumed)
+            .filter(|after| Some(after.stop) > resumed)
         {
             return ChangeReply::Resumed(later.clone());
         }
@@ -374,7 +374,7 @@ impl Reconfigurer {
     /// Returns the approved change, if it is light.
     fn light_change(&self) -> Option<&SignedChange> {
         let approved = self.approvals.approved.as_ref();
-        approved.filter(|it| it.change.is_light(self.configuration()))
+        approved.filter(|approved| approved.change.is_light(self.configuration()))
     }
 
     /// Returns whether the approved change could cut the replicas off from the last ones that have a file.
@@ -437,10 +437,10 @@ impl Reconfigurer {
     /// Returns the status with which the replica joins the agreement. It keeps the votes that it gave while it served.
     fn new_status(&self, snapshot: Option<FileId>, store_bytes: u64) -> StoppedStatus {
         let signer = self.stop.signer(&self.key);
-        let ballots = self.part.as_ref().map(|it| it.agreement.own.clone());
+        let ballots = self.part.as_ref().map(|part| part.agreement.own.clone());
         StoppedStatus {
             wishes: self.stop.shown(self.approvals.approved.clone()),
-            snapshot: snapshot.map(|it| sign_snapshot(&signer, it)),
+            snapshot: snapshot.map(|snapshot| sign_snapshot(&signer, snapshot)),
             store_bytes,
             starts: 0,
             ballots: ballots.unwrap_or_default(),
@@ -464,8 +464,11 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) {
-        let state = self.configuration().genesis().map(|it| it.state);
-        let kept = others.into_iter().chain(state).filter(|it| files.has(*it));
+        let state = self.configuration().genesis().map(|genesis| genesis.state);
+        let kept = others
+            .into_iter()
+            .chain(state)
+            .filter(|file| files.has(*file));
         out.files.extend(keep_only(kept, files));
     }
 
@@ -554,7 +557,7 @@ impl Reconfigurer {
             return;
         };
         source.on_status(now);
-        let begun = source.file().filter(|it| !files.has(*it));
+        let begun = source.file().filter(|file| !files.has(*file));
         let file = begun.or_else(|| self.file_to_fetch(from, files));
         self.ask_next(now, from, file.filter(|_| !is_refusal));
     }
@@ -597,7 +600,8 @@ impl Reconfigurer {
         out: &mut Outputs,
     ) {
         let source = self.sources.get_mut(&from);
-        let Some((file, bytes)) = source.and_then(|it| it.on_part(now, position, part)) else {
+        let Some((file, bytes)) = source.and_then(|source| source.on_part(now, position, part))
+        else {
             return;
         };
         files.write(file, &bytes);
@@ -665,7 +669,7 @@ impl Reconfigurer {
                 self.serve();
             }
             _ => {
-                let state = next.genesis().map(|it| it.state);
+                let state = next.genesis().map(|genesis| genesis.state);
                 out.files.extend(keep_only(state, files));
                 out.actions.push(Action::Enter(transition));
                 self.enter(next);
@@ -754,7 +758,7 @@ impl Reconfigurer {
                 let decided = agreement.advance(now, &mut Outcomes { attempt, files });
                 let ending = self.verifier.configuration();
                 let discarded = attempt.snapshots.discarded.iter();
-                let keys = discarded.filter_map(|it| ending.key_of(*it));
+                let keys = discarded.filter_map(|replica| ending.key_of(*replica));
                 self.report.discarded.extend(keys);
                 decided
             }
@@ -772,7 +776,11 @@ impl Reconfigurer {
             }
             Phase::Fetching(_) | Phase::Standby => ChangeRequest::Status(current),
         };
-        for (key, source) in self.sources.iter_mut().filter(|(_, it)| it.due <= now) {
+        for (key, source) in self
+            .sources
+            .iter_mut()
+            .filter(|(_, source)| source.due <= now)
+        {
             let request = source.ask(now).unwrap_or_else(for_status);
             out.actions.push(Action::Send(*key, request));
         }

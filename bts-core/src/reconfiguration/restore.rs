@@ -66,7 +66,7 @@ pub fn restore(
     for signed in manifest.items(List::Entries, backup) {
         let entry = trusting.entry(signed?).into_iter();
         // All entries are old now, so a removed one needs no tombstone.
-        for entry in entry.filter(|it| !is_lease(it.signer(), it.attributes.as_ref())) {
+        for entry in entry.filter(|entry| !is_lease(entry.signer(), entry.attributes.as_ref())) {
             written.add(List::Entries, entry.signed());
         }
     }
@@ -88,7 +88,7 @@ fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64
             let deleted = |old: &NewTuple| key::deleted_tuple(&id, &old.tuple).map(NewTuple::from);
             let is_deleted = has_ended || swap.deletes_key();
             let new = swap.replacement.clone();
-            let new = new.and_then(|it| if is_deleted { deleted(&it) } else { Some(it) });
+            let new = new.and_then(|new| if is_deleted { deleted(&new) } else { Some(new) });
             let (moved, content) = (id.at(floor), ContentHash(swap.hash().0));
             let take = TakeRequest::expiry((swap.client, 0), moved.clone(), content, new);
             state.swapped.insert(moved.next());
@@ -101,8 +101,11 @@ fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64
 
 /// Returns whether only its author may take a content, which disappears soon unless the author renews it.
 fn is_lease(author: PublicKey, attributes: Option<&Attributes>) -> bool {
-    attributes.is_some_and(|it| {
-        let is_short = it.expiry.as_ref().is_some_and(|expiry| expiry.is_short());
-        is_short && it.patch.is_none() && it.take.as_deref() == Some(&[author])
+    attributes.is_some_and(|attributes| {
+        let is_short = attributes
+            .expiry
+            .as_ref()
+            .is_some_and(|expiry| expiry.is_short());
+        is_short && attributes.patch.is_none() && attributes.take.as_deref() == Some(&[author])
     })
 }

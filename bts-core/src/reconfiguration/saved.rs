@@ -136,7 +136,9 @@ fn read_decisions(
     }
     for take in manifest.items(List::Winners, files) {
         let take = trusting.take_of_any_age(take?).ok();
-        state.decided.extend(take.map(|it| (it.id.clone(), it)));
+        state
+            .decided
+            .extend(take.map(|take| (take.id.clone(), take)));
     }
     state.swapped = state
         .replacements()

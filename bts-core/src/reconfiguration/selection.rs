@@ -36,15 +36,15 @@ impl Selection {
         author: &PublicKey,
         attributes: Option<&Attributes>,
     ) -> bool {
-        let expiry = attributes.and_then(|it| it.expiry.as_ref());
+        let expiry = attributes.and_then(|attributes| attributes.expiry.as_ref());
         match (self, id.kind()) {
             (_, EntryKind::Key(_)) if expiry.is_some_and(Expiry::is_short) => false,
             (Self::Client(client), EntryKind::Key(key)) => author == client && !key.is_log,
             (Self::Client(key), EntryKind::Tuple) => {
-                let is_protected = |it: &Attributes| {
+                let is_protected = |attributes: &Attributes| {
                     // A patch keeps the access lists.
-                    let mut lists = it.take.iter().chain(&it.read);
-                    lists.any(|list| it.patch.is_none() || !list.contains(id.origin()))
+                    let mut lists = attributes.take.iter().chain(&attributes.read);
+                    lists.any(|list| attributes.patch.is_none() || !list.contains(id.origin()))
                 };
                 id.origin() == key || (author == key && attributes.is_some_and(is_protected))
             }

@@ -129,7 +129,7 @@ impl Snapshot {
         }
         let lacking = snapshots.iter().filter_map(|snapshot| {
             let mut chunks = snapshot.needed_certificates();
-            chunks.retain(|it| !files.has(*it));
+            chunks.retain(|chunk| !files.has(*chunk));
             (!chunks.is_empty()).then_some((snapshot.replica, chunks))
         });
         let lacking: BTreeMap<_, _> = lacking.collect();
@@ -138,8 +138,8 @@ impl Snapshot {
         }
         for snapshot in &mut snapshots {
             for chunk in snapshot.needed_certificates() {
-                read_chunk(snapshot.replica, chunk, files, |it| {
-                    snapshot.prove(ending, it)
+                read_chunk(snapshot.replica, chunk, files, |certificate| {
+                    snapshot.prove(ending, certificate)
                 })?;
             }
             if !snapshot.unproven.is_empty() {
@@ -169,15 +169,20 @@ impl Snapshot {
         let is_doubtful = |take: &Verified<TakeRequest>| take.is_expiry() && !is_confirmed(take);
         if let Some(doubtful) = snapshots
             .iter()
-            .find(|it| it.decided.iter().any(is_doubtful))
+            .find(|snapshot| snapshot.decided.iter().any(is_doubtful))
         {
             return Err(MergeError::UnconfirmedExpiry(doubtful.replica));
         }
-        let votes = snapshots.iter().flat_map(|it| it.votes.values());
-        let prepared = votes.filter_map(|it| Some(&it.prepared.as_ref()?.1));
+        let votes = snapshots
+            .iter()
+            .flat_map(|snapshot| snapshot.votes.values());
+        let prepared = votes.filter_map(|votes| Some(&votes.prepared.as_ref()?.1));
         let doubtful = prepared.filter(|take| is_doubtful(take));
         let doubtful: BTreeSet<_> = doubtful.map(|take| take.hash()).collect();
-        for votes in snapshots.iter_mut().flat_map(|it| it.votes.values_mut()) {
+        for votes in snapshots
+            .iter_mut()
+            .flat_map(|snapshot| snapshot.votes.values_mut())
+        {
             votes
                 .prepared
                 .take_if(|(_, take)| doubtful.contains(&take.hash()));
@@ -230,10 +235,14 @@ impl Snapshot {
     fn needed_certificates(&self) -> Vec<FileId> {
         let chunks: Vec<_> = self.manifest.chunks(List::Certificates).collect();
         let index_of = |id| self.certificates_from.partition_point(|first| first <= id);
-        let indexes: BTreeSet<_> = self.unproven.values().map(|it| index_of(&it.id)).collect();
+        let indexes: BTreeSet<_> = self
+            .unproven
+            .values()
+            .map(|winner| index_of(&winner.id))
+            .collect();
         indexes
             .into_iter()
-            .filter_map(|it| chunks.get(it).copied())
+            .filter_map(|index| chunks.get(index).copied())
             .collect()
     }
 

@@ -106,7 +106,10 @@ impl Snapshots {
 
     /// Returns the headers of the discarded snapshots. Peers then discard a replica that has shown them another one.
     pub(super) fn discarded_headers(&self) -> Vec<SignedBytes> {
-        let of_discarded = self.discarded.iter().filter_map(|it| self.headers.get(it));
+        let of_discarded = self
+            .discarded
+            .iter()
+            .filter_map(|replica| self.headers.get(replica));
         let headers = of_discarded.flat_map(BTreeMap::values);
         headers.take(REPLICAS_MAX).cloned().collect()
     }
@@ -135,7 +138,7 @@ impl Snapshots {
         if self
             .announced
             .values()
-            .any(|it| it.admission == Admission::OverLimit)
+            .any(|announced| announced.admission == Admission::OverLimit)
         {
             self.growth = self.growth.saturating_mul(GROWTH);
             self.admit();
@@ -154,7 +157,11 @@ impl Snapshots {
         files: &dyn Files,
         underway: &[FileId],
     ) -> Option<FileId> {
-        let usual = self.usual(self.announced.values().map(|it| it.fetch.archive.length));
+        let usual = self.usual(
+            self.announced
+                .values()
+                .map(|announced| announced.fetch.archive.length),
+        );
         let manifest_max = with_margin(usual).max(self.store_bytes / MANIFEST_FRACTION);
         let Announced {
             fetch, admission, ..
@@ -168,13 +175,15 @@ impl Snapshots {
 
     /// Returns the replicas whose snapshots have arrived and are within the limits, the cheapest first.
     pub(super) fn usable(&self) -> Vec<ReplicaId> {
-        let costs = self
-            .announced
-            .iter()
-            .filter_map(|(replica, it)| match it.admission {
-                Admission::Costs(cost) if it.fetch.is_complete() => Some((cost, *replica)),
-                _ => None,
-            });
+        let costs =
+            self.announced
+                .iter()
+                .filter_map(|(replica, announced)| match announced.admission {
+                    Admission::Costs(cost) if announced.fetch.is_complete() => {
+                        Some((cost, *replica))
+                    }
+                    _ => None,
+                });
         let sorted = BTreeSet::from_iter(costs);
         sorted.into_iter().map(|(_, replica)| replica).collect()
     }
@@ -188,8 +197,9 @@ impl Snapshots {
     /// Returns the snapshots that are within the limits, even if they have not arrived.
     pub(super) fn admitted(&self) -> impl Iterator<Item = FileId> {
         let announced = self.announced.values();
-        let admitted = announced.filter(|it| matches!(it.admission, Admission::Costs(_)));
-        admitted.map(|it| it.fetch.archive)
+        let admitted =
+            announced.filter(|announced| matches!(announced.admission, Admission::Costs(_)));
+        admitted.map(|announced| announced.fetch.archive)
     }
 
     /// Also fetches these chunks of a replica's certificates.
@@ -212,9 +222,9 @@ impl Snapshots {
         let own = self
             .me
             .and_then(|me| self.announced.get(&me))
-            .and_then(|it| it.fetch.manifest.as_ref());
-        own.map_or(0, |it| {
-            length_of(it.all()) - length_of(it.chunks(List::Certificates))
+            .and_then(|announced| announced.fetch.manifest.as_ref());
+        own.map_or(0, |manifest| {
+            length_of(manifest.all()) - length_of(manifest.chunks(List::Certificates))
         })
     }
 
@@ -226,8 +236,9 @@ impl Snapshots {
     /// Decides which snapshots are within the limits.
     fn admit(&mut self) {
         let announced = self.announced.iter();
-        let manifests =
-            announced.filter_map(|(replica, it)| Some((*replica, it.fetch.manifest.as_ref()?)));
+        let manifests = announced.filter_map(|(replica, announced)| {
+            Some((*replica, announced.fetch.manifest.as_ref()?))
+        });
         let manifests: BTreeMap<ReplicaId, &Manifest> = manifests.collect();
         // With fewer, the chunks of correct replicas could look rare, and raise the limits.
         if manifests.len() < self.size().all_but_f() {
@@ -236,7 +247,9 @@ impl Snapshots {
         let length = |manifest: &&Manifest| length_of(manifest.all());
         let usual = self.usual(manifests.values().map(length));
         let length_max = self.store_bytes.max(usual.saturating_add(usual / 8));
-        let too_long = manifests.iter().filter(|(_, it)| length(it) > length_max);
+        let too_long = manifests
+            .iter()
+            .filter(|(_, manifest)| length(manifest) > length_max);
         let mut over_limit: BTreeSet<_> = too_long.map(|(replica, _)| *replica).collect();
         let mut costs = BTreeMap::<ReplicaId, u64>::new();
         for list in List::ALL {
@@ -286,13 +299,17 @@ fn bytes_held_by_at_most(
     list: List,
 ) -> BTreeMap<ReplicaId, u64> {
     let mut holders = BTreeMap::<FileId, usize>::new();
-    for chunk in manifests.values().flat_map(|it| it.chunks(list)) {
+    for chunk in manifests
+        .values()
+        .flat_map(|manifest| manifest.chunks(list))
+    {
         *holders.entry(chunk).or_default() += 1;
     }
-    let length =
-        |manifest: &Manifest| length_of(manifest.chunks(list).filter(|it| holders[it] <= most));
+    let length = |manifest: &Manifest| {
+        length_of(manifest.chunks(list).filter(|chunk| holders[chunk] <= most))
+    };
     manifests
         .iter()
-        .map(|(replica, it)| (*replica, length(it)))
+        .map(|(replica, manifest)| (*replica, length(manifest)))
         .collect()
 }

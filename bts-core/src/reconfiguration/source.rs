@@ -23,7 +23,7 @@ pub(super) struct Source {
 impl Source {
     /// Returns the file that is being fetched.
     pub(super) fn file(&self) -> Option<FileId> {
-        self.download.as_ref().map(|it| it.file)
+        self.download.as_ref().map(|download| download.file)
     }
 
     /// Plans the next request: for this file at once, or else for the status after a pause. A download of the same file continues.
@@ -60,7 +60,7 @@ impl Source {
     ) -> Option<(FileId, Vec<u8>)> {
         let download = self
             .download
-            .take_if(|it| (it.file.hash, it.offset()) == position)?;
+            .take_if(|download| (download.file.hash, download.offset()) == position)?;
         if let Some(asked_at) = self.asked_at.take() {
             self.part_length.adapt(part.len(), now.since(asked_at));
         }

@@ -33,7 +33,9 @@ pub(super) struct NextStop {
 impl NextStop {
     /// The caller must have verified `after`.
     pub(super) fn new(current: &Configuration, after: Option<Resumption>) -> Self {
-        let number = after.as_ref().map_or(0, |it| it.stop.saturating_add(1));
+        let number = after
+            .as_ref()
+            .map_or(0, |after| after.stop.saturating_add(1));
         Self {
             number,
             after,

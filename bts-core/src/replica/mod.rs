@@ -302,7 +302,7 @@ impl Replica {
     pub fn charges(&self, key: PublicKey) -> Charges {
         let (ctx, accounts) = (&self.ctx, self.ctx.accounts.all_of(key));
         Charges {
-            stored_bytes: accounts.flat_map(|it| it.quotas()).sum(),
+            stored_bytes: accounts.flat_map(|account| account.quotas()).sum(),
             waiting_bytes: self.readers.charged_to(&key)
                 + ctx.deferred_for_version.charged_to(key)
                 + ctx.kernel.unsynced_bytes_of(&key),
@@ -579,7 +579,7 @@ impl Replica {
         let (ctx, id, content) = (
             &mut self.ctx,
             take.id.clone(),
-            content.map(|it| it.to_wire()),
+            content.map(|content| content.to_wire()),
         );
         if self.instances.on_take(ctx, (from, request), take, content) {
             self.readers.on_first_vote(ctx, &id, from);

@@ -88,14 +88,14 @@ pub(super) fn report(
         let rules = near
             .space
             .as_ref()
-            .map_or(&policy.others, |it| policy.of(it));
+            .map_or(&policy.others, |space| policy.of(space));
         near.client
-            .map_or(rules.insert.includes(&to.key), |it| it == to.key)
+            .map_or(rules.insert.includes(&to.key), |client| client == to.key)
     };
     // Evidence against `f` replicas fits into a reply.
     let evidence = ctx.rejections.evidence.values().cloned();
     StatusReport {
-        near_limits: near_limits(ctx, |it| is_operator || concerns(it)),
+        near_limits: near_limits(ctx, |near| is_operator || concerns(near)),
         blocked: readers.list_blocked((!is_operator).then_some(to.key), |space| {
             policy.may_read(&to.key, space, None)
         }),
@@ -124,8 +124,8 @@ pub(super) fn spaces(ctx: &Context, client: &PublicKey, after: Option<&SpaceName
             let named = policy
                 .spaces
                 .keys()
-                .flat_map(|it| [it.clone(), it.keys(), it.files()]);
-            let later: BTreeSet<_> = named.filter(|it| Some(it) > after).collect();
+                .flat_map(|space| [space.clone(), space.keys(), space.files()]);
+            let later: BTreeSet<_> = named.filter(|space| Some(space) > after).collect();
             Box::new(later.into_iter())
         };
     let mut usages = names.filter_map(|name| {

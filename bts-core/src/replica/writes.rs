@@ -47,7 +47,7 @@ pub(super) fn admit_write_back(
 ) -> Option<HeldContent> {
     let held = ctx.verifier.content(content, id);
     let held = held
-        .map_err(|it| ctx.refuse_invalid(from, request, it))
+        .map_err(|error| ctx.refuse_invalid(from, request, error))
         .ok()?;
     if is_forbidden(ctx, &held) {
         let refusal = refusal_of(ctx, &held);
@@ -83,7 +83,7 @@ pub(super) fn admit_fetched(
     content: Content,
 ) -> Option<HeldContent> {
     let held = ctx.verifier.content(content, id);
-    let held = held.map_err(|it| ctx.report_invalid(by, it)).ok()?;
+    let held = held.map_err(|error| ctx.report_invalid(by, error)).ok()?;
     (!is_forbidden(ctx, &held)).then_some(held)
 }
 

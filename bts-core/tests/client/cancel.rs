@@ -52,7 +52,10 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
     assert_eq!(written.tuple, entry.tuple);
     assert_ne!(written.id, entry.id);
     let attributes = written.attributes.as_ref();
-    assert!(attributes.is_some_and(|it| it.is_anonymous), "R-4.3b");
+    assert!(
+        attributes.is_some_and(|attributes| attributes.is_anonymous),
+        "R-4.3b"
+    );
     assert!(!harness.client.is_idle());
     harness.replies(0..3, back[0].1, &ReplyBody::Ack);
     assert!(harness.client.is_idle());

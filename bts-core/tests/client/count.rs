@@ -64,7 +64,7 @@ fn count_r48_with_too_many_bytes_is_refused_by_two_replicas_but_not_by_one() {
                 quota_bytes: 0,
             };
             harness.reply(replica, request, ReplyBody::Counts(page));
-            request = asked(&mut harness).pop().map_or(request, |it| it.1);
+            request = asked(&mut harness).pop().map_or(request, |asked| asked.1);
         }
     }
     assert!(matches!(

@@ -120,7 +120,8 @@ impl Harness {
             }));
         self.done.extend(out.done);
         self.events.extend(out.faults);
-        self.watched.extend(out.watched.into_iter().map(|it| it.1));
+        self.watched
+            .extend(out.watched.into_iter().map(|watched| watched.1));
         if let Some((deadline, what)) = self.client.deadline() {
             assert!(
                 deadline > Time::from_micros(self.now),
@@ -277,7 +278,9 @@ impl Harness {
     #[track_caller]
     pub(crate) fn assert_found(&mut self, entry: &Entry) {
         match self.outcome() {
-            Outcome::Found(it) => assert_eq!((&it.id, &it.tuple), (&entry.id, &entry.tuple)),
+            Outcome::Found(found) => {
+                assert_eq!((&found.id, &found.tuple), (&entry.id, &entry.tuple))
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -74,7 +74,7 @@ fn in_order<const N: usize>(harness: &mut Harness) -> [(Digest, Candidate); N] {
 }
 
 fn page_of(entries: &[(Digest, Candidate)], next: Option<Digest>) -> ReplyBody {
-    let candidates = entries.iter().map(|(_, it)| it.clone()).collect();
+    let candidates = entries.iter().map(|(_, entry)| entry.clone()).collect();
     ReplyBody::Page { candidates, next }
 }
 
@@ -149,7 +149,10 @@ fn list_r47_part_has_the_ranks_in_its_range() {
         panic!("it is the last part");
     };
     let expected = [first, second, third, plain].map(|entry| entry.hash);
-    assert_eq!(Vec::from_iter(found.iter().map(|it| it.hash)), expected);
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|entry| entry.hash)),
+        expected
+    );
 }
 
 /// all replicas have given a vote for a take request, so the entry may be taken already. It is written back, and the

@@ -18,7 +18,10 @@ fn ranks_r47_content_that_arrives_first_does_not_overtake() {
     let fetches = harness.fetches();
     for entry in entries.iter().rev() {
         assert!(harness.takes().is_empty());
-        let (to, request, _) = fetches.iter().find(|it| it.2.0 == entry.id).expect("asked");
+        let (to, request, _) = fetches
+            .iter()
+            .find(|fetch| fetch.2.0 == entry.id)
+            .expect("asked");
         harness.reply(*to, *request, content_of(entry));
     }
     assert_eq!(harness.take_request().1.id, entries[0].id);

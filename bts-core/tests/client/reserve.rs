@@ -18,7 +18,7 @@ fn reserve(count: usize) -> Op {
 }
 
 fn entries(harness: &Harness, count: u64) -> Vec<Entry> {
-    (0..count).map(|it| harness.ranked(it, it)).collect()
+    (0..count).map(|seq| harness.ranked(seq, seq)).collect()
 }
 
 fn answer(harness: &mut Harness, from: u16, request: RequestId, entries: &[Entry]) {
@@ -30,7 +30,7 @@ fn reserved(harness: &mut Harness) -> (Vec<u64>, bool) {
     let Outcome::Reserved(reserved) = harness.outcome() else {
         panic!("it is a reservation");
     };
-    let counters = reserved.found.iter().map(|it| it.id.seq().0);
+    let counters = reserved.found.iter().map(|entry| entry.id.seq().0);
     (counters.collect(), reserved.was_contended)
 }
 
@@ -62,7 +62,7 @@ fn reserve_r43d_read_follows_the_take_requests_of_its_batch() {
     harness.input_in_batch(Input::Invoke(Handle(1001), reserve(2)));
     harness.sign();
     let sent = harness.sent_of(|body| Some(matches!(body, ClientBody::Read(_))));
-    let are_reads = Vec::from_iter(sent.iter().map(|it| it.2));
+    let are_reads = Vec::from_iter(sent.iter().map(|sent| sent.2));
     assert_eq!(are_reads, [[false; 4], [true; 4]].concat());
 }
 
@@ -117,5 +117,8 @@ fn reserve_r43d_asks_a_replica_again_that_makes_no_more_offers() {
     let (request, _) = harness.read_request();
     (0..4).for_each(|from| answer(&mut harness, from, request, &[]));
     harness.reply(2, request, ReplyBody::NewEvents);
-    assert_eq!(Vec::from_iter(harness.reads().iter().map(|it| it.0)), [2]);
+    assert_eq!(
+        Vec::from_iter(harness.reads().iter().map(|read| read.0)),
+        [2]
+    );
 }

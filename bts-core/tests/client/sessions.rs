@@ -12,7 +12,7 @@ fn sessions_r64_last_watermark_needs_q_acknowledgements() {
     harness.invoke(Op::Settle);
     let sent = harness.sent();
     assert_eq!(sent.len(), 4);
-    assert!(sent.iter().all(|it| it.body == ClientBody::Settle));
+    assert!(sent.iter().all(|sent| sent.body == ClientBody::Settle));
     harness.replies([0, 0, 3], sent[0].request, &ReplyBody::Ack);
     harness.assert_pending();
     harness.reply(1, sent[0].request, ReplyBody::Ack);

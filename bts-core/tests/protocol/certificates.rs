@@ -191,6 +191,8 @@ fn decision_every_flipped_bit_is_refused() {
     let cluster = Keys::of_four();
     let take = swap_by(&cluster, 40, &entry_id());
     let decision = cluster.decision(take.signed(), VoteKind::Commit, 1, 0..3);
-    let decoded = assert_flips_are_refused(&decision, |it| cluster.verifier.decision(it).is_ok());
+    let decoded = assert_flips_are_refused(&decision, |decision| {
+        cluster.verifier.decision(decision).is_ok()
+    });
     assert!(decoded > 3000, "most flips reach the verifier: {decoded}");
 }

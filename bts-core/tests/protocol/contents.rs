@@ -69,7 +69,9 @@ fn entry_c7_is_bound_to_the_cluster_and_not_to_its_configuration() {
 fn entry_of_a_later_version_is_refused() {
     let cluster = Keys::of_four();
     let writer = cluster.client(40);
-    let later = edited(&entry_payload(&writer, 1), |it| it.id = it.id.at(3));
+    let later = edited(&entry_payload(&writer, 1), |payload| {
+        payload.id = payload.id.at(3)
+    });
     let refusal = verify_entry(&cluster, &writer, &later).err();
     assert_eq!(refusal, Some(Malformed::NotTheFirstVersion(3).into()));
 }

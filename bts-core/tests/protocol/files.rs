@@ -19,7 +19,7 @@ impl Samples {
             author: *anchor.origin(),
             root,
         };
-        let block = blocks.pop().map(|it| (0, it));
+        let block = blocks.pop().map(|block| (0, block));
         vec![
             (
                 "file.put",
@@ -68,9 +68,11 @@ impl Samples {
 }
 
 fn file(length: usize) -> (Root, Vec<Block>) {
-    let bytes = Vec::from_iter((0..length).map(|it| (it % 251) as u8));
+    let bytes = Vec::from_iter((0..length).map(|offset| (offset % 251) as u8));
     let mut builder = ChainBuilder::default();
-    bytes.chunks(BLOCK_BYTES).for_each(|it| builder.push(it));
+    bytes
+        .chunks(BLOCK_BYTES)
+        .for_each(|chunk| builder.push(chunk));
     let links = builder.finish();
     let block = |(bytes, index): (&[u8], u64)| links.block(index, bytes.into());
     let blocks = bytes.chunks(BLOCK_BYTES).zip(0..).map(block).collect();
@@ -79,7 +81,10 @@ fn file(length: usize) -> (Root, Vec<Block>) {
 
 fn accepts(root: Root, blocks: &[Block]) -> bool {
     let mut chain = Chain::new(root);
-    blocks.iter().all(|it| chain.accept(it.clone()).is_some()) && chain.is_complete()
+    blocks
+        .iter()
+        .all(|block| chain.accept(block.clone()).is_some())
+        && chain.is_complete()
 }
 
 #[test]
@@ -90,11 +95,11 @@ fn r813_chain_accepts_only_the_blocks_of_its_file() {
     }
     let (root, blocks) = file(2 * BLOCK_BYTES + 9);
     let changes: [fn(&mut Vec<Block>); 5] = [
-        |it| it[1].bytes[7] ^= 1,
-        |it| it[0].next.0[0] ^= 1,
-        |it| it.swap(0, 1),
-        |it| it[2].bytes.push(0),
-        |it| it.push(it[2].clone()),
+        |blocks| blocks[1].bytes[7] ^= 1,
+        |blocks| blocks[0].next.0[0] ^= 1,
+        |blocks| blocks.swap(0, 1),
+        |blocks| blocks[2].bytes.push(0),
+        |blocks| blocks.push(blocks[2].clone()),
     ];
     for change in changes {
         let mut changed = blocks.clone();

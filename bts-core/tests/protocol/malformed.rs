@@ -355,7 +355,8 @@ impl Accepted {
     }
 
     fn add(&mut self, verified: Result<impl std::fmt::Debug, InvalidMessage>) {
-        self.statements.extend(verified.map(|it| format!("{it:?}")));
+        self.statements
+            .extend(verified.map(|statement| format!("{statement:?}")));
     }
 }
 

@@ -77,7 +77,7 @@ fn patch_r810_expiry_request_is_a_swap_without_a_further_patch() {
     assert_eq!(expiry.client, entry.signer());
     assert_eq!(expiry.replacement, usual().patched());
     assert!(cluster.verifier.take(expiry.signed().clone()).is_ok());
-    let again = edited(&*expiry, |it| it.replacement = Some(usual()));
+    let again = edited(&*expiry, |take| take.replacement = Some(usual()));
     let again = SignedBytes::unsigned(codec::encode(&again));
     let refusal = cluster.verifier.take(again).err();
     assert_eq!(refusal, Some(Malformed::BadExpiry.into()));
@@ -85,7 +85,14 @@ fn patch_r810_expiry_request_is_a_swap_without_a_further_patch() {
 
 #[test]
 fn patch_r810_needs_an_expiry_and_ascending_positions_within_the_tuple() {
-    let at = |positions: &[u8]| with_patch(positions.iter().map(|it| (*it, 0.into())).collect());
+    let at = |positions: &[u8]| {
+        with_patch(
+            positions
+                .iter()
+                .map(|position| (*position, 0.into()))
+                .collect(),
+        )
+    };
     for positions in [&[][..], &[2], &[0, 1, 2]] {
         assert_eq!(refusal(at(positions)), None);
     }

@@ -113,7 +113,9 @@ pub(crate) fn swap_refusal(
     new: NewTuple,
 ) -> Option<InvalidMessage> {
     let client = cluster.client(41);
-    let take = edited(&take_payload(&client, id), |it| it.replacement = Some(new));
+    let take = edited(&take_payload(&client, id), |payload| {
+        payload.replacement = Some(new)
+    });
     verify_take(cluster, &client, &take).err()
 }
 

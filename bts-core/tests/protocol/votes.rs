@@ -76,7 +76,7 @@ fn vote_with_another_kind_is_refused() {
     let cluster = Keys::of_four();
     let bad = Err(InvalidMessage::BadSignature(cluster.key(0)));
     let as_kind =
-        |vote: &SignedVote, kind| cluster.verifier.vote(edited(vote, |it| it.kind = kind));
+        |vote: &SignedVote, kind| cluster.verifier.vote(edited(vote, |vote| vote.kind = kind));
     let malformed = Err(InvalidMessage::Malformed(Malformed::BadVote));
 
     let first = cluster.vote(0, VoteKind::First, &statements()[0].1);
@@ -189,6 +189,6 @@ fn vote_every_flipped_bit_is_refused() {
         replica: ReplicaId(3),
         signature: cluster.replicas[3].sign_batch(&batch).remove(0),
     };
-    let decoded = assert_flips_are_refused(&vote, |it| cluster.verifier.vote(it).is_ok());
+    let decoded = assert_flips_are_refused(&vote, |vote| cluster.verifier.vote(vote).is_ok());
     assert!(decoded > 1000, "most flips reach the verifier: {decoded}");
 }

@@ -73,15 +73,15 @@ fn archives_r92_need_only_the_certificates_of_winners_that_few_replicas_name() {
             .filter(|(index, _)| i == 1 || *index != LATE);
         (
             ReplicaId(i),
-            write_snapshot(known.map(|(_, it)| it.clone()), &files),
+            write_snapshot(known.map(|(_, record)| record.clone()), &files),
         )
     });
     let manifests = named.map(|(_, file)| Manifest::read(file, &files).expect("it is stored"));
     let certificates = manifests
         .iter()
-        .flat_map(|it| it.chunks(List::Certificates));
+        .flat_map(|manifest| manifest.chunks(List::Certificates));
     let remote: BTreeMap<_, _> = certificates
-        .filter_map(|it| files.0.borrow_mut().remove_entry(&it.hash))
+        .filter_map(|chunk| files.0.borrow_mut().remove_entry(&chunk.hash))
         .collect();
     assert!(manifests[1].chunks(List::Certificates).count() > 1);
 

@@ -49,7 +49,7 @@ impl Fixture {
         };
         let saved = Arc::new(self.next.after_checkpoint(Some(genesis)));
         let mut records = self.files.initial_records(&saved);
-        records.retain(|it| matches!(it, Record::Entry(..)));
+        records.retain(|record| matches!(record, Record::Entry(..)));
         Some(records)
     }
 
@@ -75,18 +75,20 @@ fn entry(client: &ClientForge, seq: u64) -> SignedBytes {
 
 #[test]
 fn backup_r912_has_nothing_that_happened_after_it() {
-    let later_entry = |it: &Fixture| Record::Entry(entry(&it.client, 1 << 40), None);
-    let later_take = |it: &Fixture| {
-        let mut take = (*it.keys.verifier.take(it.expiry()).expect("valid")).clone();
-        take.client = it.client.public();
-        take.session = it.client.session();
+    let later_entry = |fixture: &Fixture| Record::Entry(entry(&fixture.client, 1 << 40), None);
+    let later_take = |fixture: &Fixture| {
+        let mut take = (*fixture.keys.verifier.take(fixture.expiry()).expect("valid")).clone();
+        take.client = fixture.client.public();
+        take.session = fixture.client.session();
         take.number.0 = 1;
         take.generation = 1;
-        it.decided(&it.client.sign_take(&take))
+        fixture.decided(&fixture.client.sign_take(&take))
     };
-    let later_expiry = |it: &Fixture| it.decided(&it.expiry());
-    let later_prepared = |it: &Fixture| {
-        let prepared = it.keys.decision(&it.expiry(), VoteKind::Prepare, 1, 0..3);
+    let later_expiry = |fixture: &Fixture| fixture.decided(&fixture.expiry());
+    let later_prepared = |fixture: &Fixture| {
+        let prepared = fixture
+            .keys
+            .decision(&fixture.expiry(), VoteKind::Prepare, 1, 0..3);
         Record::CommitVote(prepared.certificate, prepared.take)
     };
     let lies: [fn(&Fixture) -> Record; 4] = [later_entry, later_take, later_expiry, later_prepared];

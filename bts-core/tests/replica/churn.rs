@@ -35,7 +35,7 @@ fn plan() -> Plan {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a test has no arguments")]
 fn churn_r99_leaves_nothing_behind() {
-    let generations = std::env::var("BTS_GENERATIONS").map_or(Ok(6), |it| it.parse());
+    let generations = std::env::var("BTS_GENERATIONS").map_or(Ok(6), |text| text.parse());
     let (mut world, mut past) = (World::new(plan()), VecDeque::new());
     let mut lengths = Vec::new();
     for generation in 0..generations.expect("BTS_GENERATIONS is a number") {
@@ -54,7 +54,7 @@ fn churn_r99_leaves_nothing_behind() {
         let refusal = world
             .replies
             .iter()
-            .find(|it| matches!(it.3, ReplyBody::Refused(_)));
+            .find(|reply| matches!(reply.3, ReplyBody::Refused(_)));
         assert_eq!(refusal, None, "in generation {generation}");
         past.push_front(world.records(0));
         past.truncate(3);
@@ -64,7 +64,7 @@ fn churn_r99_leaves_nothing_behind() {
                 // Old votes would discard the snapshot.
                 replayed
                     .iter()
-                    .filter(|it| matches!(it, Record::Entry(..)))
+                    .filter(|record| matches!(record, Record::Entry(..)))
                     .cloned()
                     .collect()
             } else {
@@ -84,7 +84,10 @@ fn churn_r99_leaves_nothing_behind() {
         lengths.iter().max()
     );
     // An initial state has at most two records for each take request of the last generation.
-    assert!(lengths.iter().all(|it| *it <= 2 * 8 * STEPS), "{lengths:?}");
+    assert!(
+        lengths.iter().all(|length| *length <= 2 * 8 * STEPS),
+        "{lengths:?}"
+    );
     let client = world.client(1);
     assert_eq!(world.report(&client, 0).entries, 2 * STEPS);
 }

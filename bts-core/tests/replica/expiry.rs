@@ -137,7 +137,7 @@ fn expiry_r73_many_children_start_in_batches() {
     let announced = |world: &World| {
         let records = world.records(0).into_iter();
         records
-            .filter(|it| matches!(it, Record::Expired(..)))
+            .filter(|record| matches!(record, Record::Expired(..)))
             .count()
     };
     world.pass_ms(1);

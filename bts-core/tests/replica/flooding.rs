@@ -276,7 +276,7 @@ fn flooding_r73_replies_that_wait_for_the_disk_are_limited() {
     }
     world.replies.clear();
     world.sync(0);
-    let replies = |to: ClientId| world.replies.iter().filter(|it| it.1 == to).count();
+    let replies = |to: ClientId| world.replies.iter().filter(|reply| reply.1 == to).count();
     assert!((250..300).contains(&replies(greedy.at)));
     assert_eq!(replies(modest.at), 1);
 }

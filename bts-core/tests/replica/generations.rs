@@ -57,7 +57,7 @@ impl World {
     /// Returns whether replica 0 has a version of this key.
     fn knows(&mut self, client: &Client, key: &Version) -> bool {
         self.get(client, 0, key)
-            .is_some_and(|it| it.1 != key::UNWRITTEN)
+            .is_some_and(|version| version.1 != key::UNWRITTEN)
     }
 }
 
@@ -252,7 +252,10 @@ fn generation_r99_deleted_key_stays_below_a_higher_index() {
     world.delete(&client, &set[2], 4);
     world.make_checkpoint();
     let client = world.make_checkpoint();
-    assert_eq!(set.map(|it| world.knows(&client, &it)), [true, true, false]);
+    assert_eq!(
+        set.map(|key| world.knows(&client, &key)),
+        [true, true, false]
+    );
 }
 
 #[test]
@@ -287,7 +290,7 @@ fn drop_r911_of_a_client_removes_what_it_has_made_permanent() {
         world
             .replica(0)
             .present_contents()
-            .any(|it| it == passed_on)
+            .any(|content| content == passed_on)
     );
     let deleted = world.get(&alice, 0, &key).expect("a version");
     assert_eq!(deleted.0, key.0.next());
@@ -304,10 +307,10 @@ fn drop_r911_of_a_client_spares_only_claims_that_the_creator_can_still_take() {
     let lists = [(1, &both, &both), (2, &own, &both), (3, &both, &own)];
     let claims = lists.map(|(n, read, take)| {
         let attributes =
-            patched_at(after(u64::MAX, None), set_field(0, "late")).map(|it| Attributes {
+            patched_at(after(u64::MAX, None), set_field(0, "late")).map(|attributes| Attributes {
                 read: Some(read.clone()),
                 take: Some(take.clone()),
-                ..it
+                ..attributes
             });
         let (target, tuple) = (world.out(&alice, n, task(n), &ALL), task(n));
         let claim = mallory.take_or_swap(&target, n, Some(NewTuple { tuple, attributes }));

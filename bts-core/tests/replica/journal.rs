@@ -147,7 +147,10 @@ fn journal_r86_replay_without_obsolete_records_has_the_same_changes_or_a_gap() {
             let ((changes, gaps), unread) = (fixture.read(cursor), &all[read..]);
             let case = format!("subset {subset:b}: {changes:?} instead of {unread:?}");
             assert!(changes == unread || gaps == 1, "{case}");
-            assert!(changes.iter().all(|it| unread.contains(it)), "{case}");
+            assert!(
+                changes.iter().all(|change| unread.contains(change)),
+                "{case}"
+            );
             assert_eq!(changes.last(), unread.last(), "{case}");
         }
     }
@@ -158,7 +161,9 @@ fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
     let mut fixture = Fixture::new(10);
     let notices = |fixture: &Fixture| {
         let replies = fixture.world.replies.iter();
-        replies.filter(|it| it.3 == ReplyBody::NewEvents).count()
+        replies
+            .filter(|reply| reply.3 == ReplyBody::NewEvents)
+            .count()
     };
     let wait = |fixture: &mut Fixture| {
         let body = watch(Some(fixture.end()));

@@ -286,7 +286,7 @@ fn merge_discards_a_snapshot_with_an_item_that_is_cut_off() {
     let (world, client, _) = World::with_entry(&ALL);
     let (whole, entry) = (MemoryFiles::default(), client.entry(5, task(5)));
     let manifest = write_snapshot([Record::Entry(entry, None)], &whole);
-    let chunk = Manifest::read(manifest, &whole).map(|it| it.all().next());
+    let chunk = Manifest::read(manifest, &whole).map(|manifest| manifest.all().next());
     let chunk = whole.read(chunk.expect("stored").expect("one chunk"));
     let chunk = chunk.expect("stored");
     for length in 1..=chunk.len() {
@@ -299,7 +299,7 @@ fn merge_discards_a_snapshot_with_an_item_that_is_cut_off() {
             FileId::of(&manifest)
         });
         assert_eq!(
-            merged.map(|it| it.written.len()),
+            merged.map(|merged| merged.written.len()),
             (length == chunk.len()).then_some(2)
         );
     }
@@ -318,7 +318,7 @@ fn merge_forged_records_discard_their_snapshot() {
     let counts = |record: Record| {
         let merged = with_stored_lie(&world, |files| write_snapshot([record.clone()], files));
         merged
-            .inspect(|it| assert_ne!(it.written, std::slice::from_ref(&target.id)))
+            .inspect(|merged| assert_ne!(merged.written, std::slice::from_ref(&target.id)))
             .is_some()
     };
     assert!(counts(record(VoteKind::First, &[0, 1, 2], &take)));
@@ -353,7 +353,7 @@ fn merge_blames_only_the_liar_for_spoiled_unsorted_and_repeated_entries() {
         }
     }
     let truth = with_stored_lie(&world, |files| write_snapshot([], files));
-    assert_eq!(truth.map(|it| it.written.len()), Some(3));
+    assert_eq!(truth.map(|merged| merged.written.len()), Some(3));
     let backwards = log.iter().rev().cloned().collect();
     for lie in [spoiled, backwards, [log.clone(), log].concat()] {
         let merged = with_stored_lie(&world, |files| write_snapshot(lie.clone(), files));

@@ -102,7 +102,10 @@ fn patch_r810_replaces_an_entry_and_a_replacement_in_the_name_of_the_author() {
         let swap = creator.take_and_replace(&late, 2, task(2));
         world.submit(&creator, &swap, &ALL);
         world.pass(SECOND);
-        assert_eq!(world.decided(0, &late.id).map(|it| it.take), Some(swap));
+        assert_eq!(
+            world.decided(0, &late.id).map(|decided| decided.take),
+            Some(swap)
+        );
     }
 }
 
@@ -182,7 +185,7 @@ fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
     let requests = [read(any("late"), ReadMode::Rdp), list(any("late"), None)];
     let requests = requests.map(|body| world.send(&client, 0, body));
     assert_eq!(
-        requests.map(|it| world.answer(0, &client, it)),
+        requests.map(|request| world.answer(0, &client, request)),
         [None, None]
     );
 
@@ -196,7 +199,10 @@ fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
         };
         assert_eq!(candidates[0].id, target.id.next());
     }
-    assert_eq!(waiters.each_ref().map(|it| world.pushes(it)), [1, 1]);
+    assert_eq!(
+        waiters.each_ref().map(|waiter| world.pushes(waiter)),
+        [1, 1]
+    );
     let watch = ClientBody::Watch(WatchRequest {
         space: jobs(),
         template: any("late"),
@@ -206,7 +212,10 @@ fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
     let Some(ReplyBody::Journal(page)) = world.ask(&client, 0, watch) else {
         panic!("no page");
     };
-    let events = page.events.iter().map(|it| (it.id.clone(), it.author()));
+    let events = page
+        .events
+        .iter()
+        .map(|event| (event.id.clone(), event.author()));
     let written = (target.id.next(), Some(client.at.key));
     assert_eq!(Vec::from_iter(events), [written]);
 }
@@ -258,7 +267,7 @@ fn patch_r810_a14_forged_replacement_gets_no_vote_in_any_ballot() {
             for record in world.records(0) {
                 match record {
                     Record::FirstVote(take) => assert_eq!(take, expiry),
-                    Record::Promise(_, takes) => assert!(takes.iter().all(|it| *it == expiry)),
+                    Record::Promise(_, takes) => assert!(takes.iter().all(|take| *take == expiry)),
                     _ => {}
                 }
             }
@@ -284,7 +293,7 @@ fn patch_r810_a14_forged_replacement_wins_no_merge() {
             lie.push(Record::FirstVote(forged));
             for lost in [&[][..], &[3]] {
                 let state = with_faulty(&world, lost, 0, &lie).expect("one is faulty");
-                let winner = state.last_take(&target.id).map(|it| it.signed());
+                let winner = state.last_take(&target.id).map(|take| take.signed());
                 assert_eq!(winner, expected.as_ref());
             }
         }
@@ -369,7 +378,7 @@ fn patch_r810_long_tuples_expire_in_smaller_batches() {
     }
     for (ms, announced) in [(500, 2), (1_000, 3)] {
         world.pass_ms(ms);
-        let sent = world.sent(|it| matches!(it, PeerMessage::Expired(..)));
+        let sent = world.sent(|message| matches!(message, PeerMessage::Expired(..)));
         assert_eq!(sent, 3 * announced);
     }
 }

@@ -229,7 +229,7 @@ fn peers_open_fetches_are_repeated_to_a_new_peer_in_several_steps() {
     }
     let fetched = |world: &World| {
         let to_new = world.wire.iter().filter(|(_, to, _)| *to == 1);
-        let fetches = to_new.filter(|it| matches!(it.2, PeerMessage::Fetch(_)));
+        let fetches = to_new.filter(|sent| matches!(sent.2, PeerMessage::Fetch(_)));
         fetches.count() as u64
     };
     world.wire.clear();

@@ -164,7 +164,7 @@ impl World {
     /// Returns whether a replica has reported two contradicting statements of this kind.
     pub(crate) fn has_evidence(&self, kind: Kind) -> bool {
         let mut events = self.events.iter();
-        events.any(|(_, event)| matches!(event, Event::Equivocation(it) if it.kind == kind))
+        events.any(|(_, event)| matches!(event, Event::Equivocation(proof) if proof.kind == kind))
     }
 
     /// Returns how many messages between replicas `pick` selects.

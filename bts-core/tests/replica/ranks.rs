@@ -24,7 +24,10 @@ fn entry(client: &Client, seq: u64, attributes: Option<Attributes>) -> SignedByt
 }
 
 fn counters(candidates: &[Candidate]) -> Vec<u64> {
-    candidates.iter().map(|it| it.id.seq().0).collect()
+    candidates
+        .iter()
+        .map(|candidate| candidate.id.seq().0)
+        .collect()
 }
 
 /// Returns the counters of all entries, in the order of a listing.

@@ -238,7 +238,7 @@ fn reconfigurer_r912_backs_up_and_shows_files_only_for_operators() {
 fn reconfigurer_r916_keeps_its_promise_when_it_stops() {
     let mut fixture = Fixture::serving();
     let of_stop = fixture.keys.for_stop(0);
-    let sign = |it: &Signer| it.sign(Kind::Wish, codec::encode(&Wish::Light));
+    let sign = |signer: &Signer| signer.sign(Kind::Wish, codec::encode(&Wish::Light));
     let light = Wishes {
         signed: of_stop.replicas.iter().map(sign).collect(),
         ..Wishes::default()

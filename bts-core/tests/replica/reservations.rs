@@ -101,7 +101,10 @@ fn reservation_r43d_covers_all_versions_of_the_reply() {
         world.out_tasks(&other, 0..3, &[0]);
         world.find_tasks(&worker, mode);
         let seen = world.find_tasks(&other, ReadMode::Inp);
-        let count = seen.iter().filter(|it| it.status.is_reserved).count();
+        let count = seen
+            .iter()
+            .filter(|candidate| candidate.status.is_reserved)
+            .count();
         assert_eq!(count, reserved, "{mode:?}");
     }
 }

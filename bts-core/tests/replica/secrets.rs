@@ -238,7 +238,7 @@ fn secrets_report_is_complete_for_operators_only() {
         let spaces: Vec<_> = world
             .spaces(&client)
             .into_iter()
-            .map(|it| it.name)
+            .map(|space| space.name)
             .collect();
         let accused: BTreeSet<_> = report.forged.into_iter().map(|(key, _)| key).collect();
         (spaces, accused)
@@ -268,9 +268,9 @@ fn secrets_report_shows_blocked_operations_only_to_their_client_and_to_operators
         let blocked = world.report(&client, 0).blocked;
         let count = |key, is_take, template: Option<Template>| {
             let wanted = (key, is_take, &template);
-            let found = blocked
-                .iter()
-                .filter(|it| (it.client.key, it.is_take, &it.template) == wanted);
+            let found = blocked.iter().filter(|blocked| {
+                (blocked.client.key, blocked.is_take, &blocked.template) == wanted
+            });
             found.count()
         };
         (

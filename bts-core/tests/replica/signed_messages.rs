@@ -197,7 +197,10 @@ pub(crate) fn removed_at(expiry: Expiry) -> Option<Attributes> {
 /// Returns the attributes of a content that is patched at `expiry`.
 pub(crate) fn patched_at(expiry: Expiry, patch: Patch) -> Option<Attributes> {
     let patch = Some(Box::new(patch));
-    removed_at(expiry).map(|it| Attributes { patch, ..it })
+    removed_at(expiry).map(|attributes| Attributes {
+        patch,
+        ..attributes
+    })
 }
 
 /// Returns a patch that changes only one field.
@@ -212,7 +215,10 @@ pub(crate) fn set_field(position: u8, value: impl Into<Field>) -> Patch {
 /// Returns the attributes of a lease of this client key.
 pub(crate) fn lease_of(holder: PublicKey, ttl_ms: u64) -> Option<Attributes> {
     let expiry = Some(after(ttl_ms, None));
-    access(None, Some(&[holder])).map(|it| Attributes { expiry, ..it })
+    access(None, Some(&[holder])).map(|attributes| Attributes {
+        expiry,
+        ..attributes
+    })
 }
 
 /// Returns a policy that allows only these clients to read the space `jobs`.

@@ -176,7 +176,7 @@ impl Cluster {
             self.keys
                 .configuration
                 .replica_of(&key)
-                .map(|it| usize::from(it.0))
+                .map(|replica| usize::from(replica.0))
         };
         let asker = match &input {
             Input::Request(from, _) => place(*from),
@@ -250,7 +250,7 @@ impl Cluster {
         let records = files.initial_records(machine.configuration());
         records
             .iter()
-            .filter(|it| matches!(it, Record::Entry(..)))
+            .filter(|record| matches!(record, Record::Entry(..)))
             .count()
     }
 
@@ -262,7 +262,7 @@ impl Cluster {
     }
 
     fn stops(&self) -> usize {
-        self.hosts.iter().map(|it| it.stops).sum()
+        self.hosts.iter().map(|host| host.stops).sum()
     }
 
     fn reason_of(&self, replica: usize) -> Option<Obstacle> {
@@ -283,9 +283,11 @@ impl Host {
                 FileOp::Write(FileName::Resumption, bytes) => {
                     self.stored.resumption = codec::decode_peer(&bytes).ok()
                 }
-                FileOp::KeepOnly(kept) => {
-                    self.files.0.borrow_mut().retain(|it, _| kept.contains(it))
-                }
+                FileOp::KeepOnly(kept) => self
+                    .files
+                    .0
+                    .borrow_mut()
+                    .retain(|file, _| kept.contains(file)),
                 FileOp::Write(..) | FileOp::Delete(_) => {}
             }
             Ok(())
@@ -322,9 +324,15 @@ fn stop_r94_ignores_a_proposed_change_without_approvals() {
     }
     let lies: [fn(&Keys, usize, &mut StoppedStatus); 2] = [
         |keys, _, status| {
-            edit_proposal(keys, status, |it| *it = Successor::light(unapproved(keys)))
+            edit_proposal(keys, status, |successor| {
+                *successor = Successor::light(unapproved(keys))
+            })
         },
-        |keys, _, status| edit_proposal(keys, status, |it| it.change = unapproved(keys)),
+        |keys, _, status| {
+            edit_proposal(keys, status, |successor| {
+                successor.change = unapproved(keys)
+            })
+        },
     ];
     for lie in lies {
         let mut cluster = Cluster::with_faulty_first_proposer();
@@ -419,7 +427,7 @@ fn stop_r915_refuses_a_state_that_exceeds_the_stores_and_allows_the_repair() {
     assert!(cluster.until_all_serve(0, 1) < STOP_BUDGET_MIN.times(2));
     assert!(
         (0..4)
-            .filter(|it| cluster.reason_of(*it) == Some(Obstacle::TooLarge))
+            .filter(|replica| cluster.reason_of(*replica) == Some(Obstacle::TooLarge))
             .count()
             >= 3
     );
@@ -427,7 +435,7 @@ fn stop_r915_refuses_a_state_that_exceeds_the_stores_and_allows_the_repair() {
         cluster
             .hosts
             .iter()
-            .all(|it| it.peak_bytes < 4 * cluster.store_bytes)
+            .all(|host| host.peak_bytes < 4 * cluster.store_bytes)
     );
     let mut repair = unchanged(&cluster.keys);
     repair.drops.push(Selection::Client(public(&key(CLIENT))));
@@ -534,7 +542,7 @@ fn stop_r915_interrupts_a_long_merge_and_continues_it() {
     let space = SpaceName::new("jobs").expect("a name");
     let entry = |seq| client.entry(client.id(&space, seq), Tuple(vec![seq.into()]));
     cluster.hosts[1].records = (0..3_000)
-        .map(|it| Record::Entry(entry(it), None))
+        .map(|seq| Record::Entry(entry(seq), None))
         .collect();
     cluster.lie = |_, _, status| status.snapshot = None;
     cluster.until_all_serve(1, 0);
@@ -613,18 +621,18 @@ fn stop_r916_is_needed_for_all_changes_but_grants() {
         light.verify(&keys.verifier) != Err(InvalidChange::NotLight)
     };
     assert!(is_light(&|_| {}));
-    assert!(is_light(&|it| it.policy.others.take = Allow::All));
+    assert!(is_light(&|change| change.policy.others.take = Allow::All));
     let edits: [&dyn Fn(&mut ConfigurationChange); 10] = [
-        &|it| it.policy = keys.configuration.policy().clone(),
-        &|it| it.policy.remove(&public(&key(52))),
-        &|it| it.policy.others.take = Allow::Keys([bob].into()),
-        &|it| it.policy.others.read = Allow::Keys([alice, bob].into()),
-        &|it| it.policy.others.insert = Allow::Keys([alice, bob].into()),
-        &|it| it.policy.spaces.entry(jobs.clone()).or_default().sealed = true,
-        &|it| it.policy.spaces.clear(),
-        &|it| it.drops.push(Selection::Space(jobs.clone())),
-        &|it| it.replicas.swap(0, 1),
-        &|it| it.faults = 0,
+        &|change| change.policy = keys.configuration.policy().clone(),
+        &|change| change.policy.remove(&public(&key(52))),
+        &|change| change.policy.others.take = Allow::Keys([bob].into()),
+        &|change| change.policy.others.read = Allow::Keys([alice, bob].into()),
+        &|change| change.policy.others.insert = Allow::Keys([alice, bob].into()),
+        &|change| change.policy.spaces.entry(jobs.clone()).or_default().sealed = true,
+        &|change| change.policy.spaces.clear(),
+        &|change| change.drops.push(Selection::Space(jobs.clone())),
+        &|change| change.replicas.swap(0, 1),
+        &|change| change.faults = 0,
     ];
     for (number, edit) in edits.into_iter().enumerate() {
         assert!(!is_light(edit), "edit {number}");
@@ -635,7 +643,11 @@ fn stop_r916_is_needed_for_all_changes_but_grants() {
 #[test]
 fn stop_r916_is_not_displaced_by_a_backup() {
     let mut cluster = Cluster::with_faulty_first_proposer();
-    cluster.lie = |keys, _, status| edit_proposal(keys, status, |it| *it = Successor::light(None));
+    cluster.lie = |keys, _, status| {
+        edit_proposal(keys, status, |successor| {
+            *successor = Successor::light(None)
+        })
+    };
     for replica in 0..4 {
         let request = ChangeRequest::Backup(cluster.keys.configuration.id());
         cluster.handle(replica, Input::Request(public(&key(OPERATOR)), request));

@@ -19,7 +19,7 @@ impl World {
     pub(crate) fn spaces(&mut self, client: &Client) -> Vec<SpaceUsage> {
         let mut all: Vec<SpaceUsage> = Vec::new();
         loop {
-            let after = all.last().map(|it| it.name.clone());
+            let after = all.last().map(|space| space.name.clone());
             let Some(ReplyBody::Spaces(page)) = self.ask(client, 0, ClientBody::Spaces { after })
             else {
                 panic!("no page of spaces");
@@ -79,7 +79,9 @@ fn zones_r72_named_space_has_its_own_quota_and_the_others_share_one() {
 fn zones_r72_any_number_of_clients_leave_other_zones_their_share() {
     let mut world = zoned(10, 40);
     let clients = [1, 2, 3, 4, 5].map(|seed| world.client(seed));
-    let written = clients.each_ref().map(|it| world.fill(it, "jobs", 0));
+    let written = clients
+        .each_ref()
+        .map(|client| world.fill(client, "jobs", 0));
     assert_eq!(written, [10, 10, 10, 0, 0]);
     assert_eq!(world.fill(&clients[0], "other", 100), 10);
     assert_eq!(world.fill(&clients[1], "other", 100), 0);

@@ -157,7 +157,7 @@ where
         self.factory.options.configuration = Arc::clone(next.configuration());
         self.handle(Input::Reconfigured(Arc::clone(next.configuration())));
         let handshake = &self.shared.handshake;
-        handshake.send_modify(|it| it.cluster = next.clone());
+        handshake.send_modify(|handshake| handshake.cluster = next.clone());
     }
 
     pub(crate) fn machine(&self) -> &M {

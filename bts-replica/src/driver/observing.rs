@@ -122,7 +122,7 @@ where
             let problems = self.observed.monitor.unlogged_problems();
             for new in problems
                 .iter()
-                .filter(|it| !self.observed.problems.contains(it))
+                .filter(|problem| !self.observed.problems.contains(problem))
             {
                 tracing::warn!("{new}");
             }
@@ -167,7 +167,7 @@ where
         let is_tunneled = |peer: &_| {
             self.peers
                 .get(peer)
-                .is_some_and(|it| it.closer.route() != Route::Udp)
+                .is_some_and(|connection| connection.closer.route() != Route::Udp)
         };
         report.tcp_peers = report.peers.iter().copied().filter(is_tunneled).collect();
         report.clock_ms = now_ms();

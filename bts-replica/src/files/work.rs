@@ -110,7 +110,9 @@ impl Files {
         }
         let needs_previous = self.summary().needs_previous_replicas();
         let previous = history.previous.iter().filter(|_| needs_previous);
-        let all = previous.chain([current]).flat_map(|it| it.replicas());
+        let all = previous
+            .chain([current])
+            .flat_map(|cluster| cluster.replicas());
         let mut others = BTreeMap::from_iter(all.map(|(_, replica)| (replica.key, replica)));
         others.remove(&history.settings.public_key());
         let host = self.host.borrow();

@@ -106,8 +106,8 @@ impl Metrics<'_> {
     fn pauses(&mut self, pauses: &Pauses) -> Result {
         let by_cause = |pause: Option<Pause>| {
             PauseCause::ALL.map(|cause| {
-                let of_cause = pause.filter(|it| it.cause == cause);
-                let seconds = of_cause.map_or(0.0, |it| it.duration_ms as f64 / 1000.0);
+                let of_cause = pause.filter(|pause| pause.cause == cause);
+                let seconds = of_cause.map_or(0.0, |pause| pause.duration_ms as f64 / 1000.0);
                 ([("cause", cause.name())], ConstGauge::new(seconds))
             })
         };

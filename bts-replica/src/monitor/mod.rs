@@ -90,7 +90,7 @@ impl Monitor {
             .report
             .near_limits
             .iter()
-            .any(|it| it.client.is_some())
+            .any(|near| near.client.is_some())
     }
 
     /// Publishes the current phase and configuration of the replica.

@@ -77,7 +77,7 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
     let differing = sample
         .clock_errors_ms
         .iter()
-        .filter(|it| **it > CLOCK_TOLERANCE_MS);
+        .filter(|error_ms| **error_ms > CLOCK_TOLERANCE_MS);
     if differing.count() >= configuration.size().weak_quorum() {
         let text = format!(
             "the clock differs from those of other replicas by more than {} seconds: synchronize all clocks, for example by NTP",
@@ -98,9 +98,13 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
         .report
         .near_limits
         .iter()
-        .map(|it| (Warning::Quota, describe(it, policy)));
-    for (warning, text) in quotas.chain(sample.clients.iter().map(|it| describe_client(it, policy)))
-    {
+        .map(|near| (Warning::Quota, describe(near, policy)));
+    for (warning, text) in quotas.chain(
+        sample
+            .clients
+            .iter()
+            .map(|warning| describe_client(warning, policy)),
+    ) {
         let hidden = || {
             format!(
                 "{}: an operator's `bts status` says whom this concerns, and what to do",
@@ -121,11 +125,11 @@ pub(super) fn of_stops(report: &StopReport, cluster: &Cluster) -> Vec<(Warning, 
     });
     let faulty = cluster
         .replicas()
-        .filter(|(_, it)| report.discarded.contains(&it.key));
-    let discarded = faulty.map(|(_, it)| {
+        .filter(|(_, replica)| report.discarded.contains(&replica.key));
+    let discarded = faulty.map(|(_, replica)| {
         let text = format!(
             "{} has signed an invalid snapshot, so it is faulty: replace it",
-            it.name
+            replica.name
         );
         (Warning::InvalidSnapshot, text)
     });

@@ -87,7 +87,7 @@ impl<'a> Archives<'a> {
 impl Files for Archives<'_> {
     fn has(&self, file: FileId) -> bool {
         let found = fs::metadata(self.dir.path(FileName::Records(file.hash)));
-        found.is_ok_and(|it| it.len() == file.length)
+        found.is_ok_and(|metadata| metadata.len() == file.length)
     }
 
     fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
@@ -171,7 +171,10 @@ impl DataDir {
     /// Returns the limit of a store here.
     pub(crate) fn store_limit(&self, settings: &Settings) -> StoreLimit {
         let files = fs::read_dir(self.changes()).into_iter().flatten().flatten();
-        let archived = files.flat_map(|it| it.metadata()).map(|it| it.len()).sum();
+        let archived = files
+            .flat_map(|file| file.metadata())
+            .map(|metadata| metadata.len())
+            .sum();
         StoreLimit {
             bytes: settings.store_bytes(),
             archived,
@@ -273,7 +276,9 @@ impl DataDir {
                 let name = |hash: &Digest| FileName::Records(*hash).to_string();
                 let kept: BTreeSet<_> = hashes.iter().map(name).collect();
                 let names = names_in(&self.changes())?.into_iter();
-                for name in names.filter(|it| it.starts_with("records-") && !kept.contains(it)) {
+                for name in
+                    names.filter(|name| name.starts_with("records-") && !kept.contains(name))
+                {
                     let path = self.changes().join(name);
                     fs::remove_file(&path).map_err(io_error(&path, "delete"))?;
                 }
@@ -307,13 +312,13 @@ impl DataDir {
     /// Deletes the files of a draft, except those of the snapshot that has followed it.
     pub(super) fn delete_draft(&self, draft: Vec<FileId>, snapshot: Option<FileId>) {
         let archives = Archives::new(self);
-        let manifest = snapshot.map(|it| Manifest::read(it, &archives));
+        let manifest = snapshot.map(|snapshot| Manifest::read(snapshot, &archives));
         let Ok(manifest) = manifest.transpose() else {
             return;
         };
         let chunks = manifest.iter().flat_map(Manifest::all);
         let kept: BTreeSet<_> = chunks.chain(snapshot).collect();
-        for file in draft.into_iter().filter(|it| !kept.contains(it)) {
+        for file in draft.into_iter().filter(|file| !kept.contains(file)) {
             archives.delete(file);
         }
     }

@@ -49,7 +49,7 @@ impl History {
         for transition in &stored.transitions {
             if transition
                 .change()
-                .is_some_and(|it| it.cluster != history.settings.cluster.id())
+                .is_some_and(|change| change.cluster != history.settings.cluster.id())
             {
                 return Err(wrong(
                     "this directory belongs to a replica of another cluster",
@@ -134,5 +134,7 @@ impl History {
 }
 
 fn replicas_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, ReplicaInfo)> {
-    cluster.replicas().map(|(_, it)| (it.key, it.clone()))
+    cluster
+        .replicas()
+        .map(|(_, replica)| (replica.key, replica.clone()))
 }

@@ -180,9 +180,9 @@ impl ReconfigurerThread {
         self.stops.send_replace(report);
         let me = self.history.settings.public_key();
         if let Some(cause) = self.machine.pause_cause() {
-            self.pauses.send_modify(|it| it.begin(cause));
+            self.pauses.send_modify(|pauses| pauses.begin(cause));
         } else if self.machine.configuration().replica_of(&me).is_none() {
-            self.pauses.send_modify(|it| it.end(0));
+            self.pauses.send_modify(|pauses| pauses.end(0));
         }
     }
 
@@ -293,12 +293,12 @@ impl ReconfigurerThread {
             return Ok(None);
         }
         let records = copied.blocking_recv().ok();
-        let snapshot = records.and_then(|it| self.snapshot(Ok(it)));
+        let snapshot = records.and_then(|records| self.snapshot(Ok(records)));
         Ok(Some(Input::Saved(snapshot)))
     }
 
     fn snapshot(&self, records: Result<LiveRecords, StoreError>) -> Option<FileId> {
-        let stored = records.and_then(|it| self.dir.snapshot(it));
+        let stored = records.and_then(|records| self.dir.snapshot(records));
         let log = |error: &StoreError| tracing::error!("cannot store a snapshot: {error}");
         stored.inspect_err(log).ok()
     }

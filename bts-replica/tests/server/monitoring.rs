@@ -174,7 +174,7 @@ async fn metrics_count_operations_and_clients_add_no_series() {
     space.take(template![?u64]).await.expect("taken");
     let after = wait_for(http, "/metrics", 200, "bts_decisions_total 1\n").await;
     for line in ["bts_entries 2", "bts_sessions 1", "bts_ready 1", "# EOF"] {
-        assert!(after.lines().any(|it| it == line), "{line}: {after}");
+        assert!(after.lines().any(|other| other == line), "{line}: {after}");
     }
     for series in [
         "bts_requests_total{kind=\"take\"}",
@@ -289,7 +289,9 @@ impl Gate {
 
     fn pass(&self) {
         let is_closed = self.0.lock().expect("nobody panicked");
-        let passed = self.1.wait_timeout_while(is_closed, 2 * TIMEOUT, |it| *it);
+        let passed = self
+            .1
+            .wait_timeout_while(is_closed, 2 * TIMEOUT, |is_closed| *is_closed);
         *passed.expect("nobody panicked").0 = false;
     }
 }

@@ -103,7 +103,7 @@ fn verify_chain(
     let leaf = EndEntityCert::try_from(leaf)?;
     // `holder` comes from another parser, and a crafted certificate might show a different key to each.
     let key = VerifyingKey::from_public_key_der(&leaf.subject_public_key_info());
-    if !key.is_ok_and(|it| it.to_bytes() == holder.key) {
+    if !key.is_ok_and(|key| key.to_bytes() == holder.key) {
         return Err(Error::BadDer);
     }
     let roots = policy.authorities.iter();
@@ -139,7 +139,9 @@ fn explain(
             holder.name
         ),
     };
-    let invalid = chain.iter().position(|it| !it.validity().is_valid());
+    let invalid = chain
+        .iter()
+        .position(|certificate| !certificate.validity().is_valid());
     match (error, invalid) {
         (Error::CertExpired { .. }, Some(index)) => format!(
             "{} has expired, on {}: get a new one from the authority",
@@ -199,8 +201,8 @@ fn explain_issuer(title: &str, last: &X509Certificate<'_>, policy: &Policy) -> S
 
 pub(crate) fn subject_of(der: &[u8]) -> String {
     let parsed = parse_x509_certificate(der);
-    parsed.map_or("a damaged certificate".into(), |(_, it)| {
-        shown(it.subject())
+    parsed.map_or("a damaged certificate".into(), |(_, certificate)| {
+        shown(certificate.subject())
     })
 }
 

@@ -70,7 +70,7 @@ impl Cluster {
     /// Returns the change to the replicas, `f` and policy of an edited copy of this file. Returns `None` for the copy of another
     /// configuration, which could undo later changes, for example the removal of a compromised client.
     pub fn change_to(&self, edited: &Self) -> Option<ConfigurationChange> {
-        let version = |it: &Self| (it.id(), it.configuration.number());
+        let version = |cluster: &Self| (cluster.id(), cluster.configuration.number());
         (version(edited) == version(self)).then(|| ConfigurationChange {
             after: self.configuration.terms(),
             ..edited.unchanged()
@@ -88,7 +88,7 @@ impl Cluster {
         Ok(Self {
             replicas: transition
                 .change()
-                .map_or(&self.replicas, |it| &it.replicas)
+                .map_or(&self.replicas, |change| &change.replicas)
                 .clone(),
             configuration: Arc::new(transition.configuration(&self.configuration)?),
         })
@@ -178,8 +178,8 @@ impl Cluster {
 
     /// Returns the name of the replica or client with this public key.
     pub fn name_of(&self, key: &PublicKey) -> Option<&str> {
-        let replica = self.replicas.iter().find(|it| it.key == *key);
-        let replica = replica.map(|it| it.name.as_str());
+        let replica = self.replicas.iter().find(|replica| replica.key == *key);
+        let replica = replica.map(|replica| replica.name.as_str());
         replica.or_else(|| self.configuration.policy().name_of(key))
     }
 
@@ -199,11 +199,11 @@ fn derive_id(replicas: &[ReplicaInfo], faults: usize, policy: &Policy) -> Cluste
         .part(b"cluster id")
         .number(faults as u64)
         .part(&policy.hash().0);
-    let hasher = replicas.iter().fold(hasher, |hasher, it| {
+    let hasher = replicas.iter().fold(hasher, |hasher, replica| {
         hasher
-            .part(&it.key.0)
-            .part(it.name.as_bytes())
-            .part(it.address.as_bytes())
+            .part(&replica.key.0)
+            .part(replica.name.as_bytes())
+            .part(replica.address.as_bytes())
     });
     ClusterId(hasher.finish().0)
 }
@@ -385,7 +385,7 @@ fn render(
             history.number, history.generation,
         ));
     }
-    if let Some(genesis) = history.and_then(|it| it.genesis) {
+    if let Some(genesis) = history.and_then(|history| history.genesis) {
         text.push_str(&format!(
             "\n# The state after the last full change or checkpoint. Do not edit this table.\n\
              [history.genesis]\ngeneration = {}\nfirst_recent = {}\nkey_floor = {}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",

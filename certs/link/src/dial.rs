@@ -176,7 +176,7 @@ impl Dial<'_> {
                 let stream = connect_through(&proxy, self.address).await?;
                 self.through(stream, Route::Proxy).await
             });
-            routes.extend(proxied.map(|it| (Route::Proxy, it.boxed())));
+            routes.extend(proxied.map(|attempt| (Route::Proxy, attempt.boxed())));
         }
         let attempts = routes.into_iter().map(|(route, attempt)| async move {
             let ended = timeout_at(self.deadline, attempt).await;
@@ -216,7 +216,9 @@ impl Dial<'_> {
     async fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
         let has_ipv6 = self.sockets.udp.local_addr()?.is_ipv6();
         let found = lookup_host(self.address).await?;
-        Ok(alternating(found.filter(|it| has_ipv6 || it.is_ipv4())))
+        Ok(alternating(
+            found.filter(|address| has_ipv6 || address.is_ipv4()),
+        ))
     }
 
     async fn over_udp(&self, address: SocketAddr) -> Result<Handshaken, LinkError> {
@@ -296,7 +298,7 @@ fn is_answer(error: &LinkError) -> bool {
 }
 
 fn first_answer(errors: Vec<LinkError>) -> LinkError {
-    let best = errors.into_iter().min_by_key(|it| !is_answer(it));
+    let best = errors.into_iter().min_by_key(|error| !is_answer(error));
     best.unwrap_or_else(|| LinkError::Unreachable("the host has no usable IP address".into()))
 }
 
@@ -403,7 +405,8 @@ mod tests {
 
     #[test]
     fn families_of_addresses_alternate() {
-        let [a, b, c] = ["[::1]:1", "[::2]:1", "10.0.0.1:1"].map(|it| it.parse().expect(it));
+        let [a, b, c] =
+            ["[::1]:1", "[::2]:1", "10.0.0.1:1"].map(|address| address.parse().expect(address));
         assert_eq!(alternating([a, b, c]), [a, c, b]);
     }
 }

@@ -350,9 +350,9 @@ impl Download {
         let source = self.source;
         let began = Instant::now();
         let request = FileRequest::Get(self.file.clone(), self.chain.index());
-        let others = (0..self.links.len()).filter(|it| *it != source);
-        let others = others.map(|it| (it, self.links[it].request(request.clone())));
-        let racing = others.chain(late.map(|it| (source, it)));
+        let others = (0..self.links.len()).filter(|index| *index != source);
+        let others = others.map(|index| (index, self.links[index].request(request.clone())));
+        let racing = others.chain(late.map(|reply| (source, reply)));
         let racing = racing.map(|(index, reply)| async move { (index, reply.await.ok()) });
         let mut replies = FuturesUnordered::from_iter(racing);
         let mut answered = BTreeSet::new();

@@ -78,8 +78,11 @@ impl HandshakeLimiter {
         }
         let address = address.to_canonical();
         if under_way >= HANDSHAKES_MAX {
-            let stalled =
-                || state.oldest(|it| it.address == address && now >= it.began + STALLED_AFTER);
+            let stalled = || {
+                state.oldest(|handshake| {
+                    handshake.address == address && now >= handshake.began + STALLED_AFTER
+                })
+            };
             let Some(number) = state.choose_takeover(address).or_else(stalled) else {
                 return Admission::Ignore;
             };
@@ -158,12 +161,12 @@ impl State {
         let addresses = addresses.filter(|(address, _)| network_of(**address) == network);
         let (busiest, slots) = addresses.max_by_key(|(_, slots)| **slots)?;
         if *slots == 1 && !self.per_address.contains_key(&newcomer) {
-            return self.oldest(|it| network_of(it.address) == network);
+            return self.oldest(|handshake| network_of(handshake.address) == network);
         }
         if network == own_network && *slots <= count(&self.per_address, newcomer) + 1 {
             return None;
         }
-        self.oldest(|it| it.address == *busiest)
+        self.oldest(|handshake| handshake.address == *busiest)
     }
 
     fn oldest(&self, matches: impl Fn(&Handshake) -> bool) -> Option<u64> {

@@ -65,7 +65,10 @@ impl Invitation {
     pub fn to(cluster: &Cluster) -> Self {
         Self {
             hash: hash_of(cluster),
-            addresses: cluster.replicas().map(|it| it.1.address.clone()).collect(),
+            addresses: cluster
+                .replicas()
+                .map(|replica| replica.1.address.clone())
+                .collect(),
         }
     }
 
@@ -77,7 +80,7 @@ impl Invitation {
             (index, self.ask(dialer, &self.addresses[index]).await)
         };
         let all = 0..self.addresses.len();
-        let mut asking: FuturesUnordered<_> = all.map(|it| ask(it, Duration::ZERO)).collect();
+        let mut asking: FuturesUnordered<_> = all.map(|index| ask(index, Duration::ZERO)).collect();
         let mut answers = vec!["no answer".to_owned(); self.addresses.len()];
         let mut files = BTreeMap::new();
         let deadline = Instant::now() + FETCH_TIMEOUT;
@@ -87,7 +90,7 @@ impl Invitation {
                 Ok((replica, cluster)) => {
                     let file = cluster.to_toml();
                     files.insert(replica, file.clone());
-                    let agreeing = files.values().filter(|it| **it == file).count();
+                    let agreeing = files.values().filter(|other| **other == file).count();
                     if agreeing >= cluster.configuration().size().weak_quorum() {
                         return Ok(cluster);
                     }
@@ -115,8 +118,8 @@ impl Invitation {
         let text = text.map_err(|_| failed_greeting(&peer.closer))?;
         let file = TomlFile::given("cluster.toml", String::from_utf8_lossy(&text));
         let sender = PublicKey(peer.holder.key);
-        let is_genuine = |it: &Cluster| {
-            hash_of(it) == self.hash && it.configuration().replica_of(&sender).is_some()
+        let is_genuine = |cluster: &Cluster| {
+            hash_of(cluster) == self.hash && cluster.configuration().replica_of(&sender).is_some()
         };
         let cluster = Cluster::parse(&file).ok().filter(is_genuine);
         Ok((sender, cluster.ok_or(LinkError::NotInvited)?))
@@ -140,7 +143,10 @@ impl FromStr for Invitation {
         let hash = BASE32_DNSSEC.decode(hash.as_bytes()).unwrap_or_default();
         let hash = hash.try_into().map_err(|_| InvitationError::Damaged)?;
         let addresses = Vec::from_iter(addresses.split(',').map(String::from));
-        if addresses.iter().all(|it| check_address(it).is_ok()) {
+        if addresses
+            .iter()
+            .all(|address| check_address(address).is_ok())
+        {
             Ok(Self { hash, addresses })
         } else {
             Err(InvitationError::Damaged)
@@ -182,5 +188,7 @@ fn hash_of(cluster: &Cluster) -> [u8; 32] {
         .part(&cluster.id().0)
         .number(configuration.size().faults() as u64);
     let keys = configuration.keys().iter();
-    keys.fold(hasher, |it, key| it.part(&key.0)).finish().0
+    keys.fold(hasher, |hasher, key| hasher.part(&key.0))
+        .finish()
+        .0
 }

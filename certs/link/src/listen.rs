@@ -331,5 +331,5 @@ fn streams_max() -> usize {
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     #[cfg(not(unix))]
     let files = None::<u64>;
-    files.map_or(STREAMS_MAX, |it| (it / 2).min(STREAMS_MAX)) as usize
+    files.map_or(STREAMS_MAX, |limit| (limit / 2).min(STREAMS_MAX)) as usize
 }

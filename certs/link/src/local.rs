@@ -97,7 +97,7 @@ impl LocalIdentity {
     pub fn verify(&self, cluster: &Cluster, role: Role) -> Result<(), LoadError> {
         let policy = cluster.configuration().policy();
         let verified = authority::verify(policy, &self.chain, &self.identity, role);
-        let file = self.file.as_ref().map(|it| it.display().to_string());
+        let file = self.file.as_ref().map(|path| path.display().to_string());
         let file = file.unwrap_or(GIVEN.into());
         verified.map_err(|source| LoadError::Untrusted { file, source })
     }

@@ -52,7 +52,11 @@ impl Members {
         let policy = cluster.configuration().policy();
         let clients = policy.clients.union(&policy.operators);
         roles.extend(clients.map(|key| (*key, Role::Client)));
-        roles.extend(cluster.replicas().map(|(_, it)| (it.key, Role::Replica)));
+        roles.extend(
+            cluster
+                .replicas()
+                .map(|(_, replica)| (replica.key, Role::Replica)),
+        );
         Self {
             cluster: cluster.clone(),
             roles: Arc::new(roles),

@@ -116,7 +116,7 @@ impl FrameWriter {
         loop {
             let mut drained = std::pin::pin!(outbox.drained.notified());
             drained.as_mut().enable();
-            let is_drained = |it: &State| it.bytes() <= bytes || it.has_no_receiver;
+            let is_drained = |state: &State| state.bytes() <= bytes || state.has_no_receiver;
             if is_drained(&outbox.lock()) {
                 return;
             }

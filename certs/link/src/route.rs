@@ -60,7 +60,7 @@ pub(crate) fn forward_to(address: &str) -> Result<Option<String>, LinkError> {
 /// Returns the proxy for an address, as curl would choose it for HTTPS. Loopback addresses have none.
 pub(crate) fn proxy_for(address: &str) -> Option<Intercept> {
     let socket = address.parse::<SocketAddr>();
-    if socket.is_ok_and(|it| it.ip().is_loopback()) {
+    if socket.is_ok_and(|socket| socket.ip().is_loopback()) {
         return None;
     }
     let uri: http::Uri = format!("https://{address}").parse().ok()?;
@@ -75,8 +75,8 @@ pub(crate) async fn connect_through(proxy: &Intercept, address: &str) -> io::Res
     let host = host.ok_or_else(unsupported)?;
     let port = uri.port_u16().unwrap_or(80);
     let mut stream = TcpStream::connect(format!("{host}:{port}")).await?;
-    let login = proxy.basic_auth().and_then(|it| it.to_str().ok());
-    let login = login.map(|it| format!("Proxy-Authorization: {it}\r\n"));
+    let login = proxy.basic_auth().and_then(|header| header.to_str().ok());
+    let login = login.map(|login| format!("Proxy-Authorization: {login}\r\n"));
     let login = login.unwrap_or_default();
     let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{login}\r\n");
     stream.write_all(request.as_bytes()).await?;
@@ -86,18 +86,26 @@ pub(crate) async fn connect_through(proxy: &Intercept, address: &str) -> io::Res
     if !status
         .split(' ')
         .nth(1)
-        .is_some_and(|it| it.starts_with('2'))
+        .is_some_and(|code| code.starts_with('2'))
     {
         let status = printable(status.as_bytes());
         return Err(io::Error::other(format!("it says \"{status:.80}\"")));
     }
-    while lines.next_line().await?.is_some_and(|it| !it.is_empty()) {}
+    while lines
+        .next_line()
+        .await?
+        .is_some_and(|line| !line.is_empty())
+    {}
     Ok(stream)
 }
 
 fn find_forward(list: &str, address: &str) -> Result<Option<String>, String> {
     let mut found = None;
-    for pair in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+    for pair in list
+        .split(',')
+        .map(str::trim)
+        .filter(|entry| !entry.is_empty())
+    {
         let malformed = || format!("`{pair}` does not have the form REPLICA:PORT=LOCAL:PORT");
         let (replica, local) = pair.split_once('=').ok_or_else(malformed)?;
         check_address(replica)?;

@@ -21,6 +21,8 @@ pub fn state_dir() -> PathBuf {
 fn dir(variable: &str, in_home: &str) -> PathBuf {
     let set = env::var_os(variable).map(PathBuf::from);
     let default = || env::home_dir().unwrap_or_default().join(in_home);
-    let base = set.filter(|it| it.is_absolute()).unwrap_or_else(default);
+    let base = set
+        .filter(|path| path.is_absolute())
+        .unwrap_or_else(default);
     base.join("bts")
 }

@@ -52,7 +52,7 @@ async fn worker(settings: &Path) -> Result {
     let served = builds(&client)?.trusting(client.public_key_of(SUBMITTER));
     let worker = served.worker().claim_ttl(CLAIM_TTL);
     worker
-        .run_blocking(|name, attempt| build(&name, &attempt).map_err(|it| it.to_string()))
+        .run_blocking(|name, attempt| build(&name, &attempt).map_err(|error| error.to_string()))
         .await?;
     Ok(())
 }
@@ -85,7 +85,11 @@ fn build(name: &str, attempt: &Attempt) -> Result<String> {
 async fn rebuild() -> Result {
     let cluster = Cluster::start_with_faulty(4, 1, &[&[SUBMITTER], &ATTESTERS[..]].concat())?;
     let client = Client::connect(Config::load(cluster.settings(SUBMITTER))?).await?;
-    let attesters = Vec::from_iter(ATTESTERS.iter().filter_map(|it| client.public_key_of(it)));
+    let attesters = Vec::from_iter(
+        ATTESTERS
+            .iter()
+            .filter_map(|attester| client.public_key_of(attester)),
+    );
     println!("four replicas run, and one of them lies");
 
     fs::create_dir_all("rebuild")?;
@@ -118,7 +122,7 @@ async fn rebuild() -> Result {
         .info()
         .await?
         .verdict
-        .is_some_and(|it| it.names(Stance::Silent).contains(&"kyoto"))
+        .is_some_and(|verdict| verdict.names(Stance::Silent).contains(&"kyoto"))
     {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

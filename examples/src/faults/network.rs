@@ -123,7 +123,8 @@ impl<M: StateMachine> Unreliable<M> {
             self.sent += 1;
             let arrival = (now + Span::from_micros(delay.as_micros() as u64), self.sent);
             let mut behind = self.in_flight.range(arrival..);
-            if behind.any(|((_, sent), it)| *sent <= last_earlier && it.shares_link_with(&message))
+            if behind
+                .any(|((_, sent), other)| *sent <= last_earlier && other.shares_link_with(&message))
             {
                 count(&tampered.reordered);
             }

@@ -32,7 +32,7 @@ pub struct MemoryFiles(
 impl Files for MemoryFiles {
     fn has(&self, file: FileId) -> bool {
         let files = self.0.borrow();
-        files.get(&file.hash).map(|it| it.len() as u64) == Some(file.length)
+        files.get(&file.hash).map(|bytes| bytes.len() as u64) == Some(file.length)
     }
 
     fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
@@ -63,12 +63,17 @@ impl MemoryFiles {
 
     /// Returns the length of all files together.
     pub fn bytes(&self) -> u64 {
-        self.0.borrow().values().map(|it| it.len() as u64).sum()
+        self.0
+            .borrow()
+            .values()
+            .map(|bytes| bytes.len() as u64)
+            .sum()
     }
 
     /// Returns whether all files of an archive are here.
     pub fn has_archive(&self, archive: FileId) -> bool {
-        Manifest::read(archive, self).is_ok_and(|it| it.all().all(|chunk| self.has(chunk)))
+        Manifest::read(archive, self)
+            .is_ok_and(|manifest| manifest.all().all(|chunk| self.has(chunk)))
     }
 
     /// Executes [`Action::ReplyPart`](bts_core::reconfiguration::Action::ReplyPart).
@@ -76,7 +81,7 @@ impl MemoryFiles {
         let files = self.0.borrow();
         let rest = files
             .get(&file)
-            .and_then(|it| it.get(offset as usize..))
+            .and_then(|bytes| bytes.get(offset as usize..))
             .unwrap_or_default();
         let bytes = rest[..rest.len().min(length as usize)].to_vec();
         ChangeReply::Part {
@@ -107,7 +112,7 @@ impl MemoryFiles {
             Some((id_of(entry)?, leaf))
         };
         records.sort_by_cached_key(key);
-        records.dedup_by(|one, other| key(one).is_some_and(|it| Some(it) == key(other)));
+        records.dedup_by(|one, other| key(one).is_some_and(|first| Some(first) == key(other)));
         write_snapshot(records, self)
     }
 
@@ -233,5 +238,5 @@ impl DerefMut for Merged {
 
 fn id_of(entry: &SignedBytes) -> Option<VersionId> {
     let payload = codec::decode_payload::<EntryPayload>(&entry.payload);
-    payload.ok().map(|it| it.id)
+    payload.ok().map(|payload| payload.id)
 }

@@ -58,7 +58,7 @@ impl Keys {
         let signers = self.for_stop(stop).replicas;
         signers
             .iter()
-            .map(|it| it.sign(Kind::Wish, codec::encode(&Wish::Full)))
+            .map(|signer| signer.sign(Kind::Wish, codec::encode(&Wish::Full)))
             .collect()
     }
 

@@ -154,7 +154,11 @@ impl ChangeLiar {
             }
             ChangeReply::Stopped(Some(status)) => {
                 self.change.clone_from(&status.wishes.change);
-                self.stop = status.wishes.after.as_ref().map_or(0, |it| it.stop + 1);
+                self.stop = status
+                    .wishes
+                    .after
+                    .as_ref()
+                    .map_or(0, |after| after.stop + 1);
                 self.statuses
                     .insert((current.generation().number, self.stop), status.clone());
                 if self.tells(Lie::Replay) {
@@ -228,7 +232,7 @@ impl ChangeLiar {
             .values()
             .nth(self.rng.index(self.statuses.len()));
         let earlier = earlier.expect("it has stopped").clone();
-        let decided = earlier.wishes.after.clone().map(|it| it.certificate);
+        let decided = earlier.wishes.after.clone().map(|after| after.certificate);
         let prepared = earlier
             .ballots
             .commit
@@ -297,7 +301,10 @@ impl ChangeLiar {
         match (self.key.as_bytes()[0] % 7, &mut successor.change) {
             (0 | 1, Some(approved)) => {
                 let mut change = approved.change.clone();
-                change.replicas.iter_mut().for_each(|it| it.name.clear());
+                change
+                    .replicas
+                    .iter_mut()
+                    .for_each(|replica| replica.name.clear());
                 *approved = change.approve(&signer(ending, self.stolen.clone()));
             }
             (2, Some(_)) => successor.change = None,
@@ -318,7 +325,7 @@ impl ChangeLiar {
     }
 
     fn tells(&mut self, lie: Lie) -> bool {
-        let per_mille = self.lies.iter().find(|(it, _)| *it == lie);
+        let per_mille = self.lies.iter().find(|(known, _)| *known == lie);
         per_mille.is_some_and(|(_, per_mille)| self.rng.chance(*per_mille))
     }
 }

@@ -20,15 +20,16 @@ use crate::kit::parts::{HasParts, Part};
 pub(super) fn spread_invented(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let lie = match input {
         Input::Client(client, request) if matches!(request.body, ClientBody::Read(_)) => {
-            let body = invented_candidate(context).map(|it| ReplyBody::NewMatch(Box::new(it)));
+            let body = invented_candidate(context)
+                .map(|candidate| ReplyBody::NewMatch(Box::new(candidate)));
             body.map(|body| answer(*client, request, body))
         }
         Input::Peer(peer, PeerMessage::RangeDigest(range)) => {
-            invented_candidate(context).map(|it| {
+            invented_candidate(context).map(|candidate| {
                 let list = RangeContents {
                     from: range.from.clone(),
                     upto: range.to.clone(),
-                    items: Some(vec![(it.id, it.hash)]),
+                    items: Some(vec![(candidate.id, candidate.hash)]),
                 };
                 Outgoing::Peer(*peer, PeerMessage::RangeContents(list))
             })

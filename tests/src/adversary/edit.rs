@@ -129,7 +129,7 @@ fn falsify_counts(context: &mut LiarContext, page: &mut CountPage) {
     page.quota_bytes = context.rng.one_of([0, u64::MAX]);
     match context.rng.below(4) {
         0 => page.groups.clear(),
-        1 => page.groups.iter_mut().for_each(|it| it.1 = u64::MAX),
+        1 => page.groups.iter_mut().for_each(|group| group.1 = u64::MAX),
         2 => page.groups.push((Tuple(vec!["invented".into()]), 1)),
         _ => page.next = Some(context.rng.number()),
     }

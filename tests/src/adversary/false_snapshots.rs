@@ -80,7 +80,7 @@ impl StoppedWals {
         let ended = std::mem::replace(&mut self.correct, correct);
         let records = ended.into_iter().flatten();
         self.earlier
-            .extend(records.filter(|it| matches!(it, Record::Entry(..))));
+            .extend(records.filter(|record| matches!(record, Record::Entry(..))));
     }
 
     /// Stores a false snapshot. It may contain an entry that the policy forbids, signed with `key`.
@@ -113,9 +113,8 @@ impl StoppedWals {
             Lie::Omit(per_mille) => records.retain(|_| !rng.chance(per_mille)),
             Lie::Cut => records.truncate(rng.index(records.len() + 1)),
             Lie::NoVotes => records.retain(|record| !is_vote_or_promise(record)),
-            Lie::NoDecisions => {
-                records.retain(|it| !matches!(it, Record::Decided(_) | Record::Collected(..)))
-            }
+            Lie::NoDecisions => records
+                .retain(|record| !matches!(record, Record::Decided(_) | Record::Collected(..))),
             Lie::Voted => {
                 let mut takes: Vec<_> = self.all().flat_map(takes_of).collect();
                 rng.shuffle(&mut takes);

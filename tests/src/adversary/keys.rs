@@ -48,7 +48,7 @@ pub(super) fn requests(
             let entry = forge.entry(forge.id(id.space(), number), key::tuple(name, None));
             vec![ClientBody::Out { entry }]
         }
-        8 => Vec::from_iter(some_expiry(adversaries, rng).map(|it| request(unsigned(&it)))),
+        8 => Vec::from_iter(some_expiry(adversaries, rng).map(|expiry| request(unsigned(&expiry)))),
         _ => Vec::from([shared(), trusted(), restricted()].map(|space| {
             ClientBody::Watch(WatchRequest {
                 space,
@@ -96,7 +96,7 @@ pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     messages.extend(support(context, &expiry)?);
     let mut sent: Vec<_> = messages
         .iter()
-        .flat_map(|it| context.to_peers(it))
+        .flat_map(|message| context.to_peers(message))
         .collect();
     sent.retain(|_| context.rng.chance(600));
     Some(sent)
@@ -132,7 +132,7 @@ pub(super) fn forge_replacement(
     Some(
         messages
             .iter()
-            .flat_map(|it| context.to_peers(it))
+            .flat_map(|message| context.to_peers(message))
             .collect(),
     )
 }
@@ -182,11 +182,17 @@ pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
     let changes = &mut page.events;
     match context.rng.below(8) {
         0 => changes.clear(),
-        1 => changes.retain(|it| it.is_taken),
+        1 => changes.retain(|change| change.is_taken),
         2 => changes.reverse(),
-        3 => changes.iter_mut().for_each(|it| it.is_taken ^= true),
-        4 => changes.iter_mut().for_each(|it| it.id = it.id.next()),
-        5 => changes.iter_mut().for_each(|it| it.tuple.0.reverse()),
+        3 => changes
+            .iter_mut()
+            .for_each(|change| change.is_taken ^= true),
+        4 => changes
+            .iter_mut()
+            .for_each(|change| change.id = change.id.next()),
+        5 => changes
+            .iter_mut()
+            .for_each(|change| change.tuple.0.reverse()),
         // The correct core then sends its whole journal again.
         6 => page.next = Cursor::at(Lsn(0)),
         _ => page.has_gap = true,

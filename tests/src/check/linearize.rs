@@ -259,7 +259,7 @@ impl<'a> Search<'a> {
         let order: String = self.longest.iter().map(show).collect();
         let present = self.longest_state.ones();
         let present = present.filter_map(|number| self.contents.content(number));
-        let present: String = present.map(|it| format!(" {it}")).collect();
+        let present: String = present.map(|content| format!(" {content}")).collect();
         let next = self.next(&self.longest_done);
         let required = next.iter().filter(|i| self.candidates[**i].required);
         let blocked: String = required.map(show).collect();

@@ -8,7 +8,8 @@ pub type NamedHistory = (String, Vec<Operation>);
 
 /// Returns a history as text, after a line with its name.
 pub fn write(name: &str, history: &[Operation]) -> String {
-    let line = |it| serde_json::to_string(it).expect("an operation contains no map") + "\n";
+    let line =
+        |operation| serde_json::to_string(operation).expect("an operation contains no map") + "\n";
     format!("# {name}\n") + &history.iter().map(line).collect::<String>()
 }
 

@@ -38,15 +38,15 @@ enum Command {
 fn main() -> std::io::Result<ExitCode> {
     let program = std::env::current_exe()?;
     Ok(match Command::parse() {
-        Command::Sim(it) => sim::run(it),
-        Command::Files(it) => runs::run("files", it, bts_tests::sim::files::run),
-        Command::Library(it) => runs::run("library", it, bts_tests::library::run),
-        Command::Model(it) => model::run(it),
-        Command::Mutants(it) => mutants::run(it),
-        Command::Run(it) => block_on(it.run(&program)),
-        Command::CheckHistory(it) => check_history::run(it),
-        Command::FuzzSeeds(it) => fuzz_seeds::run(it).map(|()| ExitCode::SUCCESS)?,
-        Command::Process(it) => it.run(),
-        Command::Attacker(it) => it.run(),
+        Command::Sim(options) => sim::run(options),
+        Command::Files(options) => runs::run("files", options, bts_tests::sim::files::run),
+        Command::Library(options) => runs::run("library", options, bts_tests::library::run),
+        Command::Model(options) => model::run(options),
+        Command::Mutants(options) => mutants::run(options),
+        Command::Run(options) => block_on(options.run(&program)),
+        Command::CheckHistory(options) => check_history::run(options),
+        Command::FuzzSeeds(options) => fuzz_seeds::run(options).map(|()| ExitCode::SUCCESS)?,
+        Command::Process(options) => options.run(),
+        Command::Attacker(options) => options.run(),
     })
 }

@@ -65,9 +65,9 @@ fn r84_restarted_replica_joins() {
 /// Only s0 hears from a peer that the tuple has expired. s0 must not vote, because a contested entry would block reads.
 fn r84_too_few_to_agree() {
     let (mut c, client) = expiring_tuple();
-    let lost = c
-        .world
-        .lose(|it| it.is("expired") && (it.from, it.to) != (replica(1), replica(0)));
+    let lost = c.world.lose(|envelope| {
+        envelope.is("expired") && (envelope.from, envelope.to) != (replica(1), replica(0))
+    });
     c.run_ms(TTL_MS / 2);
     assert!(c.rdp(client, template("*")).is_some());
     c.world.discard(lost);
@@ -83,7 +83,9 @@ fn r84_too_few_to_agree() {
 /// the vote blocks reads.
 fn r84_restart_after_expired() {
     let (mut c, client) = expiring_tuple();
-    let lost = c.world.lose(|it| it.is("expired") && it.to != replica(0));
+    let lost = c
+        .world
+        .lose(|envelope| envelope.is("expired") && envelope.to != replica(0));
     c.run_ms(TTL_MS);
     (1..=2).for_each(|number| c.world.crash_for(ReplicaId(number), RESTART_US));
     c.world.discard(lost);
@@ -127,12 +129,14 @@ fn r86_shortened_log() {
 fn r87_late_replica() {
     let mut c = Cluster::new(4, 1, &[]);
     let [watcher, writer] = c.clients();
-    let to = move |number| move |it: &Envelope| it.is("watch") && it.to == replica(number);
+    let to = move |number| {
+        move |envelope: &Envelope| envelope.is("watch") && envelope.to == replica(number)
+    };
     let late = c.world.hold(to(1));
     watch(&mut c, watcher, 200);
     c.world.lose(to(3));
     c.world
-        .lose(move |it| it.to == replica(2) && it.from != Node::Client(watcher));
+        .lose(move |envelope| envelope.to == replica(2) && envelope.from != Node::Client(watcher));
     c.out(writer, tuple("new"));
     c.take(writer, template("*"));
     c.world.release(late);

@@ -27,7 +27,7 @@ fn with_window_of_one() -> Cluster {
 fn r74_takes_wait_for_the_window() {
     let mut c = with_window_of_one();
     let client = c.client();
-    let votes = c.world.hold(|it| it.is("votes"));
+    let votes = c.world.hold(|envelope| envelope.is("votes"));
     let [first, second] = ["a", "b"].map(|name| c.start(client, create(name)));
     c.run_ms(10);
     assert!(!c.is_open(first) && c.is_open(second));
@@ -41,27 +41,27 @@ fn r74_different_windows_do_not_block_each_other() {
     let mut c = with_window_of_one();
     let a = c.client();
     let b = c.sibling(a);
-    let late = c.world.hold(move |it| {
-        let is_upper = it.to == replica(2) || it.to == replica(3);
-        it.is("take") && (it.from == Node::Client(a)) == is_upper
+    let late = c.world.hold(move |envelope| {
+        let is_upper = envelope.to == replica(2) || envelope.to == replica(3);
+        envelope.is("take") && (envelope.from == Node::Client(a)) == is_upper
     });
     let writes = [c.start(a, create("a")), c.start(b, create("b"))];
     c.run_ms(2);
     c.world.release(late);
     c.run_ms(20);
-    assert!(writes.iter().all(|it| !c.is_open(*it)));
+    assert!(writes.iter().all(|write| !c.is_open(*write)));
 }
 
 /// The replicas are so slow that the votes wait in their queues for longer than the ballot timeout.
 fn r74_backlog_causes_no_recovery() {
     let mut c = Cluster::new(4, 1, &[]);
     let client = c.client();
-    let votes = c.world.hold(|it| it.is("votes"));
+    let votes = c.world.hold(|envelope| envelope.is("votes"));
     for number in 0..12 {
         c.start(client, create(&format!("key {number}")));
         c.run_ms(3);
     }
-    let promises = c.record(|it| it.is("promise").then_some(()));
+    let promises = c.record(|envelope| envelope.is("promise").then_some(()));
     (0..4).for_each(|number| c.world.limit_cpu(ReplicaId(number), 40));
     c.world.release(votes);
     c.run_ms(2_000);
@@ -111,7 +111,7 @@ fn r811_release_wakes_the_oldest_waiter() {
     // Nobody takes the version, so the offers move on.
     for (served, pause_ms) in [(1, 10), (2, 120), (4, 200)] {
         c.run_ms(pause_ms);
-        let ended = turns.iter().map(|it| !c.is_open(*it));
+        let ended = turns.iter().map(|turn| !c.is_open(*turn));
         assert!(ended.eq((0..4).map(|place| place < served)), "{served}");
         assert!(c.is_open(newcomer));
     }

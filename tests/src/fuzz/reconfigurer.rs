@@ -151,7 +151,7 @@ impl Fixture {
                 self.keys
                     .wishes(0)
                     .iter()
-                    .filter(|it| shown.signed.contains(it))
+                    .filter(|wish| shown.signed.contains(wish))
                     .count()
                     >= 3
             }
@@ -189,10 +189,10 @@ fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
 /// Returns the kind and the encoding of the message in an input.
 fn encoded(input: &Input) -> Option<(&'static str, Vec<u8>)> {
     Some(match input {
-        Input::Request(_, it @ ChangeRequest::Status(_)) => ("status", codec::encode(it)),
-        Input::Request(_, it @ ChangeRequest::Wish(..)) => ("wish", codec::encode(it)),
-        Input::Reply(_, it @ ChangeReply::Stopped(_)) => ("stopped", codec::encode(it)),
-        Input::Reply(_, it @ ChangeReply::Ended(_)) => ("ended", codec::encode(it)),
+        Input::Request(_, message @ ChangeRequest::Status(_)) => ("status", codec::encode(message)),
+        Input::Request(_, message @ ChangeRequest::Wish(..)) => ("wish", codec::encode(message)),
+        Input::Reply(_, message @ ChangeReply::Stopped(_)) => ("stopped", codec::encode(message)),
+        Input::Reply(_, message @ ChangeReply::Ended(_)) => ("ended", codec::encode(message)),
         _ => return None,
     })
 }

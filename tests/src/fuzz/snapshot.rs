@@ -86,7 +86,7 @@ impl Fixture {
         let correct = (0..)
             .map(ReplicaId)
             .zip(&run.logs)
-            .filter(|it| it.0 != FAULTY);
+            .filter(|log| log.0 != FAULTY);
         let options = |id: ReplicaId| setup.replica_options(&configuration, id.0);
         let correct = correct.map(|(id, log)| (id, files.snapshot_of_log(options(id), log)));
         let mut fixture = Self {
@@ -195,7 +195,9 @@ impl Fixture {
 
     fn all_lie(&self, rng: &mut Rng) {
         let (replicas, files) = ((0..REPLICAS).map(ReplicaId), MemoryFiles::default());
-        let named: Vec<_> = replicas.map(|it| (it, self.made_up(rng, &files))).collect();
+        let named: Vec<_> = replicas
+            .map(|replica| (replica, self.made_up(rng, &files)))
+            .collect();
         if let Ok(merged) = self.merged(&named, &files) {
             let initial = merged.unforgotten(&self.configuration);
             assert!(initial.records.len() >= merged.written.len());

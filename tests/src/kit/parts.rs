@@ -63,7 +63,10 @@ impl HasParts for ClientRequest {
             ClientBody::WriteBack { content, .. } => content.visit_mut(see),
             ClientBody::Take(request) => {
                 see(Part::Take(&mut request.take));
-                request.content.iter_mut().for_each(|it| it.visit_mut(see));
+                request
+                    .content
+                    .iter_mut()
+                    .for_each(|content| content.visit_mut(see));
             }
             ClientBody::Read(_)
             | ClientBody::StillEmpty { .. }
@@ -91,12 +94,15 @@ impl HasParts for ReplyBody {
     fn visit_mut(&mut self, see: Visitor<'_>) {
         match self {
             Self::Found { candidates, .. } | Self::Page { candidates, .. } => {
-                let contents = candidates.iter_mut().flat_map(|it| &mut it.full);
-                contents.for_each(|it| it.0.visit_mut(see));
+                let contents = candidates
+                    .iter_mut()
+                    .flat_map(|candidate| &mut candidate.full);
+                contents.for_each(|content| content.0.visit_mut(see));
             }
-            Self::NewMatch(candidate) => {
-                candidate.full.iter_mut().for_each(|it| it.0.visit_mut(see))
-            }
+            Self::NewMatch(candidate) => candidate
+                .full
+                .iter_mut()
+                .for_each(|content| content.0.visit_mut(see)),
             Self::FetchReply { content, .. } | Self::Current(Some((_, content))) => {
                 content.0.visit_mut(see)
             }

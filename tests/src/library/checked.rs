@@ -84,10 +84,12 @@ async fn run_one(program: &Program) -> Result<(), Error> {
     }
     sleep(lab.up_to(30)).await;
     let ended = task.ended().await?;
-    let receipt = ended.verdict.and_then(|it| it.receipt);
+    let receipt = ended.verdict.and_then(|verdict| verdict.receipt);
     match &ended.result {
         Ok(result)
-            if receipt.is_none_or(|it| it.verify(&attesters, None, &value, result).is_err()) =>
+            if receipt.is_none_or(|receipt| {
+                receipt.verify(&attesters, None, &value, result).is_err()
+            }) =>
         {
             lab.ledger()
                 .violate(format!("a checked result has a receipt: input {number}"));
@@ -114,16 +116,21 @@ fn check_end(
     let attesters_with = |holds: &dyn Fn(&Attempt, Duration) -> bool| {
         let honest = WORKERS
             .into_iter()
-            .filter(|it| *it != CHEAT || !lab.plan.has_hostile_client);
+            .filter(|worker| *worker != CHEAT || !lab.plan.has_hostile_client);
         let has_answered = |name: &&str| {
-            let mut own = input.attempts.iter().filter(|it| it.client == *name);
-            own.any(|it| matches!(it.end, Some((End::Succeeded, at)) if holds(it, at)))
+            let mut own = input
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.client == *name);
+            own.any(
+                |attempt| matches!(attempt.end, Some((End::Succeeded, at)) if holds(attempt, at)),
+            )
         };
         honest.filter(has_answered).count()
     };
     let possibly = attesters_with(&|_, at| at <= latest);
-    let certainly = attesters_with(&|it, at| {
-        at + MARGIN < earliest && !ledger.was_silent(it.process, it.began)
+    let certainly = attesters_with(&|attempt, at| {
+        at + MARGIN < earliest && !ledger.was_silent(attempt.process, attempt.began)
     });
     let broken = match result {
         Some(result) if *result != ledger.result_of(number, 0) => Some("a checked result is right"),

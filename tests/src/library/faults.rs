@@ -64,7 +64,7 @@ async fn cause_one(lab: &Lab) {
 
 fn note(lab: &Lab, fault: &'static str, process: Option<&Process>, time: Duration) {
     let mut ledger = lab.ledger();
-    let number = process.map(|it| it.number);
+    let number = process.map(|process| process.number);
     ledger.trace(|| format!("FAULT {fault} of {number:?} for {time:?}"));
     ledger.mark(fault);
     ledger.note_silence(number, time.saturating_add(RECOVERY));
@@ -83,7 +83,7 @@ async fn sleep_for(lab: &Lab, process: &Process, time: Duration) {
 /// Restarts replicas. Even one counts as an outage, because another one may be down or faulty.
 async fn restart(lab: &Lab, mut replicas: Vec<u16>, time: Duration) {
     note(lab, "restart of replicas", None, time);
-    replicas.retain(|it| *it != LIAR || lab.plan.liar.is_none());
+    replicas.retain(|replica| *replica != LIAR || lab.plan.liar.is_none());
     for number in replicas {
         lab.order(Order::Restart(ReplicaId(number), time));
     }

@@ -27,7 +27,7 @@ pub(super) async fn imitate(lab: Arc<Lab>) {
             sleep(lab.up_to(15)).await;
             let mut all = all_tuples(&program).await;
             lab.rng().shuffle(&mut all);
-            let imitations = all.into_iter().filter_map(|it| imitation(lab, it));
+            let imitations = all.into_iter().filter_map(|tuple| imitation(lab, tuple));
             for imitation in imitations.take(4).collect::<Vec<_>>() {
                 lab.ledger()
                     .trace(|| format!("mallory writes {:.300}", format!("{imitation:?}")));

@@ -130,7 +130,7 @@ impl Lab {
     }
 
     pub(super) async fn after_collection(&self) {
-        let _ = self.is_over.subscribe().wait_for(|it| *it).await;
+        let _ = self.is_over.subscribe().wait_for(|is_over| *is_over).await;
     }
 
     /// Waits for the first violation.

@@ -127,8 +127,8 @@ pub(super) enum End {
 
 impl Input {
     pub(super) fn count(&self, end: End) -> usize {
-        let ends = self.attempts.iter().filter_map(|it| it.end);
-        ends.filter(|(it, _)| *it == end).count()
+        let ends = self.attempts.iter().filter_map(|attempt| attempt.end);
+        ends.filter(|(other, _)| *other == end).count()
     }
 }
 
@@ -248,11 +248,15 @@ impl Ledger {
         let was_revived = |at| {
             self.retries_at
                 .iter()
-                .any(|it| *it + Duration::from_secs(200) >= at)
+                .any(|retry_at| *retry_at + Duration::from_secs(200) >= at)
         };
         let broken = if !input.attempts.iter().enumerate().any(is_of) {
             Some("a result belongs to its input")
-        } else if input.result.as_ref().is_some_and(|it| it != result) {
+        } else if input
+            .result
+            .as_ref()
+            .is_some_and(|earlier| earlier != result)
+        {
             Some("a task has one result")
         } else if matches!(input.cancellation, Cancellation::Certain(_)) {
             Some("a cancelled task stays cancelled")
@@ -295,11 +299,11 @@ impl Ledger {
     /// Returns whether an attempt is running, apart from those that wait for other work.
     pub(super) fn is_working(&self) -> bool {
         let is_running = |input: &Input| {
-            let ends_at = |it: &Attempt| it.began + input.duration;
+            let ends_at = |attempt: &Attempt| attempt.began + input.duration;
             input
                 .attempts
                 .iter()
-                .any(|it| it.end.is_none() && self.now() < ends_at(it))
+                .any(|attempt| attempt.end.is_none() && self.now() < ends_at(attempt))
         };
         self.inputs.iter().any(is_running)
     }
@@ -307,7 +311,7 @@ impl Ledger {
     /// Returns when the last silence ends, apart from those of crashed processes.
     pub(super) fn quiet_from(&self) -> Duration {
         let ends = self.silences.iter().map(|(_, time)| time.end);
-        ends.filter(|it| *it < Duration::MAX)
+        ends.filter(|end| *end < Duration::MAX)
             .max()
             .unwrap_or_default()
     }
@@ -316,7 +320,8 @@ impl Ledger {
     pub(super) fn was_silent(&self, process: usize, since: Duration) -> bool {
         let since = since.saturating_sub(LATENCY_MAX);
         let mut silences = self.silences.iter();
-        silences.any(|(whose, time)| whose.is_none_or(|it| it == process) && time.end >= since)
+        silences
+            .any(|(whose, time)| whose.is_none_or(|silent| silent == process) && time.end >= since)
     }
 
     fn may_fail(&self, number: usize) -> bool {
@@ -326,13 +331,17 @@ impl Ledger {
         has_no_attempts
             || (input.behavior == Behavior::GivesUp && input.count(End::Failed) > 0)
             || input.cancellation != Cancellation::None
-            || input.after.iter().any(|it| self.may_fail(*it))
+            || input
+                .after
+                .iter()
+                .any(|dependency| self.may_fail(*dependency))
             || self.may_be_declined_by_all(input)
     }
 
     /// A trusting map does not wait for a worker that is away. An outage of the cluster is no such reason.
     fn may_be_declined_by_all(&self, input: &Input) -> bool {
-        let Some((End::Declined, at)) = input.attempts.last().and_then(|it| it.end) else {
+        let Some((End::Declined, at)) = input.attempts.last().and_then(|attempt| attempt.end)
+        else {
             return false;
         };
         let was_away = |(whose, time): &(Option<usize>, Range<Duration>)| {
@@ -345,8 +354,8 @@ impl Ledger {
 
     fn check_begin(&self, number: usize, process: &Process) -> Result<(), &'static str> {
         let input = &self.inputs[number];
-        let has_succeeded = |it: &usize| {
-            let dependency = &self.inputs[*it];
+        let has_succeeded = |number: &usize| {
+            let dependency = &self.inputs[*number];
             dependency.count(End::Succeeded) > 0
                 && !matches!(dependency.cancellation, Cancellation::Certain(_))
         };
@@ -365,17 +374,22 @@ impl Ledger {
         {
             return Err("a cancelled task stays cancelled");
         }
-        let is_same_task = |it: &&Attempt| !input.is_checked || it.client == process.name;
+        let is_same_task = |attempt: &&Attempt| !input.is_checked || attempt.client == process.name;
         let earlier: Vec<_> = input.attempts.iter().filter(is_same_task).collect();
         // A process that has slept may begin a task whose claim it has lost meanwhile.
         let is_late = self.was_silent(process.number, self.now()) && !self.has_one_worker;
-        if !is_late && !earlier.iter().all(|it| self.may_repeat(input, it, process)) {
+        if !is_late
+            && !earlier
+                .iter()
+                .all(|attempt| self.may_repeat(input, attempt, process))
+        {
             return Err("a task runs again only if its attempt failed or its claim was lost");
         }
-        let is_counted = |it: &&&Attempt| {
-            matches!(it.end, Some((End::Failed, _))) && !self.was_silent(it.process, it.began)
+        let is_counted = |attempt: &&&Attempt| {
+            matches!(attempt.end, Some((End::Failed, _)))
+                && !self.was_silent(attempt.process, attempt.began)
         };
-        let is_too_soon = |it: &&Attempt| match (&input.behavior, it.end) {
+        let is_too_soon = |attempt: &&Attempt| match (&input.behavior, attempt.end) {
             (Behavior::RetriesAfter(time), Some((_, at))) => self.now() + ROUNDING < at + *time,
             _ => false,
         };

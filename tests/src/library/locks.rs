@@ -118,7 +118,7 @@ async fn hold(program: &Program, holders: &Mutex<Holders>, lock: Lock) -> bool {
     let me = program.client.public_key();
     if !lease.is_held() {
         lab.ledger().mark("lease lost");
-    } else if listed.is_ok_and(|all| !all.iter().any(|it| it.holder == me)) {
+    } else if listed.is_ok_and(|all| !all.iter().any(|lock| lock.holder == me)) {
         lab.ledger()
             .violate(format!("a listing misses nothing: {lock:?} of p{own}"));
     }

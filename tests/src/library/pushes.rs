@@ -55,11 +55,16 @@ pub(super) async fn submit(lab: Arc<Lab>, name: &'static str) {
 /// Waits for all tasks of one client, checks their outcomes, and removes them.
 pub(super) async fn collect(lab: Arc<Lab>, name: &'static str) {
     let program = move |program: Program| async move {
-        let is_own =
-            |it: &Input| it.submitter == name && !it.is_checked && it.behavior != Behavior::Endless;
+        let is_own = |input: &Input| {
+            input.submitter == name && !input.is_checked && input.behavior != Behavior::Endless
+        };
         let mut own: Vec<_> = (0..program.lab.ledger().inputs.len()).collect();
-        own.retain(|it| is_own(&program.lab.ledger().inputs[*it]));
-        join_all(own.into_iter().map(|it| read_and_remove(&program, it))).await;
+        own.retain(|number| is_own(&program.lab.ledger().inputs[*number]));
+        join_all(
+            own.into_iter()
+                .map(|number| read_and_remove(&program, number)),
+        )
+        .await;
     };
     lab.run(name, Faults::None, program).await;
 }
@@ -115,7 +120,9 @@ pub(super) async fn push(program: &Program, number: usize, options: Push) {
     ledger.trace(|| {
         format!(
             "push of input {number}: {:?}",
-            pushed.as_ref().map(|it| it.as_ref().map(|it| it.id()))
+            pushed
+                .as_ref()
+                .map(|result| result.as_ref().map(|task| task.id()))
         )
     });
     ledger.note_progress();

@@ -106,7 +106,7 @@ async fn standstill(lab: &Lab) {
     // After a checkpoint, the last swaps of a crashed process may fill a small quota. Real replicas then make checkpoints by themselves.
     let has_checkpoint_after_crash = ["crash", "checkpoint"]
         .iter()
-        .all(|it| lab.ledger().coverage.contains(it));
+        .all(|mark| lab.ledger().coverage.contains(mark));
     if lab.plan.pressure != Pressure::None && has_checkpoint_after_crash {
         sleep(IDLE_MAX).await;
         faults::make_checkpoint(lab).await;
@@ -125,13 +125,14 @@ async fn standstill(lab: &Lab) {
             since = since.max(lab.plan.fault_time() + maps::LEASE_TTL * 2);
         }
         if !ledger.is_working() && ledger.now() > since + idle_max {
-            let is_open =
-                |it: &Input| it.result.is_none() && it.failed_at.is_none() && !it.is_removed;
+            let is_open = |input: &Input| {
+                input.result.is_none() && input.failed_at.is_none() && !input.is_removed
+            };
             let open = ledger
                 .inputs
                 .iter()
                 .enumerate()
-                .filter(|(_, it)| is_open(it));
+                .filter(|(_, input)| is_open(input));
             let open: Vec<_> = open.map(|(number, _)| number).take(10).collect();
             return ledger.violate(format!(
                 "no work waits beside a free worker: inputs {open:?}"
@@ -157,12 +158,17 @@ async fn remove_the_rest(program: Program) {
         loop {
             let info = queue.info().await?;
             let is_last_round = info.tasks.unfinished() <= endless;
-            for state in TaskState::ALL.into_iter().filter(|it| it.is_finished()) {
+            for state in TaskState::ALL
+                .into_iter()
+                .filter(|state| state.is_finished())
+            {
                 let all: Vec<_> = queue.list(state).try_collect().await?;
                 // The tasks of a crashed map must go away by themselves.
-                let is_mapped =
-                    |id: &str| all.iter().any(|it| it.id == id && is_of_map(&program, it));
-                for task in all.iter().filter(|it| !is_mapped(&it.id)) {
+                let is_mapped = |id: &str| {
+                    all.iter()
+                        .any(|task| task.id == id && is_of_map(&program, task))
+                };
+                for task in all.iter().filter(|task| !is_mapped(&task.id)) {
                     queue.task(&task.id).remove().await?;
                 }
             }
@@ -191,7 +197,7 @@ fn is_of_map(program: &Program, task: &bts_client::tasks::TaskInfo) -> bool {
         Some(Field::Text(value)) => ledger.number_of(value),
         _ => None,
     };
-    number.is_some_and(|it| ledger.inputs[it].submission == Submission::Mapped)
+    number.is_some_and(|number| ledger.inputs[number].submission == Submission::Mapped)
 }
 
 /// Checks that the space and the disks are empty, apart from the tuples of the hostile client.
@@ -232,7 +238,7 @@ async fn left_over(program: &Program) -> Result<Option<String>, Error> {
             let any = Template::new(vec![Pattern::Any; *fields]).with_author();
             let mut all = space.raw().rd_all(any).await?.into_iter();
             if let Some(left) =
-                all.find(|it| it.author != mallory && !may_stay(&program.lab, &it.value))
+                all.find(|found| found.author != mallory && !may_stay(&program.lab, &found.value))
             {
                 return Ok(Some(format!("{:?}", left.value)));
             }
@@ -246,7 +252,7 @@ async fn left_over(program: &Program) -> Result<Option<String>, Error> {
 /// Returns whether a tuple is a report that expires after days.
 fn may_stay(lab: &Lab, tuple: &Tuple) -> bool {
     let ledger = lab.ledger();
-    let is_unused = |it: &Input| !it.after.is_empty() && it.result.is_none();
+    let is_unused = |input: &Input| !input.after.is_empty() && input.result.is_none();
     // A signal goes with the success of its dependant, unless that never happens, or its worker is disturbed.
     let has_spare_signals = lab.plan.faults > 0 || ledger.inputs.iter().any(is_unused);
     match tuple.fields() {

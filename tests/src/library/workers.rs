@@ -143,7 +143,7 @@ async fn behave(program: &Program, number: usize) -> End {
         Behavior::NeedsService if lab.has_faults() => End::Failed,
         Behavior::Endless => std::future::pending().await,
         Behavior::Awaits(_) => {
-            let has_begun = |it: usize| !lab.ledger().inputs[it].attempts.is_empty();
+            let has_begun = |number: usize| !lab.ledger().inputs[number].attempts.is_empty();
             while !awaited(lab, number).all(has_begun) {
                 sleep(lab.plan.scaled(Duration::from_millis(500))).await;
             }

@@ -202,7 +202,7 @@ impl Messages {
             for (shift, subset) in pairs(&Vec::from_iter(0..n), &subsets) {
                 let chosen = (0..n).filter(|at| subset >> at & 1 == 1);
                 let of = |at: usize| {
-                    &snapshots[(at + shift) % n][lies.partition_point(|it| *it < logs[at])]
+                    &snapshots[(at + shift) % n][lies.partition_point(|lie| *lie < logs[at])]
                 };
                 let merged = Merged::of(
                     &self.keys.verifier,
@@ -237,7 +237,10 @@ impl Messages {
     }
 
     fn check(&self, fate: Fate, merged: &Merged) -> Result<(), Violation> {
-        let (id, winner) = (&self.id, merged.last_take(&self.id).map(|it| it.signed()));
+        let (id, winner) = (
+            &self.id,
+            merged.last_take(&self.id).map(|take| take.signed()),
+        );
         let present = [merged.is_present(id), merged.is_present(&id.next())];
         match fate {
             Fate::Acknowledged => {
@@ -257,7 +260,7 @@ impl Messages {
             }
             Fate::Collectable(take) => {
                 require(
-                    winner.is_none_or(|it| it == self.take(take)),
+                    winner.is_none_or(|winner| winner == self.take(take)),
                     "a take request wins that has lost",
                 )?;
                 require(present == [false; 2], "a removed entry is back")?;

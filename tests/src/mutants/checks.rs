@@ -47,7 +47,7 @@ pub struct SearchBudget {
 /// Runs the checks against this mutant, or without a mutant.
 pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     let began = Instant::now();
-    if mutant.is_some_and(|it| it.package == Package::Client) {
+    if mutant.is_some_and(|mutant| mutant.package == Package::Client) {
         let mut findings = Findings::default();
         seeds(&mut findings, budget, began, |seed| {
             library::run(seed, Detail::Nothing).violation

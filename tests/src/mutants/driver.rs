@@ -57,8 +57,8 @@ impl Mutated {
         let messages = cargo(&target, what)?;
         let executable = |name: &str| {
             let messages = messages.lines().flat_map(serde_json::from_str::<Value>);
-            let mut about = messages.filter(|it| it["target"]["name"] == name);
-            let found = about.find_map(|it| it["executable"].as_str().map(PathBuf::from));
+            let mut about = messages.filter(|message| message["target"]["name"] == name);
+            let found = about.find_map(|message| message["executable"].as_str().map(PathBuf::from));
             found.ok_or(format!("cargo has not built `{name}`"))
         };
         Ok(Self {
@@ -102,7 +102,7 @@ impl Mutated {
         let began = Instant::now();
         let bound = Duration::from_secs(budget.seconds) + GRACE;
         let mut failed = Vec::new();
-        if mutant.is_none_or(|it| it.package == Package::Core) {
+        if mutant.is_none_or(|mutant| mutant.package == Package::Core) {
             failed = failed_tests(self.command(&self.core_tests, mutant), bound);
         }
         if !failed.is_empty() {
@@ -141,7 +141,7 @@ impl Mutated {
     /// Returns a command that runs a built program with this mutant turned on.
     fn command(&self, program: &Path, mutant: Option<&Mutant>) -> Command {
         let mut command = Command::new(program);
-        if let Some(number) = mutant.and_then(|it| self.number(it)) {
+        if let Some(number) = mutant.and_then(|mutant| self.number(mutant)) {
             command.env("BTS_MUTANT", number.to_string());
         }
         command
@@ -218,7 +218,10 @@ fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Resu
         copy(&entry.path(), &to.join(entry.file_name()), changed)?;
     }
     // The mutants also add a file.
-    for (file, text) in changed.iter().filter(|it| it.0.parent() == Some(from)) {
+    for (file, text) in changed
+        .iter()
+        .filter(|change| change.0.parent() == Some(from))
+    {
         let name = file.file_name().unwrap_or_default();
         write_if_new(&to.join(name), text.as_bytes())?;
     }

@@ -32,7 +32,7 @@ pub fn mutated(
     let numbered = mutants
         .iter()
         .enumerate()
-        .filter(|it| it.1.package == package);
+        .filter(|mutant| mutant.1.package == package);
     let mut edits: Vec<(usize, &Edit)> = numbered
         .flat_map(|(number, mutant)| mutant.edits.iter().map(move |edit| (number, edit)))
         .collect();

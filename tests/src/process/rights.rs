@@ -12,7 +12,7 @@ pub fn has_passed_in_user_namespace() -> bool {
     let probe = Command::new("unshare")
         .args(["--mount", "--net", "true"])
         .output();
-    if env::var_os(REPEATED).is_some() || probe.is_ok_and(|it| it.status.success()) {
+    if env::var_os(REPEATED).is_some() || probe.is_ok_and(|output| output.status.success()) {
         return false;
     }
     let current = thread::current();

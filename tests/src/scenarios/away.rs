@@ -52,7 +52,10 @@ impl Scenario for Away {
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Round> {
         let (client, old) = (cluster.client(0).await, self.operations / 5);
         let space = client.space("away")?;
-        in_parallel(old, AT_ONCE, async |it| write(&space, "old", it).await).await?;
+        in_parallel(old, AT_ONCE, async |number| {
+            write(&space, "old", number).await
+        })
+        .await?;
         settle(&client, |report| report.entries == old).await?;
         Ok(Round {
             client,
@@ -106,10 +109,10 @@ impl Scenario for Away {
     /// All replicas must hold the tuples that are left. The replica may have fetched 10 % plus 100 more than it lacked.
     async fn check(&mut self, round: Round, cluster: &mut Cluster) -> Result<String> {
         let lacked = round.new.div_ceil(LEFT_ONE_OF);
-        let reports = settle(&cluster.client(1).await, |it| it.entries == lacked).await?;
+        let reports = settle(&cluster.client(1).await, |report| report.entries == lacked).await?;
         let mut counters = reports[usize::from(AWAY)].counters.iter();
-        let fetched = counters.find(|it| it.0 == counters::FETCHED_BY_ANTI_ENTROPY);
-        let fetched = fetched.map_or(0, |it| it.1);
+        let fetched = counters.find(|counter| counter.0 == counters::FETCHED_BY_ANTI_ENTROPY);
+        let fetched = fetched.map_or(0, |counter| counter.1);
         let figures = format!("the replica lacked {lacked} entries, and fetched {fetched}");
         if (1..=lacked + lacked / 10 + 100).contains(&fetched) {
             Ok(figures)

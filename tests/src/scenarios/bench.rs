@@ -65,7 +65,10 @@ impl Scenario for Bench {
     }
 
     fn faulty(&self) -> Vec<(u16, Behavior)> {
-        self.faulty.iter().map(|it| (FAULTY, *it)).collect()
+        self.faulty
+            .iter()
+            .map(|behavior| (FAULTY, *behavior))
+            .collect()
     }
 
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Self::Round> {

@@ -50,7 +50,7 @@ impl Scenario for Live {
     }
 
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Round> {
-        let writers = (0..WRITERS).map(async |it| cluster.client(it).await.space(SPACE));
+        let writers = (0..WRITERS).map(async |writer| cluster.client(writer).await.space(SPACE));
         Ok(Round {
             writers: try_join_all(writers).await?,
             is_full: Notify::new(),

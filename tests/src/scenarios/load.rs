@@ -84,7 +84,7 @@ pub(super) async fn settle(
         }
         let now: Vec<_> = reports
             .iter()
-            .map(|it| (it.entries, it.kept_decisions))
+            .map(|report| (report.entries, report.kept_decisions))
             .collect();
         if now != last {
             (last, since) = (now, Instant::now());

@@ -155,8 +155,8 @@ impl Scenario for Mixed {
 
     async fn check(&mut self, round: Round, _: &mut Cluster) -> Result<String> {
         let samples = round.samples.take();
-        let memory = peaks(&samples, |it| it.memory);
-        let disk = peaks(&samples, |it| it.disk);
+        let memory = peaks(&samples, |sample| sample.memory);
+        let disk = peaks(&samples, |sample| sample.disk);
         let figures = format!(
             "{} chores, {} faults and repairs, {} checkpoints; peaks of the second and the last third in MiB: memory {memory:.1?}, \
              disk {disk:.1?}",
@@ -232,12 +232,12 @@ impl Round {
 
 impl Sample {
     fn of(cluster: &mut Cluster) -> Self {
-        let [first, second, third] = [0, 1, FREEZES].map(|it| cluster.node(it).pid());
+        let [first, second, third] = [0, 1, FREEZES].map(|replica| cluster.node(replica).pid());
         let processes = [first, second, third, std::process::id()];
         let data_of = |replica| cluster.deployment().data_of(ReplicaId(replica));
         Self {
-            memory: processes.map(|it| mib(memory(it).resident_kib)),
-            disk: [0, 1, 2, 3].map(|it| mib(disk_kib(&data_of(it)))),
+            memory: processes.map(|pid| mib(memory(pid).resident_kib)),
+            disk: [0, 1, 2, 3].map(|replica| mib(disk_kib(&data_of(replica)))),
         }
     }
 }
@@ -257,16 +257,21 @@ fn expect(is_right: bool) -> Result {
 }
 
 fn are_flat(samples: &[Sample]) -> bool {
-    let is_flat = |peaks: [(f64, f64); 4], most| peaks.iter().all(|it| it.1 - it.0 <= most);
-    is_flat(peaks(samples, |it| it.memory), MEMORY_GROWTH_MIB_MAX)
-        && is_flat(peaks(samples, |it| it.disk), DISK_GROWTH_MIB_MAX)
+    let is_flat = |peaks: [(f64, f64); 4], most| peaks.iter().all(|peak| peak.1 - peak.0 <= most);
+    is_flat(
+        peaks(samples, |sample| sample.memory),
+        MEMORY_GROWTH_MIB_MAX,
+    ) && is_flat(peaks(samples, |sample| sample.disk), DISK_GROWTH_MIB_MAX)
 }
 
 /// Returns the peaks of each size in the second third of the samples, and in the last third.
 fn peaks(samples: &[Sample], sizes: impl Fn(&Sample) -> [f64; 4]) -> [(f64, f64); 4] {
     let (second, last) = samples[samples.len() / 3..].split_at(samples.len() / 3);
-    let peak =
-        |part: &[Sample], index: usize| part.iter().map(|it| sizes(it)[index]).fold(0.0, f64::max);
+    let peak = |part: &[Sample], index: usize| {
+        part.iter()
+            .map(|sample| sizes(sample)[index])
+            .fold(0.0, f64::max)
+    };
     [0, 1, 2, 3].map(|index| (peak(second, index), peak(last, index)))
 }
 

@@ -42,15 +42,15 @@ impl LongRun {
     /// Runs the scenario, and prints its results. `program` must be `bts-tests`.
     pub async fn run(self, program: &Path) -> ExitCode {
         match self {
-            Self::Attack(it) => run(it, program).await,
-            Self::Away(it) => run(it, program).await,
-            Self::Bench(it) => run(it, program).await,
-            Self::Crash(it) => run(it, program).await,
-            Self::Farm(it) => run(it, program).await,
-            Self::Live(it) => run(it, program).await,
-            Self::Mixed(it) => run(it, program).await,
-            Self::Soak(it) => run(it, program).await,
-            Self::Unread(it) => run(it, program).await,
+            Self::Attack(options) => run(options, program).await,
+            Self::Away(options) => run(options, program).await,
+            Self::Bench(options) => run(options, program).await,
+            Self::Crash(options) => run(options, program).await,
+            Self::Farm(options) => run(options, program).await,
+            Self::Live(options) => run(options, program).await,
+            Self::Mixed(options) => run(options, program).await,
+            Self::Soak(options) => run(options, program).await,
+            Self::Unread(options) => run(options, program).await,
         }
     }
 }
@@ -106,7 +106,7 @@ async fn round(scenario: &mut impl Scenario, cluster: &mut Cluster) -> Result<St
     let figures = scenario.check(round, cluster).await?;
     for replica in cluster.correct() {
         let node = cluster.node(replica.0);
-        if let Some(line) = node.log().lines().find(|it| it.contains(LOST_RECORDS)) {
+        if let Some(line) = node.log().lines().find(|line| line.contains(LOST_RECORDS)) {
             return Err(format!("{replica}: {line}").into());
         }
         node.clear_log()?;

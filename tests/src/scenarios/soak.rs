@@ -39,7 +39,7 @@ impl Scenario for Soak {
 
     async fn workload(&self, (clients, pairs): &Self::Round) -> Result {
         let workers = clients.iter().cycle().take(clients.len() * AT_ONCE);
-        try_join_all(workers.map(async |it| pairs.work(&it.space("soak")?).await)).await?;
+        try_join_all(workers.map(async |client| pairs.work(&client.space("soak")?).await)).await?;
         Ok(())
     }
 
@@ -48,8 +48,9 @@ impl Scenario for Soak {
         for passed in (0..self.seconds).step_by(INTERVAL as usize) {
             sleep(Duration::from_secs(INTERVAL.min(self.seconds - passed))).await;
             let (all, sample) = ([0, 1, 2, 3], pairs.sample());
-            let memory = all.map(|it| mib(memory(cluster.node(it).pid()).resident_kib));
-            let disk = all.map(|it| mib(disk_kib(&cluster.deployment().data_of(ReplicaId(it)))));
+            let memory = all.map(|replica| mib(memory(cluster.node(replica).pid()).resident_kib));
+            let disk =
+                all.map(|replica| mib(disk_kib(&cluster.deployment().data_of(ReplicaId(replica)))));
             println!("{sample}; memory {memory:.1?} MiB; disk {disk:.1?} MiB");
         }
         pairs.is_stopped.set(true);
@@ -60,8 +61,8 @@ impl Scenario for Soak {
         for client in clients {
             client.close().await;
         }
-        settle(&cluster.client(0).await, |it| {
-            it.entries + it.kept_decisions == 0
+        settle(&cluster.client(0).await, |report| {
+            report.entries + report.kept_decisions == 0
         })
         .await?;
         Ok("no entry and no decision is left".into())

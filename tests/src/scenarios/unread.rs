@@ -41,13 +41,14 @@ impl Scenario for Unread {
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Self::Round> {
         let producer = cluster.client(1).await.space("farm")?.with_timeout(STALL);
         let worker = cluster.client(1).await.space("farm")?;
-        Ok([producer, worker].map(|it| it.tasks("unread")))
+        Ok([producer, worker].map(|client| client.tasks("unread")))
     }
 
     async fn workload(&self, [queue, of_worker]: &Self::Round) -> Result {
         let worker = of_worker.worker().slots(SLOTS);
         let stopper = worker.stopper();
-        let working = async { Ok(tokio::spawn(worker.run(|it, _| async move { it + 1 })).await??) };
+        let working =
+            async { Ok(tokio::spawn(worker.run(|input, _| async move { input + 1 })).await??) };
         let producing = async {
             for first in (0..self.tasks).step_by(CHUNK as usize) {
                 let end = self.tasks.min(first + CHUNK);

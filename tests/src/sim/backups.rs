@@ -25,7 +25,11 @@ use crate::kit::rng::Rng;
 
 impl World {
     pub(super) fn begin_backup(&mut self) {
-        let sent = self.observer.sent_entries().iter().map(|it| it.id.clone());
+        let sent = self
+            .observer
+            .sent_entries()
+            .iter()
+            .map(|entry| entry.id.clone());
         self.changes.backup = Some(Backup {
             next: Arc::clone(&self.configuration),
             acknowledged: sent.filter(|id| self.is_acknowledged(id)).collect(),
@@ -77,7 +81,7 @@ impl World {
         let mut log = rng.pick(&logs).cloned().unwrap_or_default();
         if rng.chance(700) {
             let next = backup.next.generation().number;
-            log.retain(|it| generation_of(it).is_none_or(|it| it < next));
+            log.retain(|record| generation_of(record).is_none_or(|generation| generation < next));
         }
         let options = self.setup.replica_options(&backup.next, liar.0);
         backup.files.snapshot_of_log(options, &log)
@@ -103,19 +107,27 @@ impl World {
         let next = backup.next.generation().number;
         let saved = Arc::new(backup.next.after_checkpoint(Some(genesis)));
         let records = backup.files.initial_records(&saved);
-        if records.iter().any(|it| generation_of(it) >= Some(next)) {
+        if records
+            .iter()
+            .any(|record| generation_of(record) >= Some(next))
+        {
             return Err("has a later entry or take request".into());
         }
         let kept: Vec<_> = records.iter().filter_map(take_in).collect();
         let is_late = |take: &TakeRequest| take.is_expiry() && kept.contains(take);
         let mut seen = self.observer.takes().map(|(_, seen)| seen);
-        if let Some(late) = seen.find(|it| it.since > backup.ended_at && is_late(&it.payload)) {
+        if let Some(late) = seen.find(|take| take.since > backup.ended_at && is_late(&take.payload))
+        {
             return Err(format!("has the later expiry of {}", late.payload.id));
         }
-        let present: BTreeSet<_> = records.iter().filter_map(entry_in).map(|it| it.1).collect();
+        let present: BTreeSet<_> = records
+            .iter()
+            .filter_map(entry_in)
+            .map(|entry| entry.1)
+            .collect();
         let may_be_taken = |id: &VersionId| {
             let mut takes = self.observer.takes().map(|(_, seen)| &seen.payload);
-            takes.any(|it| it.id == *id && it.generation < next)
+            takes.any(|take| take.id == *id && take.generation < next)
         };
         let mut missing = backup
             .acknowledged

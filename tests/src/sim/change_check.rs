@@ -35,7 +35,8 @@ impl World {
     pub(super) fn check_stop(&mut self, id: ReplicaId, ending: &Configuration) {
         let check = &self.changes.check;
         let mut approved = check.approved.iter();
-        let is_approved = approved.any(|it| it.after == ending.terms() && !it.is_light(ending));
+        let is_approved =
+            approved.any(|change| change.after == ending.terms() && !change.is_light(ending));
         if !is_approved
             && !check
                 .checkpoint_wishes
@@ -49,10 +50,10 @@ impl World {
     pub(super) fn check_restart(&mut self, id: ReplicaId) {
         let serves = self.configuration_of(Node::Replica(id));
         let stop = self.node(id).host.reconfigurer.stop();
-        if serves.is_some_and(|it| {
+        if serves.is_some_and(|configuration| {
             self.changes
                 .check
-                .has_stopped(id, (it.generation().number, stop))
+                .has_stopped(id, (configuration.generation().number, stop))
         }) {
             self.violation(format!("{id} serves again after it has stopped"));
         }
@@ -68,8 +69,8 @@ impl World {
         let mut correct = self
             .replicas
             .values()
-            .filter(|it| it.correct && it.host.liar.is_none());
-        if correct.any(|it| discarded.contains(&it.host.key)) {
+            .filter(|node| node.correct && node.host.liar.is_none());
+        if correct.any(|node| discarded.contains(&node.host.key)) {
             self.violation(format!("{id} discards the snapshot of a correct replica"));
         } else if host.archives.bytes() > self.setup.store_bytes {
             self.violation(format!("the archives of {id} exceed its store"));
@@ -111,7 +112,11 @@ impl World {
             self.changes.check.hard.insert(current.generation().number);
         }
         let agreements = &mut self.changes.check.agreements;
-        let stop = status.wishes.after.as_ref().map_or(0, |it| it.stop + 1);
+        let stop = status
+            .wishes
+            .after
+            .as_ref()
+            .map_or(0, |after| after.stop + 1);
         let agreement = agreements
             .entry((current.generation().number, stop))
             .or_default();
@@ -166,7 +171,7 @@ impl World {
             }
             Some(earlier) if earlier == transition.successor => Ok(()),
             Some(_) => Err("differs from that of another process".to_owned()),
-            None if change.is_none_or(|it| check.approved.contains(it)) => {
+            None if change.is_none_or(|change| check.approved.contains(change)) => {
                 self.end_configuration(transition)
             }
             None => Err("was not approved".to_owned()),
@@ -211,11 +216,14 @@ impl World {
         let rivals = check
             .approved
             .iter()
-            .filter(|it| it.after == ending.terms());
+            .filter(|change| change.after == ending.terms());
         let is_new = |key| ending.replica_of(key).is_none();
-        let mut liars = self.replicas.values().filter(|it| it.host.liar.is_some());
+        let mut liars = self
+            .replicas
+            .values()
+            .filter(|node| node.host.liar.is_some());
         let headers = &transition.successor.snapshots;
-        let has_lie = liars.any(|liar| headers.iter().any(|it| it.signer == liar.host.key));
+        let has_lie = liars.any(|liar| headers.iter().any(|header| header.signer == liar.host.key));
         let marks = [
             ("snapshot of a faulty replica merged", has_lie),
             ("configuration changed", transition.change().is_some()),
@@ -286,9 +294,9 @@ impl World {
                 .disk
                 .durable()
                 .iter()
-                .filter_map(|(_, it)| entry_in(it));
-            let holds =
-                node.host.newest_store == within.initial_generation() && log.any(|it| it.1 == *id);
+                .filter_map(|(_, record)| entry_in(record));
+            let holds = node.host.newest_store == within.initial_generation()
+                && log.any(|entry| entry.1 == *id);
             holds
                 || is_taken
                 || !node.correct
@@ -320,12 +328,17 @@ impl World {
 /// Checks that an initial state has no needless decision of an old take request, and no needless tombstone of an old tuple.
 fn check_forgotten(generation: Generation, state: &[(Lsn, Record)]) -> Result<(), String> {
     let take_in = |(_, record): &(Lsn, Record)| match record {
-        Record::Decided(it) => codec::decode_payload::<TakeRequest>(&it.take.payload).ok(),
+        Record::Decided(decision) => {
+            codec::decode_payload::<TakeRequest>(&decision.take.payload).ok()
+        }
         _ => None,
     };
     let takes: Vec<_> = state.iter().filter_map(take_in).collect();
-    for take in takes.iter().filter(|it| generation.is_old(it.generation)) {
-        if take.replacement.is_none() || takes.iter().any(|it| it.id == take.id.next()) {
+    for take in takes
+        .iter()
+        .filter(|take| generation.is_old(take.generation))
+    {
+        if take.replacement.is_none() || takes.iter().any(|other| other.id == take.id.next()) {
             return Err(format!("keeps the old decision about {}", take.id));
         }
     }
@@ -336,7 +349,7 @@ fn check_forgotten(generation: Generation, state: &[(Lsn, Record)]) -> Result<()
         let is_swapped = |seq| {
             takes
                 .iter()
-                .any(|it| (it.id.origin(), it.id.seq().0) == (&session.creator, seq))
+                .any(|take| (take.id.origin(), take.id.seq().0) == (&session.creator, seq))
         };
         if ranges
             .iter()

@@ -115,14 +115,14 @@ impl ChangeCheck {
         let mut generations = self
             .decided
             .values()
-            .filter_map(|it| Some(it.genesis?.generation));
-        version == 0 || generations.any(|it| it.key_floor == version)
+            .filter_map(|successor| Some(successor.genesis?.generation));
+        version == 0 || generations.any(|generation| generation.key_floor == version)
     }
 
     /// Returns whether a correct replica has announced its snapshot for a stop.
     pub(super) fn has_stopped(&self, id: ReplicaId, stop: (u64, u64)) -> bool {
         let agreement = self.agreements.get(&stop);
-        agreement.is_some_and(|it| it.snapshots.contains_key(&id))
+        agreement.is_some_and(|agreement| agreement.snapshots.contains_key(&id))
     }
 }
 
@@ -133,7 +133,11 @@ impl Agreement {
         ballots: &Ballots,
         size: ClusterSize,
     ) -> Result<(), &'static str> {
-        if let Some(statement) = ballots.commit.as_ref().map(|it| statement_of(&it.0)) {
+        if let Some(statement) = ballots
+            .commit
+            .as_ref()
+            .map(|commit| statement_of(&commit.0))
+        {
             let voters = self
                 .commits
                 .entry((statement.ballot, statement.hash))

@@ -273,11 +273,13 @@ impl World {
         let generation = self.configuration.generation().number;
         self.changes.check.hard.extend([generation, generation + 1]);
         if let Hardship::FullDisks = hardship {
-            let hosts = self.replicas.values().map(|it| &it.host);
-            for host in hosts.filter(|it| it.liar.is_none() && it.is_serving(&self.configuration)) {
+            let hosts = self.replicas.values().map(|node| &node.host);
+            for host in
+                hosts.filter(|host| host.liar.is_none() && host.is_serving(&self.configuration))
+            {
                 let free = rng.one_of([None, Some(0), Some(10_000), Some(50_000)]);
                 host.archives
-                    .set_capacity(free.map(|it| it + host.archives.bytes()));
+                    .set_capacity(free.map(|free| free + host.archives.bytes()));
             }
         }
     }

@@ -37,7 +37,7 @@ impl Stored {
         self.new
             .attributes
             .as_ref()
-            .is_some_and(|it| it.is_anonymous)
+            .is_some_and(|attributes| attributes.is_anonymous)
     }
 
     /// Returns whether an expiry request of this content has the right author and replacement. Applies the patch without the code of
@@ -142,8 +142,11 @@ impl Contents {
     /// Like [`Self::ttl_of`], for a parent that may count as removed without a decision, because it is below the floor.
     fn ttl_below_floor(&self, stored: &Stored) -> Option<(u64, u64)> {
         let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
-        let parent = expiry.parent.as_ref().filter(|it| it.is_key())?;
-        let (_, since_us) = self.floors.iter().find(|it| parent.version() < it.0)?;
+        let parent = expiry.parent.as_ref().filter(|parent| parent.is_key())?;
+        let (_, since_us) = self
+            .floors
+            .iter()
+            .find(|floor| parent.version() < floor.0)?;
         Some((stored.at_us.max(*since_us), expiry.ttl_ms))
     }
 
@@ -172,10 +175,10 @@ impl Contents {
             ttl_ms <= (now_us + 1 - began_us) * (1000 + self.skew_per_mille) / 1_000_000
         };
         let stored = self.stored.get(&take.content);
-        let ttls = |it| [self.ttl_of(it), self.ttl_below_floor(it)];
+        let ttls = |stored| [self.ttl_of(stored), self.ttl_below_floor(stored)];
         let ttl = stored.into_iter().flat_map(ttls).flatten().min();
         let is_expiry = take.is_expiry() || signed.signer == SignedBytes::NOBODY;
-        if is_expiry && stored.is_some_and(|it| !it.permits(&take)) {
+        if is_expiry && stored.is_some_and(|stored| !stored.permits(&take)) {
             return Err(format!("logs a forged expiry request: {take:?}"));
         }
         if is_expiry && !ttl.is_some_and(is_over) {

@@ -19,7 +19,8 @@ impl Run {
         let mut rng = self.fork();
         let template = self.params.workload.template(&mut rng);
         let positions = (0..).zip(template.patterns());
-        let by = positions.filter(|(_, it)| !matches!(it, Pattern::Exact(_)) && rng.chance(600));
+        let by = positions
+            .filter(|(_, pattern)| !matches!(pattern, Pattern::Exact(_)) && rng.chance(600));
         let by: Vec<u8> = by.map(|(position, _)| position).collect();
         let before = self.common_contents();
         let count = Op::Count {
@@ -78,7 +79,7 @@ impl Run {
         let mut groups = BTreeMap::new();
         for stored in held
             .iter()
-            .filter_map(|it| self.world.contents.stored.get(it))
+            .filter_map(|hash| self.world.contents.stored.get(hash))
         {
             let (tuple, attributes) = (&stored.new.tuple, stored.new.attributes.as_ref());
             let is_match = stored.id.space() == space && template.matches(tuple);

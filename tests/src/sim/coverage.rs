@@ -260,12 +260,13 @@ impl Coverage {
         attributes: Option<&Attributes>,
         ballot: Ballot,
     ) {
-        let expires =
-            |attributes: Option<&Attributes>| attributes.is_some_and(|it| it.expiry.is_some());
+        let expires = |attributes: Option<&Attributes>| {
+            attributes.is_some_and(|attributes| attributes.expiry.is_some())
+        };
         let has_parent = attributes
-            .and_then(|it| it.expiry.as_ref()?.parent.as_ref())
+            .and_then(|attributes| attributes.expiry.as_ref()?.parent.as_ref())
             .is_some();
-        if take.is_expiry() && attributes.is_some_and(|it| it.patch.is_some()) {
+        if take.is_expiry() && attributes.is_some_and(|attributes| attributes.patch.is_some()) {
             self.mark("patch applied");
         }
         self.mark(match (take.is_expiry(), take.id.is_key()) {

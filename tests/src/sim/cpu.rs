@@ -76,9 +76,9 @@ impl Cpu {
                 // The second signature stands for the sender's work.
                 PeerMessage::Votes(batch) => (2, batch.votes.len()),
                 PeerMessage::Promise { promise, takes } => (self.verify(promise), takes.len()),
-                PeerMessage::Propose(it) => {
-                    let promises = it.promises.iter().map(|promise| self.verify(promise));
-                    (promises.sum(), it.takes.len())
+                PeerMessage::Propose(proposal) => {
+                    let promises = proposal.promises.iter().map(|promise| self.verify(promise));
+                    (promises.sum(), proposal.takes.len())
                 }
                 PeerMessage::Decide(decision) => (decision.certificate.votes.len(), 1),
                 PeerMessage::Applied { items, .. } => (0, items.len()),

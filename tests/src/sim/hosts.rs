@@ -116,7 +116,7 @@ impl World {
     }
 
     fn host_of(&self, key: PublicKey) -> Option<ReplicaId> {
-        let found = self.replicas.iter().find(|(_, it)| it.host.key == key);
+        let found = self.replicas.iter().find(|(_, node)| node.host.key == key);
         found.map(|(id, _)| *id)
     }
 

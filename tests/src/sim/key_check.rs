@@ -42,7 +42,7 @@ impl World {
             ensure(value.is_none(), "is an expiry with a value")?
         } else {
             ensure(
-                takers(&old).is_none_or(|it| it.contains(&take.client)),
+                takers(&old).is_none_or(|takers| takers.contains(&take.client)),
                 "ignores the take list",
             )?
         }
@@ -83,7 +83,7 @@ impl World {
             Outcome::Replaced(hash) => {
                 let is_next = self
                     .version(&call.id.next())
-                    .is_some_and(|it| it.hash == *hash);
+                    .is_some_and(|next| next.hash == *hash);
                 ensure(
                     is_next && winner.is_some_and(is_own),
                     "succeeds although it has not won",
@@ -95,7 +95,7 @@ impl World {
             {
                 let has_value = self
                     .version(&call.id)
-                    .is_some_and(|it| it.value().is_some());
+                    .is_some_and(|version| version.value().is_some());
                 return ensure(!has_value, "fails although the version has a value");
             }
             Outcome::None => {
@@ -103,7 +103,7 @@ impl World {
                 let equal_calls = self
                     .invocations
                     .iter()
-                    .filter(|it| it.key == invocation.key);
+                    .filter(|other| other.key == invocation.key);
                 let winner = winner.ok_or("fails although the version is present")?;
                 return ensure(
                     !is_own(winner) || equal_calls.count() > 1,
@@ -114,7 +114,7 @@ impl World {
                 let old = self.version(&call.id);
                 let list = old.as_ref().and_then(takers);
                 return ensure(
-                    list.is_some_and(|it| !it.contains(&me.key)),
+                    list.is_some_and(|list| !list.contains(&me.key)),
                     "is refused despite its right",
                 );
             }
@@ -130,7 +130,7 @@ impl World {
     fn version(&self, id: &VersionId) -> Option<KeyVersion> {
         let previous = id
             .previous()
-            .filter(|it| self.observer.decided_on(it).is_some());
+            .filter(|previous| self.observer.decided_on(previous).is_some());
         let Some(previous) = previous else {
             return self
                 .may_be_unwritten(id)
@@ -149,7 +149,7 @@ impl World {
         let earlier = self
             .observer
             .decided()
-            .filter(|(it, _)| (id.at(0)..id.clone()).contains(it));
+            .filter(|(decided, _)| (id.at(0)..id.clone()).contains(decided));
         let is_floor = if is_in_log(id) {
             id.version() == 0
         } else {

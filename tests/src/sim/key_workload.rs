@@ -62,8 +62,12 @@ impl Run {
             self.await_expiries();
         }
         self.world.end_watches();
-        let calls = self.world.invocations.iter().flat_map(|it| &it.key);
-        for id in calls.map(|it| it.id.at(0)).collect::<BTreeSet<_>>() {
+        let calls = self
+            .world
+            .invocations
+            .iter()
+            .flat_map(|invocation| &invocation.key);
+        for id in calls.map(|call| call.id.at(0)).collect::<BTreeSet<_>>() {
             self.world.invoke(reader, Op::Get { id });
         }
         self.require("keys can be read", |world| {
@@ -74,13 +78,15 @@ impl Run {
     fn await_expiries(&mut self) {
         let connected_replicas = self.await_restarts();
         let stored = self.world.contents.stored.iter();
-        let expiring = stored.filter(|(_, it)| {
+        let expiring = stored.filter(|(_, stored)| {
             self.world
                 .contents
-                .ttl_of(it)
+                .ttl_of(stored)
                 .is_some_and(|(_, ttl)| ttl < LONG_TTL_MS)
         });
-        let expiring: Vec<_> = expiring.map(|(hash, it)| (it.id.clone(), *hash)).collect();
+        let expiring: Vec<_> = expiring
+            .map(|(hash, stored)| (stored.id.clone(), *hash))
+            .collect();
         for content in expiring {
             // The check of convergence shows later that the other replicas remove the content too.
             let holds = |id| {

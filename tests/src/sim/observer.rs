@@ -214,9 +214,13 @@ impl Observer {
                 }
                 Record::Promise(promise, _) => self.promised.contains(&parts::mark(promise)),
                 Record::CommitVote(prepared, _) => {
-                    codec::decode_payload::<Statement>(&prepared.payload).is_ok_and(|it| {
-                        self.votes
-                            .contains_key(&(id, VoteKind::Commit, it.id, it.ballot))
+                    codec::decode_payload::<Statement>(&prepared.payload).is_ok_and(|statement| {
+                        self.votes.contains_key(&(
+                            id,
+                            VoteKind::Commit,
+                            statement.id,
+                            statement.ballot,
+                        ))
                     })
                 }
                 Record::Entry(..)

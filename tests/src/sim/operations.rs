@@ -92,7 +92,7 @@ impl World {
             .filter(|invocation| {
                 self.watches
                     .values()
-                    .all(|it| it.handle != invocation.handle)
+                    .all(|watch| watch.handle != invocation.handle)
             });
         open.filter(|invocation| self.is_alive(Node::Client(invocation.client)))
     }
@@ -170,17 +170,18 @@ impl World {
     /// Checks that an outcome names the authors that signed its tuples.
     fn check_authors(&mut self, client: usize, outcome: &Outcome) {
         let found = match outcome {
-            Outcome::Found(it)
-            | Outcome::Taken(it)
-            | Outcome::Swapped(it, _)
-            | Outcome::Declined(it) => std::slice::from_ref(it),
+            Outcome::Found(found)
+            | Outcome::Taken(found)
+            | Outcome::Swapped(found, _)
+            | Outcome::Declined(found) => std::slice::from_ref(found),
             Outcome::Listed(all) => &all.found,
             _ => &[],
         };
         for found in found {
             // A client may learn of a replacement before any correct replica has stored it.
             let stored = self.contents.stored.get(&found.hash);
-            if stored.is_some_and(|it| (&it.id, it.author) != (&found.id, found.signer)) {
+            if stored.is_some_and(|stored| (&stored.id, stored.author) != (&found.id, found.signer))
+            {
                 self.violation(format!("c{client} gets a wrong author: {found:?}"));
             }
         }

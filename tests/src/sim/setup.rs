@@ -91,7 +91,9 @@ impl Setup {
         let numbers = (0..self.client_keys).chain(MALICIOUS..=STALE);
         let numbers = numbers.chain(FINAL_CLIENTS..FINAL_CLIENTS + 2);
         let policy = Policy {
-            clients: numbers.map(|it| public(&self.client_key(it))).collect(),
+            clients: numbers
+                .map(|number| public(&self.client_key(number)))
+                .collect(),
             ..self.policy.clone()
         };
         let configuration = Configuration::new(cluster, 1, keys.collect(), self.faults, policy);

@@ -166,7 +166,7 @@ impl World {
         let numbers =
             (0..self.clients.len()).chain(FINAL_CLIENTS..FINAL_CLIENTS + self.clients.len());
         let mut keys = numbers.map(|number| self.setup.client_key(number));
-        let key = keys.find(|it| public(it) == key);
+        let key = keys.find(|secret| public(secret) == key);
         let key = key.expect("the key of a client of this world");
         self.add_client_of(key, session)
     }

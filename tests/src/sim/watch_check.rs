@@ -121,7 +121,10 @@ impl WatchCheck {
                 let is_new = stored_us > started_us.max(self.resumed.0);
                 let is_ordered =
                     is_new && self.gaps.is_empty() && now_us < stored_us + REPORTS_WITHIN_US;
-                let is_first = self.delivered.iter().all(|it| it.id != change.id);
+                let is_first = self
+                    .delivered
+                    .iter()
+                    .all(|delivered| delivered.id != change.id);
                 self.delivered.push(change.clone());
                 if change.is_taken && is_ordered && is_first {
                     Err("delivers a removal before the write")
@@ -136,7 +139,10 @@ impl WatchCheck {
             (WatchEvent::Missed, Some(started_us)) => {
                 self.missed_us = Some(now_us);
                 let gaps = self.gaps.len() + faulty;
-                let is_unconfirmed = self.reported.iter().any(|it| !self.delivered.contains(it));
+                let is_unconfirmed = self
+                    .reported
+                    .iter()
+                    .any(|change| !self.delivered.contains(change));
                 let is_overdue = is_unconfirmed && now_us >= started_us + REPORTS_WITHIN_US;
                 if gaps > self.configuration.size().faults() || (gaps > 0 && is_overdue) {
                     Ok("watch says Missed")
@@ -156,7 +162,11 @@ impl WatchCheck {
     ) -> Vec<(u64, JournalEvent)> {
         let is_new = |at_us: u64| self.started_us.is_some_and(|started_us| at_us > started_us);
         let mut due = Vec::new();
-        for (hash, stored) in contents.stored.iter().filter(|(_, it)| self.sees(it)) {
+        for (hash, stored) in contents
+            .stored
+            .iter()
+            .filter(|(_, stored)| self.sees(stored))
+        {
             let removed = contents
                 .removed
                 .get(&stored.id)
@@ -193,14 +203,14 @@ impl WatchCheck {
         contents: &Contents,
     ) -> Result<u64, &'static str> {
         // A malicious creator can sign several contents with the same tuple.
-        let is_equal = |it: &&Stored| {
-            (&it.id, it.author) == (&change.id, change.signer)
-                && it.is_anonymous() == change.is_anonymous
-                && it.new.tuple == change.tuple
-                && self.sees(it)
+        let is_equal = |stored: &&Stored| {
+            (&stored.id, stored.author) == (&change.id, change.signer)
+                && stored.is_anonymous() == change.is_anonymous
+                && stored.new.tuple == change.tuple
+                && self.sees(stored)
         };
         let equal = contents.stored.values().filter(is_equal);
-        let stored_us = equal.clone().map(|it| it.at_us).min();
+        let stored_us = equal.clone().map(|stored| stored.at_us).min();
         let stored_us =
             stored_us.ok_or("delivers a tuple that is invented, hidden or does not match")?;
         if change.is_taken && !(self.with_taken && contents.removed.contains_key(&change.id)) {
@@ -209,7 +219,12 @@ impl WatchCheck {
         // A reconfiguration may drop a tuple that few replicas have stored. Its creator then sends it again.
         let is_rewritable = !change.is_taken && change.id.version() == 0;
         let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
-        if delivered.iter().filter(|it| *it == change).count() < equal.count() {
+        if delivered
+            .iter()
+            .filter(|delivered| *delivered == change)
+            .count()
+            < equal.count()
+        {
             Ok(stored_us)
         } else {
             Err("delivers a change twice")

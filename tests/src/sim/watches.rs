@@ -28,7 +28,10 @@ impl World {
                 world.outcome(handle).is_some() || !world.is_alive(Node::Client(client))
             };
             let due = self.watches[&client].due(&self.contents, |id| self.is_acknowledged(id));
-            let lacking = |world: &Self| due.iter().find(|it| !world.watches[&client].covers(it));
+            let lacking = |world: &Self| {
+                due.iter()
+                    .find(|change| !world.watches[&client].covers(change))
+            };
             let is_complete = |world: &Self| {
                 world.watches[&client].started_us.is_some() && lacking(world).is_none()
             };
@@ -55,7 +58,7 @@ impl World {
         watch.on_page(from, page);
         if page.has_gap {
             let stored = self.contents.stored.values();
-            let removals = stored.filter(|it| self.contents.removed.contains_key(&it.id));
+            let removals = stored.filter(|stored| self.contents.removed.contains_key(&stored.id));
             let coverage = &mut self.observer.coverage;
             if removals.count() > self.setup.limits.journal_removals {
                 coverage.mark("gap in a full journal");

@@ -87,17 +87,17 @@ async fn calls_that_deny_an_effect_have_none() -> Outcome {
         let name = format!("n{step}");
         let id = Push::default().id(&name);
         let pushed = far.tasks::<u64, u64>("q").push_with(1, id.clone()).await;
-        if matches!(pushed, Err(it) if it.effect() == Effect::None) {
+        if matches!(pushed, Err(error) if error.effect() == Effect::None) {
             let again = sites.near.tasks::<u64, u64>("q").push_with(2, id).await?;
             assert!(again.is_new(), "a push that failed in step {step}");
         }
         // Later writes of the same client queue behind the failed ones.
         let added = far.counter(&name).add(1).await;
-        if added.is_err_and(|it| it.effect() == Effect::None) {
+        if added.is_err_and(|error| error.effect() == Effect::None) {
             assert_eq!(sites.far.counter(&name).add(2).await?, 2);
         }
         let appended = far.log(&name).append(1).await;
-        if appended.is_err_and(|it| it.effect() == Effect::None) {
+        if appended.is_err_and(|error| error.effect() == Effect::None) {
             assert_eq!(sites.far.log(&name).append(2).await?, 0);
         }
         Outcome::Ok(())

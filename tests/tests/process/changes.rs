@@ -88,22 +88,22 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     }
 
     let new = cluster.add_replica(4);
-    change(&cluster, |it| it.replicas[2] = new.clone()).await;
+    change(&cluster, |change| change.replicas[2] = new.clone()).await;
     cluster.node(2).kill();
     workers.operations(20).await;
 
     let more = [5, 6, 7].map(|index| cluster.add_replica(index));
-    change(&cluster, |it| {
-        (it.faults, it.replicas) = (2, [&it.replicas[..], &more].concat())
+    change(&cluster, |change| {
+        (change.faults, change.replicas) = (2, [&change.replicas[..], &more].concat())
     })
     .await;
     // With the liar, two of the seven replicas are now faulty.
     cluster.node(5).kill();
     workers.operations(20).await;
 
-    change(&cluster, |it| {
-        it.faults = 1;
-        it.replicas.retain(|kept| {
+    change(&cluster, |change| {
+        change.faults = 1;
+        change.replicas.retain(|kept| {
             ["0", "1", "6", "7"]
                 .iter()
                 .any(|end| kept.name.ends_with(end))
@@ -136,7 +136,7 @@ async fn add_a_client(cluster: &Cluster) {
     let refused = refused.expect_err("it is not listed").to_string();
     assert!(refused.contains("bts admin change --add"), "{refused}");
     let key = key(cluster, number);
-    change(cluster, |it| _ = it.policy.clients.insert(key)).await;
+    change(cluster, |change| _ = change.policy.clients.insert(key)).await;
     let space = cluster.space(number, "other").await;
     space.out(("new", 1u64)).await.expect("it is listed");
 }
@@ -151,8 +151,8 @@ async fn restrict_and_exclude_a_client(cluster: &Cluster) {
     };
     let name = SpaceName::new("locked").expect("a name");
     let locked = cluster.space(STOLEN, "locked").await;
-    change(cluster, |it| {
-        drop(it.policy.spaces.insert(name.clone(), rights.clone()))
+    change(cluster, |change| {
+        drop(change.policy.spaces.insert(name.clone(), rights.clone()))
     })
     .await;
     let refused = locked.inp(template![?u64]).await.expect_err("no right");
@@ -164,7 +164,7 @@ async fn restrict_and_exclude_a_client(cluster: &Cluster) {
     brief.out(("brief", 1u64)).await.expect("a quorum");
     let waiting = stolen.clone();
     let waiting = tokio::spawn(async move { waiting.take(template!["never", ?u64]).await });
-    change(cluster, |it| it.policy.remove(&key)).await;
+    change(cluster, |change| change.policy.remove(&key)).await;
     let ended = timeout(TIMEOUT, waiting)
         .await
         .expect("it ends")
@@ -282,14 +282,14 @@ async fn changes_that_cannot_work_are_not_approved() {
     let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
     let by_client = approve(&cluster, STOLEN, |_| {}).await;
     assert!(matches!(by_client, Err(AdminError::NotAnOperator(_))));
-    let too_faulty = approve(&cluster, 0, |it| it.faults = 2).await;
+    let too_faulty = approve(&cluster, 0, |change| change.faults = 2).await;
     assert!(
         too_faulty
             .expect_err("4 < 3f+1")
             .to_string()
             .contains("3f+1 = 7")
     );
-    let locked_out = approve(&cluster, 0, |it| it.policy.operators.clear()).await;
+    let locked_out = approve(&cluster, 0, |change| change.policy.operators.clear()).await;
     assert!(
         locked_out
             .expect_err("no operator")

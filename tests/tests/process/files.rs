@@ -45,7 +45,7 @@ async fn whole_file(cluster: &Cluster, replica: u16) -> PathBuf {
     let whole = async || {
         on_disk(cluster, replica)
             .into_iter()
-            .find(|it| it.extension().is_none())
+            .find(|path| path.extension().is_none())
     };
     until("the replica holds the file", whole).await
 }
@@ -53,7 +53,7 @@ async fn whole_file(cluster: &Cluster, replica: u16) -> PathBuf {
 async fn until_empty(cluster: &Cluster) {
     let is_empty = async || {
         (0..4)
-            .all(|it| on_disk(cluster, it).is_empty())
+            .all(|replica| on_disk(cluster, replica).is_empty())
             .then_some(())
     };
     until("no replica has a file", is_empty).await;
@@ -89,7 +89,7 @@ async fn file_survives_a_liar_a_crash_of_all_and_damage() -> Outcome {
         .out(("scan", &value))
         .await?;
     cluster.kill(&[0, 1, 2, 3]);
-    (0..4).for_each(|it| cluster.restart(it));
+    (0..4).for_each(|replica| cluster.restart(replica));
     assert!(read(&cluster).await? == value);
 
     let stored = fs::read(whole_file(&cluster, 3).await)?;
@@ -266,10 +266,13 @@ async fn file_of_an_interrupted_writer_resumes_or_goes() -> Outcome {
         let client = cluster.client(1).await;
         let (sender, mut progress) = watch::channel(Vec::new());
         let space = client.space("files").expect("a name").with_lease_ttl(ttl);
-        let space = space.with_progress(move |bytes, _| sender.send_modify(|it| it.push(bytes)));
+        let space =
+            space.with_progress(move |bytes, _| sender.send_modify(|seen| seen.push(bytes)));
         let path = path.clone();
         let writing = tokio::spawn(async move { space.out_file(("scan",), path).await });
-        let seen = progress.wait_for(|it| it.last() >= Some(&stops_at)).await;
+        let seen = progress
+            .wait_for(|seen| seen.last() >= Some(&stops_at))
+            .await;
         let seen = seen.expect("the writer makes progress").clone();
         writing.abort();
         assert!(writing.await.is_err());
@@ -320,7 +323,7 @@ async fn file_quota_gives_a_clear_error_and_stops_no_tuples() -> Outcome {
             .file_usage()
             .await
             .ok()
-            .filter(|it| it.clients.values().sum::<u64>() > 900_000)
+            .filter(|usage| usage.clients.values().sum::<u64>() > 900_000)
     };
     assert_eq!(until("the file counts", usage).await.quota_bytes, 1_000_000);
     // The last replica may still be fetching the file.

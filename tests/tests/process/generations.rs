@@ -158,8 +158,11 @@ async fn changes_succeed_with_the_largest_store_that_a_disk_allows() -> Outcome 
 #[tokio::test]
 async fn changes_r914_are_given_up_without_loss_and_finish_later() -> Outcome {
     let deployment = Deployment::with_operators(4, 1, 1, 1).durable();
-    let obstacles =
-        [0, 1, 2, 3].map(|it| deployment.data_of(ReplicaId(it)).join("changes/unfinished"));
+    let obstacles = [0, 1, 2, 3].map(|replica| {
+        deployment
+            .data_of(ReplicaId(replica))
+            .join("changes/unfinished")
+    });
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.space(0, "jobs").await.with_timeout(4 * TIMEOUT);
     space.out_all([(1,), (2,)]).await?;

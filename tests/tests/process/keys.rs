@@ -148,7 +148,7 @@ async fn tuples_and_keys_expire_despite_a_liar_and_a_restart_of_all_replicas() -
             .get::<u64>()
             .await
             .ok()
-            .filter(|it| it.value.is_none())
+            .filter(|current| current.value.is_none())
     })
     .await;
     assert_eq!(expired.version, 2);
@@ -206,7 +206,8 @@ async fn waiters_are_served_in_order_and_own_writes_are_combined() -> Result<(),
         });
         let has_arrived = async || {
             let mut reports = client.inspect(TIMEOUT).await.ok()?.into_iter();
-            let waiting = |it: ReplicaStatus| it.report.is_some_and(|it| it.waiters == place);
+            let waiting =
+                |status: ReplicaStatus| status.report.is_some_and(|report| report.waiters == place);
             reports.all(waiting).then_some(())
         };
         until("the client waits at all replicas", has_arrived).await;

@@ -12,10 +12,10 @@ use crate::large::{Outcome, random, with_faulty_replica};
 #[tokio::test]
 async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
     let (_cluster, clients) = with_faulty_replica(Behavior::Liar).await;
-    let [founder, bob_key, carol_key] = clients.each_ref().map(|it| it.public_key());
+    let [founder, bob_key, carol_key] = clients.each_ref().map(|client| client.public_key());
     let [alice, bob, carol] = clients
         .each_ref()
-        .map(|it| it.space("payroll").expect("a name"));
+        .map(|client| client.space("payroll").expect("a name"));
     let key = alice
         .create_sealing_key(&[Open, Matchable, Secret], &[bob_key])
         .await?;
@@ -67,7 +67,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
     of_bob.out(("scan", "new", &scan)).await?;
     let of_carol = carol.sealed(&carol.load_sealing_key(founder).await?);
     let scans = of_carol.rd_all(template!["scan", _, ?Vec<u8>]).await?;
-    assert!(scans.len() == 2 && scans.iter().all(|it| it.2 == scan));
+    assert!(scans.len() == 2 && scans.iter().all(|tuple| tuple.2 == scan));
     assert!(matches!(
         of_alice.rdp(template!["scan", "new", _]).await,
         Err(Error::SealingKey(SealingKeyError::NotAMember { .. }))
@@ -81,7 +81,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
 #[tokio::test]
 async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
     let (cluster, clients) = with_faulty_replica(Behavior::Liar).await;
-    let [founder, bob, carol] = clients.each_ref().map(|it| it.public_key());
+    let [founder, bob, carol] = clients.each_ref().map(|client| client.public_key());
     let dave = [cluster.client(0).await.public_key()];
     let one = clients[0]
         .space("payroll")?
@@ -127,6 +127,6 @@ async fn sealed_cancelled_takes_lose_no_tuple() -> Outcome {
         taken.push(jobs.take(&query).await?);
     }
     taken.sort();
-    assert!(taken.iter().map(|it| it.1).eq(0..40));
+    assert!(taken.iter().map(|job| job.1).eq(0..40));
     Ok(())
 }

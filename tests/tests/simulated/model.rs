@@ -358,7 +358,11 @@ fn model_forgetting_an_entry_needs_each_rule() {
     ];
     for (broken, violation) in expected {
         let found = entry::run(Some(broken)).violation;
-        assert_eq!(found.map(|it| it.0), Some(violation), "{broken:?}");
+        assert_eq!(
+            found.map(|violation| violation.0),
+            Some(violation),
+            "{broken:?}"
+        );
     }
 }
 

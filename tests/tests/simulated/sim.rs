@@ -72,7 +72,7 @@ fn sim_a8_replicas_with_lost_logs_are_excluded() {
 /// writes fail, and replicas rebuild themselves from their disks without a restart. `BTS_SEEDS` sets the number of seeds.
 #[test]
 fn sim_failed_writes_lose_nothing() {
-    let count = std::env::var("BTS_SEEDS").map_or(Ok(FAILED_WRITES), |it| it.parse());
+    let count = std::env::var("BTS_SEEDS").map_or(Ok(FAILED_WRITES), |seeds| seeds.parse());
     let mut coverage = Coverage::default();
     for seed in 3_000..3_000 + count.expect("BTS_SEEDS is a number") {
         let mut params = RunParams::draw(seed);

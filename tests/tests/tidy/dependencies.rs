@@ -24,9 +24,9 @@ fn dependencies_of_the_client_do_not_change_the_programs_of_users() {
         ("tracing ", "log"),
     ];
     let mut findings = BTreeSet::new();
-    for (name, features) in listed.lines().filter_map(|it| it.split_once('|')) {
+    for (name, features) in listed.lines().filter_map(|line| line.split_once('|')) {
         for (package, feature) in unwanted {
-            if name.starts_with(package) && features.split(',').any(|it| it == feature) {
+            if name.starts_with(package) && features.split(',').any(|enabled| enabled == feature) {
                 findings.insert(format!("{name}: {feature}"));
             }
         }

@@ -70,7 +70,7 @@ fn parts_of_the_replica_import_only_what_is_below_them() {
     let dispatcher = |path: &String| path.ends_with("::Replica") || path.ends_with("::Input");
     for file in files
         .iter()
-        .filter(|it| it.path.starts_with("bts-core/src/replica/"))
+        .filter(|file| file.path.starts_with("bts-core/src/replica/"))
     {
         findings.extend(
             paths(&file.text)
@@ -82,7 +82,7 @@ fn parts_of_the_replica_import_only_what_is_below_them() {
     for (module, used) in imports(&files, CORE) {
         for part in ["replica::reads", "replica::repair", "replica::expiry"] {
             let may = is_within(&module, part) || module == "replica::report";
-            if !may && used.iter().any(|it| is_within(it, part)) {
+            if !may && used.iter().any(|path| is_within(path, part)) {
                 findings.push(format!("{module} imports {part}"));
             }
         }

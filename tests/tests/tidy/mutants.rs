@@ -20,10 +20,10 @@ fn mutants_and_safety_code_are_in_the_review_tables() {
     let security = tree::read("SECURITY.md");
     let sources = tree::files("rs");
     let mut mutants = mutants::all();
-    mutants.retain(|it| it.package == Package::Core);
+    mutants.retain(|mutant| mutant.package == Package::Core);
     let rows = security.text.lines().filter(|line| line.starts_with('|'));
     let quoted = rows.flat_map(|row| row.split('`'));
-    let named: Vec<_> = quoted.filter_map(|it| it.strip_prefix(CORE)).collect();
+    let named: Vec<_> = quoted.filter_map(|text| text.strip_prefix(CORE)).collect();
     let guards_safety = |file: &&str| {
         let has_rules = ![
             "consensus/mod.rs",
@@ -32,11 +32,11 @@ fn mutants_and_safety_code_are_in_the_review_tables() {
             "observer.rs",
         ]
         .iter()
-        .any(|it| file.ends_with(it));
+        .any(|suffix| file.ends_with(suffix));
         has_rules
             && ["consensus/", "crypto/", "replica/kernel/"]
                 .iter()
-                .any(|it| file.starts_with(it))
+                .any(|prefix| file.starts_with(prefix))
     };
     let core = sources
         .iter()

@@ -134,7 +134,8 @@ async fn change(
     let usage = |why| Failure::new(Exit::Usage, why);
     let policy = operator.cluster().configuration().policy();
     let drops = options.drop.iter();
-    let drops = drops.map(|it| it.resolve(space, options.below, |name| client_named(policy, name)));
+    let drops =
+        drops.map(|target| target.resolve(space, options.below, |name| client_named(policy, name)));
     let drops: Vec<_> = drops
         .collect::<Result<Vec<_>, _>>()
         .map_err(usage)?
@@ -406,7 +407,10 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
     let policy = &change.policy;
     let mut clients = clients_named(policy, name);
     clients.retain(|key| policy.admits(key) || policy.operators.contains(key));
-    let replica = change.replicas.iter().position(|it| it.name == name);
+    let replica = change
+        .replicas
+        .iter()
+        .position(|replica| replica.name == name);
     // Clients choose their own names, so a name may imitate another name or a client key.
     match (replica, &clients[..]) {
         (Some(index), []) => drop(change.replicas.remove(index)),
@@ -429,8 +433,12 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
 /// Describes a change as a diff between the `statements` of two configurations.
 fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<String> {
     let (old, new) = (statements(old), statements(new));
-    let removed = old.difference(&new).map(|it| format!("- {it}"));
-    let added = new.difference(&old).map(|it| format!("+ {it}"));
+    let removed = old
+        .difference(&new)
+        .map(|statement| format!("- {statement}"));
+    let added = new
+        .difference(&old)
+        .map(|statement| format!("+ {statement}"));
     let lines: Vec<_> = removed.chain(added).collect();
     if lines.is_empty() {
         vec!["the replicas get a new copy of the data; they, the clients and their rights stay the same".into()]
@@ -463,8 +471,12 @@ pub(crate) fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
             operators.len()
         ),
     ]);
-    let replica =
-        |it: &ReplicaInfo| format!("replica {} at {}, key {}", it.name, it.address, it.key);
+    let replica = |replica: &ReplicaInfo| {
+        format!(
+            "replica {} at {}, key {}",
+            replica.name, replica.address, replica.key
+        )
+    };
     all.extend(change.replicas.iter().map(replica));
     all.extend(
         authorities

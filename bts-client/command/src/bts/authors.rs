@@ -64,7 +64,7 @@ pub(crate) fn resolve(client: &Client, text: &str) -> Result<PublicKey, Failure>
     if text.contains('/') || text.ends_with(".crt") || text.ends_with(".pem") {
         let identity = Identity::load(Path::new(text));
         return identity
-            .map(|it| PublicKey(it.key))
+            .map(|identity| PublicKey(identity.key))
             .map_err(|error| Failure::new(Exit::Usage, error));
     }
     client.public_key_of(text).ok_or_else(|| {

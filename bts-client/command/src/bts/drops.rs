@@ -42,14 +42,14 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (kind, name) = text.split_once('/').unwrap_or_default();
-        match (kind, KINDS.iter().find(|it| it.0 == kind)) {
+        match (kind, KINDS.iter().find(|entry| entry.0 == kind)) {
             ("client", _) => Ok(Self::Client(name.into())),
             ("space", _) => SpaceName::new(name)
                 .map(Self::Space)
-                .map_err(|it| it.to_string()),
+                .map_err(|error| error.to_string()),
             (_, Some((kind, prefixes))) => Ok(Self::Keys(kind, prefixes, name.into())),
             (_, None) => {
-                let kinds = KINDS.map(|it| it.0).join(", ");
+                let kinds = KINDS.map(|entry| entry.0).join(", ");
                 Err(format!(
                     "write KIND/NAME, where KIND is one of client, space, {kinds}"
                 ))
@@ -110,20 +110,20 @@ impl Dropped {
     ) -> Result<Vec<String>, Failure> {
         let lines: Vec<_> = match &self.selection {
             Selection::Client(key) => {
-                let used = |it: &SpaceInfo| {
-                    let bytes = HumanBytes(*it.clients.get(key)?);
-                    Some(format!("up to {bytes} in space {}", escape(&it.name)))
+                let used = |space: &SpaceInfo| {
+                    let bytes = HumanBytes(*space.clients.get(key)?);
+                    Some(format!("up to {bytes} in space {}", escape(&space.name)))
                 };
                 spaces.iter().filter_map(used).collect()
             }
             Selection::Space(space) => {
-                let named = spaces.iter().filter(|it| it.name == space.base());
-                let size = |it: &SpaceInfo| {
+                let named = spaces.iter().filter(|info| info.name == space.base());
+                let size = |info: &SpaceInfo| {
                     format!(
                         "{} tuples and {} keys, {}",
-                        it.tuples,
-                        it.keys,
-                        HumanBytes(it.bytes)
+                        info.tuples,
+                        info.keys,
+                        HumanBytes(info.bytes)
                     )
                 };
                 named.map(size).collect()

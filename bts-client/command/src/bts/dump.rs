@@ -21,9 +21,10 @@ pub(crate) async fn run<M: Mode>(
 ) -> Result<Exit, Failure> {
     // A template matches tuples of one length only, so there is one listing for each length.
     let all = (0..=FIELDS_MAX).map(|length| Template::new(vec![Pattern::Any; length]));
-    let templates: Vec<_> = template.map_or_else(|| all.collect(), |it| vec![it.clone()]);
-    let mut listed =
-        stream::iter(templates).flat_map_unordered(CONCURRENT, |it| space.rd_all_stream(it));
+    let templates: Vec<_> =
+        template.map_or_else(|| all.collect(), |template| vec![template.clone()]);
+    let mut listed = stream::iter(templates)
+        .flat_map_unordered(CONCURRENT, |template| space.rd_all_stream(template));
     let mut list = List { output, last: None };
     let (mut tuples, mut exit) = (Vec::new(), Exit::Done);
     while let Some(found) = listed.next().await {

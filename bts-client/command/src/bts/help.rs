@@ -82,9 +82,11 @@ mod tests {
     #[test]
     fn help_lists_each_command_once() {
         let command = command();
-        let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let shown = command
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set());
         let mut shown: Vec<_> = shown.map(Command::get_name).collect();
-        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|it| it.1.split(' ')).collect();
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|group| group.1.split(' ')).collect();
         shown.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, shown);

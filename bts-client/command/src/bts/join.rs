@@ -132,8 +132,12 @@ impl Found {
         let certificate = self.files.certificate()?;
         let holder = certificate
             .as_deref()
-            .and_then(|it| Identity::from_pem(it).ok());
-        let is_holder = |it: &&Member| holder.as_ref().is_some_and(|own| own.key == it.code.key.0);
+            .and_then(|pem| Identity::from_pem(pem).ok());
+        let is_holder = |member: &&Member| {
+            holder
+                .as_ref()
+                .is_some_and(|own| own.key == member.code.key.0)
+        };
         // If the certificate is that of no member, the first one reports this.
         let certified = members.iter().find(is_holder).unwrap_or(&members[0]);
         enter(certified, &cluster, certificate.as_deref(), output)?;

@@ -91,7 +91,9 @@ pub(crate) async fn key(
     match command {
         KeyCommand::Get { name, authors } => {
             let Versioned { value, version } = space.key(name).get_with_author::<Field>().await?;
-            let (author, value) = value.map(|it| (it.author, it.value)).unzip();
+            let (author, value) = value
+                .map(|authored| (authored.author, authored.value))
+                .unzip();
             let line = match (output.json, authors.is_wanted() && value.is_some()) {
                 (true, _) => numbered(output, "version", version, value.as_ref()),
                 (false, true) => output.show_value(value.as_ref()),

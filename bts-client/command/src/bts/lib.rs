@@ -64,7 +64,7 @@ pub use program::set_command;
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     // These commands have options of their own, and none of the global ones.
     let rest = arguments.iter().skip(1).cloned();
-    match arguments.get(1).and_then(|it| it.to_str()) {
+    match arguments.get(1).and_then(|argument| argument.to_str()) {
         Some("replica") => return bts_replica::command::main("bts replica", rest),
         Some("certs") => return bts_certs::command::main("bts certs", rest),
         #[cfg(unix)]
@@ -74,7 +74,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         _ => {}
     }
     let matches = help::command().try_get_matches_from(arguments);
-    let args = match matches.and_then(|it| Args::from_arg_matches(&it)) {
+    let args = match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {
             // Nothing can be done if stderr is closed.
@@ -99,11 +99,11 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         Command::Evidence(Evidence {
             check: Some(check), ..
         }) => return evidence::check(check, &args.config, output),
-        Command::Verify(it) => return it.run(args.space.clone(), output),
+        Command::Verify(command) => return command.run(args.space.clone(), output),
         Command::Backup(backup) if backup.verify => return backup.verify(output),
         Command::Rescue(rescue) => return rescue.run(output),
         Command::Restore(restore) => return restore.run(&args.config, output),
-        Command::Found(it) => return it.run(output),
+        Command::Found(command) => return command.run(output),
         Command::Replica | Command::Certs => {
             return Err(Failure::new(
                 Exit::Usage,
@@ -155,7 +155,9 @@ async fn connect_and_execute(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let as_operator = match &args.command {
-        Command::Admin(it) => Some(admin::run(&config, args.space(), it, output).boxed_local()),
+        Command::Admin(command) => {
+            Some(admin::run(&config, args.space(), command, output).boxed_local())
+        }
         Command::Backup(backup) => {
             let has_timeout = args.given_timeout().is_some();
             Some(backup.run(&config, has_timeout, output).boxed_local())
@@ -208,14 +210,17 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Lock(lock) => lock.run(&space).await,
         Command::Semaphore(semaphore) => semaphore.run(&space).await,
         Command::Hold(Hold::Tuple { tuple, program }) => {
-            program.run(&space, async |it| it.hold(tuple).await).await
+            program
+                .run(&space, async |space| space.hold(tuple).await)
+                .await
         }
         Command::Hold(Hold::Key(HeldValue { new, program })) => {
-            let hold = async |it: Space| it.key(&new.name).hold(&new.value).await;
+            let hold = async |space: Space| space.key(&new.name).hold(&new.value).await;
             program.run(&space, hold).await
         }
         Command::Elect(HeldValue { new, program }) => {
-            let campaign = async |it: Space| it.election(&new.name).campaign(&new.value).await;
+            let campaign =
+                async |space: Space| space.election(&new.name).campaign(&new.value).await;
             program.run(&space, campaign).await
         }
         Command::Leader { name, follow } => keys::leader(&space, name, *follow, output).await,
@@ -228,7 +233,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Spaces => lists::spaces(client, output).await,
         Command::Locks => lists::locks(client, &space, output).await,
         Command::Console(options) => console::run(client, *options, output).await,
-        Command::Serve(it) => it.run(client, args.size_limit, output).await,
+        Command::Serve(command) => command.run(client, args.size_limit, output).await,
         Command::DemoWorker(options) => up::demo::work(&space, *options).await,
         Command::Admin(_)
         | Command::Invite

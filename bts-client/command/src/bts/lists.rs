@@ -29,7 +29,9 @@ pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Fai
         ]
     };
     let titles = ["SPACE", "TUPLES", "KEYS", "SIZE", "CHARGED TO"];
-    let exit = print(output, &spaces, titles, row, |it| space_json(client, it))?;
+    let exit = print(output, &spaces, titles, row, |space| {
+        space_json(client, space)
+    })?;
     let files = client.file_usage().await?;
     if !files.clients.is_empty() && !output.json {
         let quota = HumanBytes(files.quota_bytes);
@@ -64,10 +66,10 @@ pub(crate) async fn keys(
 ) -> Result<Exit, Failure> {
     let keys = space.keys(prefix).await?;
     if output.json {
-        output.line(&Value::from_iter(keys.iter().map(|it| key_json(client, it))).to_string())?
+        output.line(&Value::from_iter(keys.iter().map(|key| key_json(client, key))).to_string())?
     } else {
         // Only names, so that scripts can pass them on.
-        output.lines(keys.iter().map(|it| escape(&it.name)))?
+        output.lines(keys.iter().map(|key| escape(&key.name)))?
     }
     Ok(Exit::Done)
 }
@@ -77,11 +79,11 @@ pub(crate) async fn locks(
     space: &Space,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let row = |it: &LockInfo| {
+    let row = |lock: &LockInfo| {
         [
-            it.name.clone(),
-            it.kind.name().into(),
-            short_name(client, it.holder),
+            lock.name.clone(),
+            lock.kind.name().into(),
+            short_name(client, lock.holder),
         ]
     };
     print(
@@ -89,7 +91,7 @@ pub(crate) async fn locks(
         &space.locks().await?,
         ["LOCK", "KIND", "HOLDER"],
         row,
-        |it| lock_json(client, it),
+        |lock| lock_json(client, lock),
     )
 }
 
@@ -123,7 +125,7 @@ pub(crate) fn space_json(client: &Client, space: &SpaceInfo) -> Value {
 }
 
 pub(crate) fn key_json(client: &Client, key: &KeyInfo) -> Value {
-    let author = key.author.map(|it| authors::json(client, it));
+    let author = key.author.map(|author| authors::json(client, author));
     json!({ "name": key.name, "version": key.version, "author": author })
 }
 

@@ -37,7 +37,7 @@ fn is_closed() -> bool {
 
     let stdout = io::stdout();
     let mut polled = [PollFd::new(&stdout, PollFlags::ERR)];
-    fstat(&stdout).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo)
+    fstat(&stdout).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
         && poll(&mut polled, Some(&Timespec::default())).is_ok_and(|events| events > 0)
 }
 

@@ -75,7 +75,8 @@ pub(crate) async fn run(
         SealCommand::Create { fields, members } => {
             let key = space.create_sealing_key(fields, &keys(members)?).await?;
             let (cluster, name) = (client.cluster(), space.name());
-            if !SpaceName::new(name).is_ok_and(|it| cluster.configuration().policy().of(&it).sealed)
+            if !SpaceName::new(name)
+                .is_ok_and(|space| cluster.configuration().policy().of(&space).sealed)
             {
                 output.message("until a client has used the sealing key, it can write plain tuples by mistake. To prevent that, set `sealed = true` for this space in the policy");
             }
@@ -96,7 +97,7 @@ async fn print(client: &Client, key: &SealingKey, output: &Output) -> Result<Exi
     let name = |protection| {
         PROTECTIONS
             .iter()
-            .find(|(_, it)| *it == protection)
+            .find(|(_, candidate)| *candidate == protection)
             .map(|(name, _)| *name)
     };
     let fields: Vec<_> = key.layout().into_iter().filter_map(name).collect();

@@ -12,11 +12,11 @@ pub(crate) fn table(
 ) -> Vec<String> {
     let mut all = vec![Vec::from_iter(titles.iter().map(ToString::to_string))];
     for row in rows {
-        all.push(row.as_ref().iter().map(|it| escape(it)).collect());
+        all.push(row.as_ref().iter().map(|cell| escape(cell)).collect());
     }
     let width = |column: usize| {
         let cells = all.iter().filter_map(|row| row.get(column));
-        cells.map(|it| it.chars().count().min(WIDTH_MAX)).max()
+        cells.map(|cell| cell.chars().count().min(WIDTH_MAX)).max()
     };
     let widths: Vec<_> = (0..).map_while(width).collect();
     let line = |row: &Vec<String>| {

@@ -88,7 +88,9 @@ async fn out<M: Mode>(
     tuples: &[Tuple],
     file: Option<&Path>,
 ) -> Result<Exit, Failure> {
-    let is_pipe = |it: &Path| it == Path::new("-") || it.metadata().is_ok_and(|it| !it.is_file());
+    let is_pipe = |path: &Path| {
+        path == Path::new("-") || path.metadata().is_ok_and(|metadata| !metadata.is_file())
+    };
     if tuples.len() > 1 && file.is_some_and(is_pipe) {
         let message = "a pipe can be read only once: give one tuple, or a regular file";
         return Err(Failure::new(Exit::Usage, message));
@@ -194,7 +196,7 @@ impl Printer<'_> {
 
     fn lines(&self, authors: ShowAuthors, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
         self.output
-            .lines(found.iter().map(|it| self.line(authors, it)))?;
+            .lines(found.iter().map(|tuple| self.line(authors, tuple)))?;
         Ok(Exit::found(!found.is_empty()))
     }
 

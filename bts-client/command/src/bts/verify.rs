@@ -79,12 +79,12 @@ impl Verify {
         let result = self.output.as_deref().map(read).transpose()?;
         let result = typed("output", result.unwrap_or_default(), self.output_type)?;
         let mut json = Vec::new();
-        let file = File::open(&self.receipt).map(|it| it.take(Receipt::BYTES_MAX as u64 + 1));
-        let was_read = file.and_then(|mut it| it.read_to_end(&mut json));
+        let file = File::open(&self.receipt).map(|file| file.take(Receipt::BYTES_MAX as u64 + 1));
+        let was_read = file.and_then(|mut file| file.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let keys = Vec::from_iter(attesters.values().copied());
-        let verify = |it: Receipt| {
-            it.verify_with_files(&keys, self.agree, (&task, &result), &self.files.files())
+        let verify = |receipt: Receipt| {
+            receipt.verify_with_files(&keys, self.agree, (&task, &result), &self.files.files())
         };
         let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
@@ -95,7 +95,7 @@ impl Verify {
             submitter: self.submitter.clone(),
         };
         let verified = verified
-            .and_then(|it| it.within(&scope))
+            .and_then(|verified| verified.within(&scope))
             .map_err(|error| match error {
                 ReceiptError::InvalidCheck(_) => Failure::new(Exit::Usage, error),
                 ReceiptError::Mismatch { what: "task", .. } => Failure::new(

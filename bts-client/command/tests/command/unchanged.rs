@@ -63,7 +63,8 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     let mut back = Vec::new();
     for line in str::from_utf8(&run(site, "tasks results q", b""))?.lines() {
         let line: Value = serde_json::from_str(line)?;
-        let bytes = |name| parse_tuple(&format!("[{}]", line[name])).map(|it| bytes_of(&it.0[0]));
+        let bytes =
+            |name| parse_tuple(&format!("[{}]", line[name])).map(|tuple| bytes_of(&tuple.0[0]));
         back.push((bytes("task")?, bytes("result")?));
     }
     let (mut results, mut read) = (queue.results(), Vec::new());
@@ -72,8 +73,8 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     }
     let mut expected: Vec<_> = sent
         .into_iter()
-        .map(|it| (it.clone(), it))
-        .chain(lines.iter().map(|it| (it.clone(), ended(it))))
+        .map(|bytes| (bytes.clone(), bytes))
+        .chain(lines.iter().map(|line| (line.clone(), ended(line))))
         .collect();
     back.sort();
     read.sort();
@@ -106,7 +107,7 @@ async fn single_values_keep_their_bytes(site: &Site, client: &Client) -> Outcome
         }
     }
     let log = String::from_utf8(run(site, "--json log read l", b""))?;
-    let value_in = |line| serde_json::from_str::<Value>(line).map(|it| it["value"].clone());
+    let value_in = |line| serde_json::from_str::<Value>(line).map(|json| json["value"].clone());
     let logged: Vec<_> = log.lines().map(value_in).collect::<Result<_, _>>()?;
     assert!(
         logged.into_iter().eq(values.iter().map(field_value)),

@@ -23,7 +23,7 @@ fn up_prints_commands_that_work_and_continues_with_its_data() {
     let commands = up
         .printed
         .lines()
-        .filter(|it| it.starts_with("  export") || it.contains(" bts "));
+        .filter(|line| line.starts_with("  export") || line.contains(" bts "));
     let script = commands.collect::<Vec<_>>().join("\n") + "\nbts out '(\"kept\")'";
     let shell = Command::new("sh")
         .args(["-c", &script])
@@ -79,24 +79,29 @@ fn up_console_needs_its_token_and_has_buttons_only_for_its_own_cluster() {
             assert_eq!(up.status(&format!("{path}?token={token}"), stop), 403);
         }
     }
-    let press = |it: &Running, body| it.status(&format!("POST /press?token={}", it.token), body);
+    let press = |running: &Running, body| {
+        running.status(&format!("POST /press?token={}", running.token), body)
+    };
     assert_eq!(press(&up, r#"{"stop":4}"#), 409);
     assert_eq!(press(&up, "nonsense"), 400);
 
     let console = Running::start(home.path(), &["console"]);
     assert_eq!(press(&console, stop), 409);
     succeeds(home.path(), &["out", "(1, 2)"]);
-    console.wait_for("space", |it| {
-        it["tuples"] == json!([{ "text": "(1, 2)", "author": "alice" }])
+    console.wait_for("space", |space| {
+        space["tuples"] == json!([{ "text": "(1, 2)", "author": "alice" }])
     });
-    console.wait_for("overview", |it| it["answered"] == 4);
-    console.wait_for("spaces", |it| it["shown"][0]["count"] == 1);
+    console.wait_for("overview", |overview| overview["answered"] == 4);
+    console.wait_for("spaces", |spaces| spaces["shown"][0]["count"] == 1);
 
     // Without a quorum, the console must not claim that the space is empty.
-    assert_eq!([stop, r#"{"stop":1}"#].map(|it| press(&up, it)), [200; 2]);
+    assert_eq!(
+        [stop, r#"{"stop":1}"#].map(|body| press(&up, body)),
+        [200; 2]
+    );
     let mut events = 0;
-    console.wait_for("space", |it| {
-        assert!(it["error"].is_string(), "{it}");
+    console.wait_for("space", |space| {
+        assert!(space["error"].is_string(), "{space}");
         events += 1;
         events == 2
     });
@@ -108,8 +113,8 @@ fn up_counter_notices_lost_and_duplicated_tasks() {
     let home = tempfile::tempdir().expect("a directory");
     let (home, up) = (home.path(), Running::start(home.path(), &["up", "--demo"]));
     let counts = |lost: u64, duplicated: u64| {
-        up.wait_for("controls", |it| {
-            let counter = &it["counter"];
+        up.wait_for("controls", |controls| {
+            let counter = &controls["counter"];
             counter["written"] != 0
                 && counter["lost"] == lost
                 && counter["duplicated"] == duplicated
@@ -155,9 +160,9 @@ impl Running {
         while !printed.contains(last) && stdout.read_line(&mut printed).expect("text") > 0 {}
         let address = printed
             .split_whitespace()
-            .find_map(|it| it.strip_prefix("http://"));
+            .find_map(|word| word.strip_prefix("http://"));
         let (host, token) = address
-            .and_then(|it| it.split_once("/?token="))
+            .and_then(|address| address.split_once("/?token="))
             .unwrap_or_default();
         let running = Self {
             host: host.into(),
@@ -195,10 +200,10 @@ impl Running {
             "",
         );
         let (mut lines, began) = (
-            events.lines().map(|it| it.expect("it answers")),
+            events.lines().map(|line| line.expect("it answers")),
             Instant::now(),
         );
-        while lines.any(|it| it == format!("event: {event}")) {
+        while lines.any(|line| line == format!("event: {event}")) {
             let data = lines.next().expect("an event has data");
             if is_wanted(&data["data: ".len()..].parse().expect("JSON")) {
                 return;
@@ -221,6 +226,6 @@ fn replica_ports(home: &Path) -> Option<Vec<UdpSocket>> {
     let cluster = Cluster::load(&home.join("bts-data/cluster.toml")).expect("it was created");
     cluster
         .replicas()
-        .map(|(_, it)| UdpSocket::bind(&it.address).ok())
+        .map(|(_, replica)| UdpSocket::bind(&replica.address).ok())
         .collect()
 }

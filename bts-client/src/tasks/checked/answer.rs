@@ -90,7 +90,7 @@ impl Answer {
             _ if run.task.is_finished() => failed(history.errors.last().map_or("", String::as_str)),
             _ => return None,
         };
-        let is_late = history.ended.is_none_or(|it| it > task.deadline_ms());
+        let is_late = history.ended.is_none_or(|ended| ended > task.deadline_ms());
         Some(Self { reply, is_late })
     }
 
@@ -141,7 +141,7 @@ pub(super) async fn read_output(
         for file in result
             .manifest
             .iter_mut()
-            .flat_map(|it| it.files.values_mut())
+            .flat_map(|manifest| manifest.files.values_mut())
         {
             file.is_executable = false;
             file.modified_ns = None;
@@ -149,7 +149,8 @@ pub(super) async fn read_output(
         (result.fingerprint() == wanted).then_some(result)
     };
     let stored = queue.download(&run.task.output).await?;
-    Ok(stored.and_then(|it| open(it).ok_or("it is not what its attester has signed".into())))
+    Ok(stored
+        .and_then(|stored| open(stored).ok_or("it is not what its attester has signed".into())))
 }
 
 /// Without the feature, no task is this client's own, and workers decline all runs. So nothing is encrypted or decrypted.

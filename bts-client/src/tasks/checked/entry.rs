@@ -75,7 +75,7 @@ pub(crate) async fn find(queue: &Queue, template: Template) -> Result<Option<Ent
 /// Reads the current version of a checked task.
 pub(crate) async fn current(queue: &Queue, entry: &VersionId) -> Result<Option<Entry>, Error> {
     let found = queue.entries().find_entry(entry, FIELDS).await?;
-    let found = found.filter(|it| in_queue(queue, []).matches(&it.tuple));
+    let found = found.filter(|found| in_queue(queue, []).matches(&found.tuple));
     Ok(found.and_then(|found| Entry::verify(queue, &found).ok()))
 }
 

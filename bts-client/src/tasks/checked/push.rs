@@ -111,7 +111,7 @@ impl New<'_> {
         let mut read = self.queue.entries().options.access.read.clone();
         if let Some(read) = &mut read {
             let attesters = self.task.roster.attesters.iter();
-            let missing = Vec::from_iter(attesters.filter(|it| !read.contains(it)));
+            let missing = Vec::from_iter(attesters.filter(|attester| !read.contains(attester)));
             read.extend(missing);
         }
         let take = Some(vec![self.queue.me()]);

@@ -229,7 +229,8 @@ impl Receipt {
         check_value("output", output, predicate.output_type, subject.digest)?;
         let input = to_task_field(task, true).map_err(ReceiptError::InvalidCheck)?;
         let hashes = files.hashes(&input);
-        let [sent, returned] = hashes.map_err(|it| ReceiptError::InvalidCheck(it.to_string()))?;
+        let [sent, returned] =
+            hashes.map_err(|error| ReceiptError::InvalidCheck(error.to_string()))?;
         check_files("list of input files", &sent, predicate.input_files)?;
         check_files("list of returned files", &returned, predicate.output_files)?;
         Ok(Verified {
@@ -247,9 +248,14 @@ impl Receipt {
         let payload = BASE64.decode(self.payload.as_bytes());
         let payload = payload.map_err(|_| malformed("its payload is not Base64"))?;
         let statement = serde_json::from_slice(&payload).ok();
-        let is_ours = |it: &Statement| {
-            let types = [&self.payload_type, &it.kind, &it.predicate_type];
-            types == [PAYLOAD_TYPE, STATEMENT_TYPE, PREDICATE_TYPE] && it.payload() == payload
+        let is_ours = |statement: &Statement| {
+            let types = [
+                &self.payload_type,
+                &statement.kind,
+                &statement.predicate_type,
+            ];
+            types == [PAYLOAD_TYPE, STATEMENT_TYPE, PREDICATE_TYPE]
+                && statement.payload() == payload
         };
         let statement = statement.filter(is_ours);
         statement.ok_or_else(|| malformed("its payload is no statement about a checked task"))
@@ -266,7 +272,7 @@ impl Verified {
             ("id", &self.id, &scope.id),
             ("submitter", &self.submitter, &scope.submitter),
         ] {
-            if let Some(given) = given.clone().filter(|it| it != signed) {
+            if let Some(given) = given.clone().filter(|given| given != signed) {
                 let signed = signed.clone();
                 return Err(ReceiptError::Mismatch {
                     what,
@@ -372,8 +378,11 @@ fn check_files(
     signed: Option<Digests>,
 ) -> Result<(), ReceiptError> {
     let given = hash_of_list(files.iter().map(|(name, hash)| (name, *hash)));
-    let hashes = [signed.map(|it| it.sha256), given.map(|it| hex(&it))];
-    match hashes.map(|it| it.unwrap_or("no files".into())) {
+    let hashes = [
+        signed.map(|digests| digests.sha256),
+        given.map(|hash| hex(&hash)),
+    ];
+    match hashes.map(|hash| hash.unwrap_or("no files".into())) {
         [signed, given] if signed != given => Err(ReceiptError::Mismatch {
             what,
             signed,

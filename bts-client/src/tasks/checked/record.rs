@@ -173,11 +173,11 @@ impl Checked {
 
     /// Returns whether the other task has the same input, and needs the same attesters to agree.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let terms = |it: &Roster| {
+        let terms = |roster: &Roster| {
             (
-                it.input,
-                it.agree,
-                BTreeSet::from_iter(it.attesters.clone()),
+                roster.input,
+                roster.agree,
+                BTreeSet::from_iter(roster.attesters.clone()),
             )
         };
         terms(&self.roster) == terms(&other.roster)

@@ -52,7 +52,7 @@ async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
     let found = entry::current(queue, parent.entry()).await?;
     let Some(task) = found
         .filter(|entry| entry.submitter() == submitter)
-        .map(|it| it.task)
+        .map(|entry| entry.task)
     else {
         return Ok(Wanted::No);
     };

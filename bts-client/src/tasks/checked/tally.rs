@@ -130,9 +130,12 @@ impl Tally {
             .roster
             .attesters
             .iter()
-            .position(|it| *it == attester)
+            .position(|key| *key == attester)
         {
-            Some(seat) => Ok(self.output_at(queue, seat).await?.map(|it| it.value)),
+            Some(seat) => Ok(self
+                .output_at(queue, seat)
+                .await?
+                .map(|output| output.value)),
             None => Ok(Err("it is no attester of this task".into())),
         }
     }
@@ -156,7 +159,7 @@ impl Tally {
     /// Reads the runs that their attesters have not removed.
     pub(crate) async fn all_runs(&self, queue: &Queue) -> Result<Vec<Stored>, Error> {
         let entries = self.entry.task.roster.round.runs.iter();
-        let runs = try_join_all(entries.map(|it| queue.current(it))).await?;
+        let runs = try_join_all(entries.map(|entry| queue.current(entry))).await?;
         Ok(runs.into_iter().flatten().collect())
     }
 
@@ -168,7 +171,7 @@ impl Tally {
             is_own.then(|| Secret::Answers.decrypt(queue, &entry.version, &round.answers));
         let recorded = decrypted
             .flatten()
-            .and_then(|it| codec::decode_payload(&it).ok());
+            .and_then(|bytes| codec::decode_payload(&bytes).ok());
         let mut answers: Vec<Option<Answer>> = recorded.unwrap_or_default();
         answers.resize(task.roster.attesters.len(), None);
         let read = async |(seat, answer): (usize, &Option<Answer>)| match round.runs.get(seat) {
@@ -206,8 +209,17 @@ impl Tally {
 
     fn decision(&self, now: u64) -> Decision {
         let task = &self.entry.task;
-        let (_, most) = leader(self.answers.iter().flatten().filter(|it| !it.is_late));
-        let silent = self.answers.iter().filter(|it| it.is_none()).count();
+        let (_, most) = leader(
+            self.answers
+                .iter()
+                .flatten()
+                .filter(|answer| !answer.is_late),
+        );
+        let silent = self
+            .answers
+            .iter()
+            .filter(|answer| answer.is_none())
+            .count();
         let has_begun = silent < self.answers.len() || self.has_running_run();
         match task.roster.round.decision {
             last if task.state().is_finished() => last,
@@ -230,7 +242,7 @@ impl Tally {
 
     fn has_running_run(&self) -> bool {
         let mut runs = self.runs.iter().flatten();
-        runs.any(|it| it.task.state() == TaskState::Running)
+        runs.any(|run| run.task.state() == TaskState::Running)
     }
 
     async fn output_at(&self, queue: &Queue, seat: usize) -> Result<Result<Parcel, String>, Error> {
@@ -252,11 +264,14 @@ pub(super) fn leader<'a>(
     answers: impl Iterator<Item = &'a Answer>,
 ) -> (Option<Fingerprint>, usize) {
     let outputs = Vec::from_iter(answers.filter_map(Answer::output));
-    let count = |output: &Fingerprint| outputs.iter().filter(|it| *it == output).count();
+    let count = |output: &Fingerprint| outputs.iter().filter(|other| *other == output).count();
     let most = outputs.iter().map(count).max().unwrap_or(0);
-    let leading = Vec::from_iter(outputs.iter().filter(|it| count(it) == most));
+    let leading = Vec::from_iter(outputs.iter().filter(|output| count(output) == most));
     let is_unique = leading.len() == most;
-    (leading.first().filter(|_| is_unique).map(|it| **it), most)
+    (
+        leading.first().filter(|_| is_unique).map(|output| **output),
+        most,
+    )
 }
 
 /// Settles the undecided tasks of this client key in a queue. One count shows which of them have news. Returns whether any had.
@@ -277,20 +292,24 @@ pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
     let mut finished = HashMap::<_, u64>::new();
     for (fields, number) in junk::count(queue.entries(), (runs, &by), verify).await? {
         if let [Field::Text(id), Field::Text(state)] = &fields[..]
-            && let Some(state) = TaskState::named(state).filter(|it| *it >= TaskState::Running)
+            && let Some(state) =
+                TaskState::named(state).filter(|state| *state >= TaskState::Running)
         {
             *finished.entry(id.clone()).or_default() += number * u64::from(state.is_finished());
         }
     }
-    let has_news = |it: &Entry| {
-        let round = &it.task.roster.round;
+    let has_news = |entry: &Entry| {
+        let round = &entry.task.roster.round;
         // An attester can remove a run whose answer is recorded, so any difference counts.
-        let differs = |it: &u64| *it != round.answered || round.decision == Decision::Waiting;
-        ready(finished.get(&round.run_id).is_some_and(differs) || now_ms() > it.task.deadline_ms())
+        let differs =
+            |answered: &u64| *answered != round.answered || round.decision == Decision::Waiting;
+        ready(
+            finished.get(&round.run_id).is_some_and(differs) || now_ms() > entry.task.deadline_ms(),
+        )
     };
     let settling = entry::list(queue, undecided)
         .try_filter(has_news)
-        .map_ok(|it| Tally::settle(queue, it))
+        .map_ok(|entry| Tally::settle(queue, entry))
         .try_buffer_unordered(CONCURRENT)
         .inspect_ok(calls::progress_every(CONCURRENT));
     Box::pin(settling.try_fold(false, |_, _| ready(Ok(true)))).await

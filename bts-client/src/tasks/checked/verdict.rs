@@ -83,8 +83,8 @@ impl Stance {
 impl Verdict {
     /// Returns the names of the attesters with this stance.
     pub fn names(&self, stance: Stance) -> Vec<&str> {
-        let votes = self.votes.iter().filter(|it| it.stance == stance);
-        votes.map(|it| it.name.as_str()).collect()
+        let votes = self.votes.iter().filter(|vote| vote.stance == stance);
+        votes.map(|vote| vote.name.as_str()).collect()
     }
 }
 
@@ -109,8 +109,8 @@ impl Tally {
         let mut signatures = Vec::new();
         for (seat, key) in task.roster.attesters.iter().enumerate() {
             let answer = self.answers[seat].as_ref();
-            let run = self.runs[seat].as_ref().map(|it| &it.task);
-            let (stance, error) = match (answer.map(|it| &it.reply), run) {
+            let run = self.runs[seat].as_ref().map(|run| &run.task);
+            let (stance, error) = match (answer.map(|answer| &answer.reply), run) {
                 (Some(Reply::Signed(..)), _) if !is_compared => (Stance::Answered, None),
                 (Some(Reply::Signed(output, signature)), _) if Some(*output) == agreed => {
                     signatures.push((*key, signature.as_slice()));
@@ -131,12 +131,15 @@ impl Tally {
                 stance,
                 state: run
                     .filter(|_| stance == Stance::Silent)
-                    .map(|it| it.state()),
-                sha256: answer.and_then(Answer::output).map(|it| hex(&it.hash())),
-                error: error.filter(|it| !it.is_empty()).cloned(),
+                    .map(|run| run.state()),
+                sha256: answer
+                    .and_then(Answer::output)
+                    .map(|output| hex(&output.hash())),
+                error: error.filter(|error| !error.is_empty()).cloned(),
             });
         }
-        let statement = |it| Statement::new(queue, &task.id, queue.me(), task.roster.input, it);
+        let statement =
+            |result| Statement::new(queue, &task.id, queue.me(), task.roster.input, result);
         let result = agreed.filter(|_| decision == Decision::Agreed);
         Verdict {
             agree: task.roster.agree,

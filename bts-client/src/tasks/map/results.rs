@@ -210,7 +210,7 @@ impl<R: DeserializeOwned> Map<R> {
         if let Some(running) = &mut self.running {
             let ended = ready!(running.poll_unpin(context));
             self.running = None;
-            ended.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()))?;
+            ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
         }
         Poll::Ready(Ok(None))
     }
@@ -229,7 +229,9 @@ impl<R: DeserializeOwned> Stream for Map<R> {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let outcome = ready!(self.poll_outcome(context))?;
         let index = self.index;
-        Poll::Ready(outcome.map(|it| it.map_err(|failed| Error::InputFailed { index, failed })))
+        Poll::Ready(
+            outcome.map(|outcome| outcome.map_err(|failed| Error::InputFailed { index, failed })),
+        )
     }
 }
 
@@ -242,7 +244,7 @@ impl Stop {
         tokio::select! {
             biased;
             _ = &mut self.stopped => Ok(None),
-            _ = self.closing.wait_for(|it| *it) => Err(Error::Closed),
+            _ = self.closing.wait_for(|is_closing| *is_closing) => Err(Error::Closed),
             ended = work => ended.map(Some),
         }
     }
@@ -283,8 +285,8 @@ impl News {
         let workers = presence::list(&queue.space, Some(&queue.name)).await?;
         let serving = workers
             .iter()
-            .filter(|it| it.serves(scope.group().as_ref()));
-        let slots = serving.map(|it| it.slots.min(SLOTS_MAX)).sum();
+            .filter(|worker| worker.serves(scope.group().as_ref()));
+        let slots = serving.map(|worker| worker.slots.min(SLOTS_MAX)).sum();
         if lock(&self.progress).slots.replace(slots) != Some(slots) {
             *same_since = Instant::now();
         }

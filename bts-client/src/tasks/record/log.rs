@@ -47,7 +47,7 @@ pub(crate) fn template(name: &str) -> Template {
 
 /// Returns which of [`PAGES_MAX`] entries stores a page. A page of the tail replaces the one that is cut for it.
 pub(crate) fn entry_of(number: u64) -> usize {
-    let in_tail = |it| HEAD_PAGES + it % TAIL_PAGES;
+    let in_tail = |page| HEAD_PAGES + page % TAIL_PAGES;
     number.checked_sub(HEAD_PAGES).map_or(number, in_tail) as usize
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn read_on(
             break;
         }
         let known = usize::try_from(read.saturating_sub(start)).unwrap_or(usize::MAX);
-        if let Some(new) = bytes.get(known..).filter(|it| !it.is_empty()) {
+        if let Some(new) = bytes.get(known..).filter(|fresh| !fresh.is_empty()) {
             parts.push((start.saturating_sub(*read), new.to_vec()));
             *read = start + bytes.len() as u64;
         }
@@ -141,7 +141,7 @@ mod tests {
             let mut offset = 0;
             for length in lengths {
                 log.append(&Vec::from_iter((log.length..).take(length).map(byte)));
-                let entries = std::collections::BTreeSet::from_iter(log.pages.keys().map(|it| entry_of(*it)));
+                let entries = std::collections::BTreeSet::from_iter(log.pages.keys().map(|number| entry_of(*number)));
                 prop_assert!(entries.len() == log.pages.len() && entries.len() <= PAGES_MAX);
                 for (omitted, bytes) in read_on(&log.pages, &mut read, false) {
                     prop_assert!(omitted == 0 || offset >= 32 << 10);

@@ -73,9 +73,9 @@ impl Parcel {
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {
-        let files = self.manifest.iter().flat_map(|it| &it.files);
+        let files = self.manifest.iter().flat_map(|manifest| &manifest.files);
         Fingerprint {
-            files: hash_of_list(files.map(|(name, it)| (name, it.sha256))),
+            files: hash_of_list(files.map(|(name, file)| (name, file.sha256))),
             ..Fingerprint::of(&self.value)
         }
     }
@@ -100,7 +100,7 @@ impl Manifest {
 
     /// Returns why a reader with this size limit must not write the files to its disk.
     pub(crate) fn check_size(&self, limit: u64) -> Result<(), String> {
-        let lengths = self.files.values().map(|it| it.root.length);
+        let lengths = self.files.values().map(|file| file.root.length);
         check_size(lengths.fold(0, u64::saturating_add), limit)
     }
 

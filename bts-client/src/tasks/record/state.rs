@@ -63,7 +63,7 @@ impl TaskState {
 
     /// Returns the state with this [name](Self::name).
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == name)
+        Self::ALL.into_iter().find(|state| state.name() == name)
     }
 
     /// Returns whether the state is `Done`, `Failed` or `Cancelled`.

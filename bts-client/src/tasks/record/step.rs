@@ -306,7 +306,7 @@ impl Task {
 
     fn schedule(&mut self, due: Option<u64>, now: u64) -> Status {
         self.history.due = due;
-        if due.is_some_and(|it| it > now) {
+        if due.is_some_and(|due| due > now) {
             Status::Scheduled
         } else {
             Status::Waiting

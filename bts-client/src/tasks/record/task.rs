@@ -380,7 +380,7 @@ impl Limits {
 
     /// Returns the time for which a user has asked to keep a finished task. No worker drops it earlier.
     pub(crate) fn promised_ms(self) -> Option<u64> {
-        self.keep_ms.filter(|it| *it > 0)
+        self.keep_ms.filter(|keep_ms| *keep_ms > 0)
     }
 
     /// Returns how long a finished task stays, if it is stored at all.
@@ -421,8 +421,9 @@ impl Failure {
 
 /// Refuses an id that programs could not safely use in file names and command lines. The error says why.
 pub(crate) fn check_id(id: &str) -> Result<(), String> {
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-:@+=,".contains(it);
-    let begins_well = id.starts_with(|it: char| it.is_ascii_alphanumeric());
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "._-:@+=,".contains(character);
+    let begins_well = id.starts_with(|first: char| first.is_ascii_alphanumeric());
     if begins_well && id.len() <= ID_BYTES_MAX && id.chars().all(is_allowed) {
         Ok(())
     } else {

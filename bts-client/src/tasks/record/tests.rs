@@ -185,7 +185,7 @@ fn steps_of_a_task_with_a_short_result_do_not_lengthen_it() {
             let running = claimed_by(&task, "w".repeat(length));
             let renewed = renewed(&running, "r".repeat(length));
             let done = after(&running, success(Some("x".repeat(length)), ""));
-            let lengths = [task, running, renewed, done].map(|it| charged_bytes(&content(&it)));
+            let lengths = [task, running, renewed, done].map(|task| charged_bytes(&content(&task)));
             assert_eq!(lengths, [lengths[0]; 4]);
         }
     }

@@ -429,21 +429,26 @@ impl Terms {
     }
 
     pub(crate) fn ending_with_parent(&self) -> Option<Expiry> {
-        self.parent.as_ref().map(|it| ending_with(it.entry()))
+        self.parent
+            .as_ref()
+            .map(|parent| ending_with(parent.entry()))
     }
 }
 
 /// Returns the bytes by which replicas compare two versions.
 pub(super) fn charged_bytes(content: &NewTuple) -> usize {
-    let patch = content.attributes.as_ref().and_then(|it| it.patch.as_ref());
-    let parts = patch.map_or(0, |it| 1 + it.fields.len());
+    let patch = content
+        .attributes
+        .as_ref()
+        .and_then(|attributes| attributes.patch.as_ref());
+    let parts = patch.map_or(0, |patch| 1 + patch.fields.len());
     encoded_len(content) + parts * PATCH_OVERHEAD_BYTES as usize
 }
 
 /// Makes the encoding of a tuple with an empty reserve longer by exactly this many bytes.
 fn lengthen(tuple: &mut Tuple, bytes: usize) {
     let growth = |length: usize| length + encoded_len(&length) - 1;
-    let length = (0..=bytes).rev().find(|it| growth(*it) <= bytes);
+    let length = (0..=bytes).rev().find(|length| growth(*length) <= bytes);
     let length = length.unwrap_or(0);
     tuple.0[Position::Reserve as usize] = Field::Bytes(vec![0; length]);
     // The encoding of the length jumps by two bytes at one point, so two sizes cannot be reached.

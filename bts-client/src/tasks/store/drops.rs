@@ -23,7 +23,7 @@ pub(crate) const DROPS: &str = "task drops";
 pub(crate) const FIELDS: usize = 3;
 
 pub(crate) fn template(queue: Option<&str>) -> Template {
-    let queue = queue.map_or(Pattern::Any, |it| Pattern::Exact(it.into()));
+    let queue = queue.map_or(Pattern::Any, |name| Pattern::Exact(name.into()));
     Template::new(vec![Pattern::Exact(DROPS.into()), queue, Pattern::Any])
 }
 

@@ -76,7 +76,7 @@ impl WorkerInfo {
 }
 
 pub(crate) fn template(queue: Option<&str>) -> Template {
-    let queue = queue.map_or(Pattern::Any, |it| Pattern::Exact(it.into()));
+    let queue = queue.map_or(Pattern::Any, |name| Pattern::Exact(name.into()));
     Template::new(vec![Pattern::Exact(WORKER.into()), queue, Pattern::Any])
 }
 
@@ -113,7 +113,9 @@ pub(crate) struct Contact {
 
 impl Contact {
     pub(crate) fn is_steady(&self, now: Instant) -> bool {
-        lock(&self.steady).iter().any(|it| it.contains(&now))
+        lock(&self.steady)
+            .iter()
+            .any(|period| period.contains(&now))
     }
 
     fn note_write(&self, now: Instant, ttl: Duration) {
@@ -215,9 +217,9 @@ async fn write(
     let content = options.apply(Tuple(fields.into()));
     let written = match earlier {
         None => entries.write(content).await.map(Some),
-        Some(it) => {
-            let swapped = entries.compare_and_swap(&it.version, it.hash, Some(content));
-            swapped.await.map(|hash| Some((it.version.next(), hash?)))
+        Some(last) => {
+            let swapped = entries.compare_and_swap(&last.version, last.hash, Some(content));
+            swapped.await.map(|hash| Some((last.version.next(), hash?)))
         }
     };
     match written {

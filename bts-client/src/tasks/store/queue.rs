@@ -300,7 +300,7 @@ impl Queue {
             Step::Remove => None,
             Step::Impossible => return Ok(Applied::Impossible),
         };
-        let content = next.as_ref().map(|it| stored.next_content(it));
+        let content = next.as_ref().map(|task| stored.next_content(task));
         let swap = self
             .entries()
             .compare_and_swap(&stored.version, stored.hash, content);
@@ -327,7 +327,8 @@ impl Queue {
         let mut empty_rounds = 0;
         while empty_rounds < 2 {
             let listed = entries.list(template.clone());
-            let wanted = listed.try_filter(|it| ready(entries.may_take(it) && qualifies(it)));
+            let wanted =
+                listed.try_filter(|found| ready(entries.may_take(found) && qualifies(found)));
             let removals = wanted.map(|found| async move {
                 let found = found?;
                 entries.compare_and_swap(&found.id, found.hash, None).await
@@ -370,7 +371,9 @@ impl Queue {
             Ok(())
         };
         let [value] = fields;
-        Ok(downloaded.map(|()| value).map_err(|it| it.to_string()))
+        Ok(downloaded
+            .map(|()| value)
+            .map_err(|error| error.to_string()))
     }
 
     /// Works like [`download`](Self::download) for a field that the submitter of the task in this entry has chosen. Reads only this

@@ -123,7 +123,7 @@ impl Queue {
     /// Finds out how far a dependency is. A result counts only if this handle would accept it.
     pub(crate) async fn progress_of(&self, awaited: &Awaited) -> Result<Progress, Error> {
         let judge = |proof: Option<Proof>| {
-            if proof.is_some_and(|it| self.check_proof(awaited.digest, &it).is_ok()) {
+            if proof.is_some_and(|proof| self.check_proof(awaited.digest, &proof).is_ok()) {
                 Progress::Done
             } else {
                 Progress::Failed("lacks the signature of a client that the submitter trusts")
@@ -140,7 +140,7 @@ impl Queue {
             let Some(entry) = parent_of(&signal) else {
                 break;
             };
-            let current = self.current(entry).await?.map(|it| it.task);
+            let current = self.current(entry).await?.map(|stored| stored.task);
             let Some(task) = current.filter(|task| self.digest_of(entry, task) == awaited.digest)
             else {
                 continue;

@@ -176,7 +176,11 @@ impl Queue {
                 name()
             ));
         }
-        if self.trusted.as_ref().is_none_or(|it| it.contains(&signer)) {
+        if self
+            .trusted
+            .as_ref()
+            .is_none_or(|trusted| trusted.contains(&signer))
+        {
             return Ok(());
         }
         let own = self.entries().shared.name();

@@ -51,7 +51,7 @@ pub(crate) async fn await_all(
     for stored in &tasks {
         check(queue, stored)?;
     }
-    let marking = stream::iter(tasks).map(|it| mark(queue, it));
+    let marking = stream::iter(tasks).map(|stored| mark(queue, stored));
     let marked: Vec<_> = marking
         .buffered(CONCURRENT)
         .inspect_ok(calls::progress_every(CONCURRENT))
@@ -59,8 +59,8 @@ pub(crate) async fn await_all(
         .await?;
     let mut list = Vec::new();
     let mut failed = Vec::new();
-    for it in marked {
-        match it {
+    for dependency in marked {
+        match dependency {
             Marked::Done => {}
             Marked::Unfinished(awaited) => list.push(awaited),
             Marked::Failed(awaited) => failed.push(awaited),

@@ -52,7 +52,7 @@ pub(crate) async fn follow(
         seen: HashSet::new(),
         seen_order: VecDeque::new(),
     };
-    let next = |mut it: Follower| async { Some((it.next().await, it)) };
+    let next = |mut follower: Follower| async { Some((follower.next().await, follower)) };
     Ok(stream::unfold(follower, next).boxed())
 }
 

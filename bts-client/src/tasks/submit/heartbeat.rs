@@ -89,7 +89,7 @@ impl Heartbeat {
 
     /// Waits until [`is_lost`](Self::is_lost).
     pub(crate) async fn lost(&self) {
-        let _ = self.is_lost.subscribe().wait_for(|it| *it).await;
+        let _ = self.is_lost.subscribe().wait_for(|is_lost| *is_lost).await;
     }
 
     /// Reads the entry, and updates [`is_lost`](Self::is_lost).
@@ -118,7 +118,7 @@ impl Maintainer {
         tokio::select! {
             () = self.renew() => {}
             _ = is_released => {}
-            _ = closing.wait_for(|it| *it) => {}
+            _ = closing.wait_for(|is_closing| *is_closing) => {}
         }
         is_lost.send_replace(true);
         // If this fails, the entry expires.
@@ -130,7 +130,7 @@ impl Maintainer {
         let every = ttl_of(&self.entries) / RENEWALS;
         loop {
             let due = uptime() + every;
-            while let Some(left) = due.checked_sub(uptime()).filter(|it| !it.is_zero()) {
+            while let Some(left) = due.checked_sub(uptime()).filter(|left| !left.is_zero()) {
                 tokio::time::sleep(left.min(CLOCK_CHECK)).await;
             }
             let next = |maintainer: &Self| Some(content(&maintainer.entries, maintainer.token));

@@ -75,7 +75,10 @@ async fn output_of(
     let form = task.terms.form;
     let output = queue.download(&task.output).await?;
     let wanted = queue.wanted_files(entry, (form, &task.input));
-    match (output.and_then(|it| Parcel::open(form, it)), wanted.await?) {
+    match (
+        output.and_then(|output| Parcel::open(form, output)),
+        wanted.await?,
+    ) {
         (Ok(output), Ok(wanted)) => queue.unpack(output, &wanted).await,
         (Err(why), _) | (_, Err(why)) => Ok(Err(why)),
     }

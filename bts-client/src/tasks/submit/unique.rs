@@ -82,9 +82,9 @@ async fn settle(entries: &Entries, new: &impl Candidate, own: &VersionId) -> Res
             .iter()
             .map(|(found, _)| found)
             .filter(|found| found.id != best.id);
-        let remove = |it: &FoundVersion| {
-            let id = it.id.clone();
-            let hash = it.hash;
+        let remove = |found: &FoundVersion| {
+            let id = found.id.clone();
+            let hash = found.hash;
             async move { entries.compare_and_swap(&id, hash, None).await }
         };
         let removals = stream::iter(Vec::from_iter(others.map(remove)));

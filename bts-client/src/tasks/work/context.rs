@@ -187,7 +187,9 @@ impl Context {
             finished: worked.finished,
             failed: worked.failed,
             is_failing,
-            full_for: full_for.map(|it| self.queue().name_of(it)).collect(),
+            full_for: full_for
+                .map(|submitter| self.queue().name_of(submitter))
+                .collect(),
             group: self.setup.scope.group(),
         }
     }

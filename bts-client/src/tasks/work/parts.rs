@@ -107,8 +107,8 @@ impl PartCache {
         let mut cached = lock(&self.0);
         let cell = |item: &Field| {
             let position = cached.iter().position(|(reference, _)| reference == item);
-            let known = position.and_then(|it| cached.remove(it));
-            let cell = known.map(|it| it.1).unwrap_or_default();
+            let known = position.and_then(|position| cached.remove(position));
+            let cell = known.map(|entry| entry.1).unwrap_or_default();
             cached.extend(is_reference(item).then(|| (item.clone(), Arc::clone(&cell))));
             cell
         };

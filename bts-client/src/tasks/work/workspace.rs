@@ -163,13 +163,13 @@ impl Workspaces {
         let mut cached = lock(&self.cached);
         let known = cached
             .iter()
-            .position(|it| it.0 == key)
-            .and_then(|it| cached.remove(it));
-        let cell = known.map(|it| it.1).unwrap_or_default();
+            .position(|entry| entry.0 == key)
+            .and_then(|position| cached.remove(position));
+        let cell = known.map(|entry| entry.1).unwrap_or_default();
         cached.push_back((key, Arc::clone(&cell)));
         let bytes = |all: &VecDeque<Cached>| {
             all.iter()
-                .map(|it| it.0.0.root.length)
+                .map(|entry| entry.0.0.root.length)
                 .fold(0, u64::saturating_add)
         };
         while cached.len() > CACHED_FILES_MAX
@@ -225,7 +225,7 @@ impl Workspace {
     fn create(root: &Mutex<Option<Arc<Root>>>, manifest: Manifest) -> io::Result<Self> {
         let mut known = lock(root);
         // Some systems delete old temporary directories.
-        known.take_if(|it| !it.directory.path().is_dir());
+        known.take_if(|known| !known.directory.path().is_dir());
         let root = match &*known {
             Some(root) => Arc::clone(root),
             None => Arc::clone(known.insert(Arc::new(Root::create()?))),
@@ -396,7 +396,11 @@ impl Drop for Workspace {
 
 /// Tasks may leave directories that even their owner cannot change.
 fn remove(path: &Path) {
-    if fs::remove_dir_all(path).is_ok() || !path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+    if fs::remove_dir_all(path).is_ok()
+        || !path
+            .symlink_metadata()
+            .is_ok_and(|metadata| metadata.is_dir())
+    {
         return;
     }
     let _ = Command::new("chmod")

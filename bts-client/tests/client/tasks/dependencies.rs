@@ -36,7 +36,7 @@ async fn task_waits_for_more_dependencies_than_its_tuple_can_name() {
                     .results()
                     .try_collect::<Vec<_>>()
                     .await
-                    .map(|it| it.len() as u64),
+                    .map(|results| results.len() as u64),
                 _ => Ok(number),
             }
         }
@@ -65,7 +65,7 @@ async fn chain_of_dependencies_costs_a_few_steps_for_each_task() {
     }
     let claims = space.watch(having(STATE, "running")).await;
     let mut claims = claims.expect("a watch");
-    tokio::spawn(tasks.worker().slots(2).run(async |it, _| it));
+    tokio::spawn(tasks.worker().slots(2).run(async |input, _| input));
     let mut counted = 0;
     let counting = async {
         while claims.next().await.is_some() {
@@ -97,7 +97,7 @@ async fn dependency_must_exist_until_it_is_seen_to_be_done() {
     ));
     let second = build.push_with(2, after()).await.expect("a task");
     assert!(first.cancel().await.expect("an answer") && first.remove().await.expect("an answer"));
-    tokio::spawn(build.worker().run(async |it, _| it));
+    tokio::spawn(build.worker().run(async |input, _| input));
     let error = second.wait().await.expect_err("it fails").to_string();
     assert!(error.contains("is gone"), "{error}");
 }
@@ -127,7 +127,7 @@ async fn dependants_stay_untouched_while_their_dependency_runs() -> Tested {
         _ = worker.claim() => panic!("a dependant runs"),
     }
     claim.finish(Outcome::Done(0)).await?;
-    tokio::spawn(worker.run(async |it, _| it));
+    tokio::spawn(worker.run(async |input, _| input));
     for task in dependants {
         task.wait().await?;
     }
@@ -149,7 +149,11 @@ async fn dependency_that_has_succeeded_stays_so_without_its_result() -> Tested {
     }
     assert!(removed.remove().await?);
     until(async || total(&tasks).await == 1).await;
-    tasks.worker().until_empty().run(async |it, _| it).await?;
+    tasks
+        .worker()
+        .until_empty()
+        .run(async |input, _| input)
+        .await?;
     assert_eq!(last.wait().await?, 2);
     assert!(
         space
@@ -175,7 +179,7 @@ async fn retry_of_all_lets_a_chain_run_in_its_order() -> Tested {
         .run(async |_, _| Err::<u8, _>("no"))
         .await?;
     assert_eq!(last.info().await?.reason, Some(FailureReason::Dependency));
-    tokio::spawn(tasks.worker().run(async |it, _| it));
+    tokio::spawn(tasks.worker().run(async |input, _| input));
     assert_eq!(tasks.retry_failed().await?, 6);
     assert_eq!(last.wait().await?, 5);
     Ok(())

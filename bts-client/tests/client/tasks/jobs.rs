@@ -175,13 +175,15 @@ async fn local_worker_of_a_job_runs_no_other_input() -> Tested {
     let tasks = queue::<u32, u32>("job-local").await;
     let (_, bob) = connect_as("bob", "job-local").await;
     let job = tasks.map_job("night", [1, 2]).await?;
-    bob.swap(having(INPUT, 2), |it| with(it, vec![(INPUT, 66.into())]))
-        .await?;
+    bob.swap(having(INPUT, 2), |task| {
+        with(task, vec![(INPUT, 66.into())])
+    })
+    .await?;
     tasks.push(3).await?;
     let worked = tasks
         .worker_for(&job)
         .until_empty()
-        .run(async |it, _| it)
+        .run(async |input, _| input)
         .await?;
     assert_eq!(worked.finished, 1);
     Ok(())

@@ -105,7 +105,7 @@ async fn map_blames_a_panic_on_the_right_input() {
             .await
             .expect("no error")
             .expect("a result");
-        assert_eq!(result.ok(), Some(number).filter(|it| *it != 300));
+        assert_eq!(result.ok(), Some(number).filter(|number| *number != 300));
     }
 }
 
@@ -117,7 +117,7 @@ async fn local_worker_runs_no_imitation() {
     let mut map = tasks.map([1, 2]).await.expect("a map");
     let genuine = bob.rd(with_input(1)).await.expect("a task");
     // Bob changes an input, and redirects a task of Alice's other map, and one of his own.
-    let changed = bob.swap(with_input(2), |it| with(it, vec![(INPUT, 20.into())]));
+    let changed = bob.swap(with_input(2), |task| with(task, vec![(INPUT, 20.into())]));
     changed.await.expect("a swap");
     let _other = tasks.map([30]).await.expect("a map");
     let of_bob = bob
@@ -136,7 +136,7 @@ async fn local_worker_runs_no_imitation() {
     let worked = tasks
         .worker_for(&map)
         .until_empty()
-        .run(async |it, _| it)
+        .run(async |input, _| input)
         .await;
     assert_eq!(worked.expect("no error").finished, 1);
     assert_eq!(map.next_outcome().await.expect("no error"), Some(Ok(1)));
@@ -145,7 +145,7 @@ async fn local_worker_runs_no_imitation() {
         .await
         .expect("no error")
         .expect("a result");
-    assert!(second.is_err_and(|it| it.reason == FailureReason::Removed));
+    assert!(second.is_err_and(|failed| failed.reason == FailureReason::Removed));
     assert_eq!(state(&unrelated).await, TaskState::Waiting);
 }
 
@@ -185,7 +185,7 @@ async fn closed_map_leaves_nothing_behind() {
     let tasks = queue::<u64, u64>("map-closed").await;
     tokio::spawn(tasks.worker().run(|_, _| pending::<u64>()));
     let map = tasks.map(0..).await.expect("a map");
-    until_count(&tasks, TaskState::Running, |it| it > 0).await;
+    until_count(&tasks, TaskState::Running, |count| count > 0).await;
     map.close().await;
     until(async || total(&tasks).await == 0).await;
 }
@@ -267,7 +267,7 @@ async fn map_whose_heartbeat_is_gone_pushes_its_inputs_again() -> Tested {
         .take(bts_client::template!["task heartbeat", _])
         .await?;
     space.rd(bts_client::template!["task heartbeat", _]).await?;
-    tokio::spawn(tasks.worker().run(async |it, _| it));
+    tokio::spawn(tasks.worker().run(async |input, _| input));
     assert_eq!(map.next_outcome().await?, Some(Ok(1)));
     assert_eq!(map.next_outcome().await?, Some(Ok(2)));
     Ok(())

@@ -169,7 +169,7 @@ fn with_outcome_of(task: Tuple, other: &Tuple) -> Tuple {
     with(
         task,
         [STATE, PHASE, STAGE, OUTPUT]
-            .map(|it| (it, other.0[it].clone()))
+            .map(|position| (position, other.0[position].clone()))
             .into(),
     )
 }

@@ -72,12 +72,12 @@ async fn results_end_by_time_or_number_and_the_oldest_go_first() {
             .expect("a task");
     }
     let worker = || tasks.worker().slots(1).results_max(5).until_empty();
-    worker().run(async |it, _| it).await.expect("it ends");
+    worker().run(async |input, _| input).await.expect("it ends");
     until(async || total(&tasks).await == 0).await;
     let mut pushed = Vec::new();
     for number in 0..12 {
         pushed.push(tasks.push(number).await.expect("a task"));
-        worker().run(async |it, _| it).await.expect("it ends");
+        worker().run(async |input, _| input).await.expect("it ends");
     }
     until(async || total(&tasks).await == 5).await;
     assert!(matches!(
@@ -94,13 +94,17 @@ async fn pushes_of_one_id_from_several_clients_add_one_task() {
         let once = || Push::default().id(format!("order-{round}"));
         let pushes = (0..)
             .zip(&queues)
-            .map(|(number, it)| it.push_with(number, once()));
+            .map(|(number, queue)| queue.push_with(number, once()));
         let handles: Result<Vec<_>, _> = join_all(pushes).await.into_iter().collect();
         let handles = handles.expect("handles");
-        assert_eq!(handles.iter().filter(|it| it.is_new()).count(), 1);
+        assert_eq!(handles.iter().filter(|handle| handle.is_new()).count(), 1);
     }
     let tasks = &queues[0];
-    let worked = tasks.worker().until_empty().run(async |it, _| it).await;
+    let worked = tasks
+        .worker()
+        .until_empty()
+        .run(async |input, _| input)
+        .await;
     assert_eq!(worked.expect("it ends").finished, 8);
     let again = async || {
         tasks
@@ -174,7 +178,11 @@ async fn delayed_and_failed_tasks_occupy_no_worker() {
         (info.state, info.attempts, &*info.report),
         (TaskState::Scheduled, 1, "a log")
     );
-    assert!(info.worker.is_some_and(|it| it.starts_with("alice@")) && info.duration.is_some());
+    assert!(
+        info.worker
+            .is_some_and(|worker| worker.starts_with("alice@"))
+            && info.duration.is_some()
+    );
     assert_eq!(state(&late).await, TaskState::Scheduled);
     assert_eq!(tasks.retry_failed().await.expect("a number"), 1);
 }
@@ -188,12 +196,12 @@ async fn queues_are_listed_and_a_mistyped_name_gets_a_hint() {
         .await
         .expect("tasks");
     let worker = space.tasks::<u8, u8>("idle").worker();
-    tokio::spawn(worker.run(async |it, _| it));
+    tokio::spawn(worker.run(async |input, _| input));
     until(async || space.workers().await.expect("workers").len() == 1).await;
     let queues = space.queues().await.expect("queues");
     let rows = queues
         .iter()
-        .map(|it| (&*it.name, it.count(TaskState::Waiting), it.workers));
+        .map(|queue| (&*queue.name, queue.count(TaskState::Waiting), queue.workers));
     assert_eq!(Vec::from_iter(rows), [("hashes", 3, 0), ("idle", 0, 1)]);
     let error = space.tasks::<u8, u8>("hahses").task("a").wait().await;
     assert!(
@@ -219,7 +227,7 @@ async fn task_of_an_unknown_version_stays_untouched() -> Tested {
         tasks
             .worker()
             .until_empty()
-            .run(async |it, _| it)
+            .run(async |input, _| input)
             .await?
             .finished,
         0
@@ -237,7 +245,7 @@ async fn only_a_retry_by_id_revives_a_cancelled_task() -> Tested {
     assert!(task.cancel().await?);
     assert_eq!(tasks.retry_failed().await?, 0);
     assert_eq!(tasks.info().await?.count(TaskState::Cancelled), 1);
-    let reason = task.ended().await?.result.err().map(|it| it.reason);
+    let reason = task.ended().await?.result.err().map(|failed| failed.reason);
     assert_eq!(reason, Some(FailureReason::Cancelled));
     assert!(task.retry().await?);
     assert_eq!(state(&task).await, TaskState::Waiting);

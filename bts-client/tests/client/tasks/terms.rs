@@ -79,7 +79,7 @@ async fn delay_survives_a_swap_and_a_retry() -> Outcome {
     let task = queue.push_with(1, id("a").delay(LONG)).await?;
     let due = task.info().await?.due;
     change(&bob, "a", as_waiting).await?;
-    runs_nothing(&queue, until_info(&task, |it| it.due == due)).await;
+    runs_nothing(&queue, until_info(&task, |info| info.due == due)).await;
     let foreign = bob.tasks::<u32, u32>("q").task("a");
     assert!(foreign.cancel().await? && foreign.retry().await?);
     assert_eq!(task.info().await?.due, due);
@@ -105,7 +105,7 @@ async fn forged_or_old_result_ends_no_dependency() -> Outcome {
         let test = queue.push_with(1, id("test").delay(LONG)).await?;
         let earlier = queue.push_with(2, id("deploy").after([&test])).await?;
         let old = old.clone();
-        change(&bob, "test", move |it| forge(it, &old)).await?;
+        change(&bob, "test", move |task| forge(task, &old)).await?;
         assert!(
             queue
                 .push_with(2, Push::default().after([&test]))
@@ -143,7 +143,7 @@ async fn signal_of_another_task_ends_no_dependency() -> Outcome {
     let test = queue.push_with(1, id("test").delay(LONG)).await?;
     let deploy = queue.push_with(2, id("deploy").after([&test])).await?;
     let pending = bts_client::template!["task signal", _, _, false].template();
-    bob.swap(pending, move |it| with(it, vec![(3, proof.clone())]))
+    bob.swap(pending, move |task| with(task, vec![(3, proof.clone())]))
         .await?;
     let error = runs_nothing(&queue, deploy.wait())
         .await
@@ -158,7 +158,7 @@ async fn result_belongs_to_one_push() -> Outcome {
     let old = old_result(&queue, &bob, "a").await?;
     let task = queue.push_with(1, id("a")).await?;
     let copy = old.clone();
-    change(&bob, "a", move |it| with_outcome_of(it, &copy)).await?;
+    change(&bob, "a", move |task| with_outcome_of(task, &copy)).await?;
     assert!(matches!(task.wait().await, Err(Error::TaskFailed { .. })));
     change(&bob, "a", move |_| old.clone()).await?;
     assert!(matches!(task.wait().await, Err(Error::TaskGone { .. })));

@@ -64,7 +64,7 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested 
     }
     let genuine = tasks.push_with(Field::from("work"), id("a")).await?;
     assert_eq!(genuine.wait().await?, "work".into());
-    assert_eq!(runs.map(|it| it.load(Ordering::Relaxed)), [1, 0]);
+    assert_eq!(runs.map(|count| count.load(Ordering::Relaxed)), [1, 0]);
     Ok(())
 }
 
@@ -125,7 +125,7 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
             .starts_with("the task is signed by")
     );
     let results: Vec<_> = wary.results().try_collect().await.expect("results");
-    assert!(results.len() == 3 && results.iter().all(|it| it.result.is_err()));
+    assert!(results.len() == 3 && results.iter().all(|ended| ended.result.is_err()));
 }
 
 #[tokio::test]

@@ -143,7 +143,9 @@ async fn running_tasks_have_different_slots_and_their_own_spans() -> Tested {
         async move {
             all.wait().await;
             assert_eq!(
-                tracing::Span::current().metadata().map(|it| it.name()),
+                tracing::Span::current()
+                    .metadata()
+                    .map(|metadata| metadata.name()),
                 Some("task")
             );
             attempt.slot()
@@ -253,7 +255,7 @@ async fn task_that_kills_workers_fails_without_its_neighbour() {
         if is_shared {
             client.close().await;
             crash_with("poison", 2).await;
-            until_count(&tasks, TaskState::Waiting, |it| it == 2).await;
+            until_count(&tasks, TaskState::Waiting, |count| count == 2).await;
             continue;
         }
         let claiming = async {
@@ -275,7 +277,7 @@ async fn task_that_kills_workers_fails_without_its_neighbour() {
         drop(claim);
     }
     assert_eq!(poison.info().await.expect("the task exists").lost_claims, 6);
-    tokio::spawn(tasks.worker().run(async |it, _| it));
+    tokio::spawn(tasks.worker().run(async |input, _| input));
     assert_eq!(neighbour.wait().await.expect("a result"), 1);
 }
 
@@ -288,7 +290,9 @@ async fn claim_survives_an_outage_unless_another_worker_gets_the_task() {
     // Does what the replicas do when the claim expires.
     let expire = async || {
         let woken = vec![(STATE, "waiting".into()), (STAGE, "claimable".into())];
-        let swapped = space.swap(having(STATE, "running"), move |it| with(it, woken.clone()));
+        let swapped = space.swap(having(STATE, "running"), move |task| {
+            with(task, woken.clone())
+        });
         swapped.await.map(drop).expect("a running task");
     };
     let first = worker.claim().await.expect("a claim");
@@ -324,7 +328,7 @@ async fn outdated_worker_passes_the_tasks_that_it_cannot_read() {
         .await
         .expect("tasks");
     let usable = old.push(7).await.expect("a task");
-    tokio::spawn(old.worker().run(async |it, _| it));
+    tokio::spawn(old.worker().run(async |input, _| input));
     assert_eq!(usable.wait().await.expect("a result"), 7);
     tokio::spawn(new.worker().run(async |_, _| 1));
     for task in unusable {
@@ -373,7 +377,11 @@ async fn tasks_behind_a_long_one_go_to_other_workers() -> Tested {
     }));
     let stuck = stuck.recv().await.ok_or("no task")?;
     tokio::spawn(tasks.worker().run(async |number, _| number));
-    for (task, number) in pushed.iter().zip(0..).filter(|it| it.1 != stuck) {
+    for (task, number) in pushed
+        .iter()
+        .zip(0..)
+        .filter(|numbered| numbered.1 != stuck)
+    {
         assert_eq!(task.clone().with_timeout(PATIENCE).wait().await?, number);
         assert_eq!(task.info().await?.lost_claims, 0);
     }

@@ -71,8 +71,8 @@ impl Candidates {
         let preceded: Vec<_> = preceded.map(|view| view.id.clone()).collect();
         let views = std::mem::take(&mut self.views).into_values();
         let mut ready: Vec<_> = views.filter_map(|view| view.into_ready(step)).collect();
-        ready.retain(|it| !preceded.contains(&it.id));
-        ready.sort_by_key(|it| self.order.key(it.head.min(UNRANKED)));
+        ready.retain(|candidate| !preceded.contains(&candidate.id));
+        ready.sort_by_key(|candidate| self.order.key(candidate.head.min(UNRANKED)));
         ready
     }
 
@@ -135,7 +135,7 @@ impl Candidates {
     pub(super) fn is_crowded_out(&self, step: &Step<'_>, count: usize) -> bool {
         let is_ranked = |view: &VersionView| {
             let mut contents = view.contents.values();
-            contents.any(|it| Attributes::rank_of(it.attributes.as_ref()).is_some())
+            contents.any(|content| Attributes::rank_of(content.attributes.as_ref()).is_some())
         };
         let is_used = |id| step.shared.taken_versions.is_used(id);
         self.views.len() >= count
@@ -202,7 +202,7 @@ impl Candidates {
     /// Returns whether a candidate still lacks reports, or its content.
     pub(super) fn has_unusable(&self, step: &Step<'_>) -> bool {
         let mut views = self.views.values();
-        views.any(|it| it.usable_content(step.size()).is_none())
+        views.any(|view| view.usable_content(step.size()).is_none())
     }
 
     /// Returns the versions that the client may take now, the best one first, each with its position.

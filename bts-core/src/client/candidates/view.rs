@@ -85,7 +85,10 @@ impl VersionView {
     /// Returns whether `f+1` replicas have listed this version before the other one.
     pub(super) fn is_listed_before(&self, other: &Self, size: ClusterSize) -> bool {
         let is_before = |(replica, own): &(&ReplicaId, &usize)| {
-            other.listed_after.get(replica).is_some_and(|it| *own < it)
+            other
+                .listed_after
+                .get(replica)
+                .is_some_and(|position| *own < position)
         };
         self.listed_after.iter().filter(is_before).count() >= size.weak_quorum()
     }

@@ -176,11 +176,12 @@ impl Attempt {
                 self.won.insert(from);
                 let has_won = self.won.len() >= size.weak_quorum();
                 // Only a faulty replica says that the winner's version is removed.
-                let is_excused =
-                    |it| self.lost.contains(it) || step.shared.rtt.is_slow(it, step.now);
+                let is_excused = |replica| {
+                    self.lost.contains(replica) || step.shared.rtt.is_slow(replica, step.now)
+                };
                 let at_once = step
                     .everyone()
-                    .all(|it| self.voted.contains(it) || is_excused(it));
+                    .all(|replica| self.voted.contains(replica) || is_excused(replica));
                 has_won.then_some(AttemptOutcome::Won { at_once })
             }
             ReplyBody::Removed { id } if id == self.take.id => {

@@ -96,15 +96,15 @@ impl Count {
             all.sort_unstable();
             all[all.len() / 2]
         };
-        let named = self.finished.iter().flat_map(|it| it.groups.keys());
+        let named = self.finished.iter().flat_map(|counts| counts.groups.keys());
         let named: BTreeSet<_> = named.collect();
         let groups = named.into_iter().filter_map(|values| {
-            let count = median(&|it| it.groups.get(values).copied().unwrap_or(0));
+            let count = median(&|counts| counts.groups.get(values).copied().unwrap_or(0));
             (count > 0).then(|| (values.clone(), count))
         });
         Counts {
             groups: groups.collect(),
-            quota_bytes: median(&|it| it.quota_bytes),
+            quota_bytes: median(&|counts| counts.quota_bytes),
         }
     }
 }

@@ -144,8 +144,9 @@ impl List {
         let taken_versions = &step.shared.taken_versions;
         let own = candidates
             .iter()
-            .filter(|it| taken_versions.has_taken(&it.id));
-        self.listed.extend(own.map(|it| it.id.clone()));
+            .filter(|candidate| taken_versions.has_taken(&candidate.id));
+        self.listed
+            .extend(own.map(|candidate| candidate.id.clone()));
         let reports = &mut self.candidates;
         if reports
             .add_reports(step, from, candidates, Time::ZERO)
@@ -219,12 +220,12 @@ impl Operation for List {
         let mut found = self.candidates.all_present(step, wake);
         // The client may have confirmed two versions of an entry, one after the other.
         let mut confirmed = BTreeSet::new();
-        found.retain(|it| confirmed.insert(it.id.at(0)));
+        found.retain(|version| confirmed.insert(version.id.at(0)));
         let removed = self
             .listed
             .iter()
-            .filter(|it| self.candidates.was_removed(it));
-        let changed: BTreeSet<_> = removed.map(|it| it.at(0)).collect();
+            .filter(|id| self.candidates.was_removed(id));
+        let changed: BTreeSet<_> = removed.map(|id| id.at(0)).collect();
         Some(Outcome::Listed(ListedPart {
             found,
             changed: changed.difference(&confirmed).cloned().collect(),

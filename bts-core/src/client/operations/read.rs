@@ -162,7 +162,7 @@ impl Reading {
     pub(super) fn has_differing_lists(&self, step: &Step<'_>) -> bool {
         let views = &self.candidates.views;
         let is_full = |replica: &&ReplicaId| {
-            let listed = views.values().filter(|it| it.is_listed_by(**replica));
+            let listed = views.values().filter(|view| view.is_listed_by(**replica));
             listed.count() >= self.count
         };
         views.len() > self.count
@@ -194,7 +194,7 @@ impl Reading {
             let (blocked, rtt) = (&mut step.shared.blocked_takes, &step.shared.rtt);
             let of_others = blocked
                 .full(&query)
-                .filter(|it| !rtt.is_slow(*it, step.now));
+                .filter(|replica| !rtt.is_slow(*replica, step.now));
             full = of_others.unwrap_or(full);
             blocked.add(query, self.request, (step.op_id, full));
         }
@@ -259,7 +259,7 @@ impl Reading {
                 self.has_reported.insert(from);
                 self.answers
                     .entry(from)
-                    .and_modify(|it| it.may_change = true);
+                    .and_modify(|answer| answer.may_change = true);
             }
             ReplyBody::Refused(refused) if is_round_1 => {
                 let reason = self.refusals.count(from, refused, step.size());

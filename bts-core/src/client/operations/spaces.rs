@@ -56,14 +56,17 @@ impl Spaces {
         let (mut spaces, pages) = self
             .listed
             .remove(&from)
-            .map_or((Vec::new(), 0), |it| (it.spaces, it.pages));
+            .map_or((Vec::new(), 0), |listed| (listed.spaces, listed.pages));
         let end = if page.is_last {
             End::AfterAll
         } else {
             End::At(page.spaces.last()?.name.clone())
         };
         spaces.extend(page.spaces);
-        let names = self.after.iter().chain(spaces.iter().map(|it| &it.name));
+        let names = self
+            .after
+            .iter()
+            .chain(spaces.iter().map(|space| &space.name));
         names.is_sorted_by(|one, next| one < next).then(|| {
             let pages = pages + 1;
             self.listed.insert(from, Listed { spaces, pages, end });
@@ -85,12 +88,16 @@ impl Spaces {
 
     /// Returns the part, if `q` replicas have listed all of it.
     fn outcome(&self, size: ClusterSize, end: End) -> Option<Outcome> {
-        let complete: Vec<_> = self.listed.values().filter(|it| it.end >= end).collect();
+        let complete: Vec<_> = self
+            .listed
+            .values()
+            .filter(|listed| listed.end >= end)
+            .collect();
         if complete.len() < size.quorum() {
             return None;
         }
         let mut reports = BTreeMap::<&SpaceName, Vec<&SpaceUsage>>::new();
-        for usage in complete.iter().flat_map(|it| &it.spaces) {
+        for usage in complete.iter().flat_map(|listed| &listed.spaces) {
             reports.entry(&usage.name).or_default().push(usage);
         }
         let last = match end {
@@ -120,8 +127,8 @@ fn agreed(size: ClusterSize, name: &SpaceName, usages: &[&SpaceUsage]) -> SpaceU
     let clients = clients.into_iter().map(|(key, bytes)| (key, agreed(bytes)));
     SpaceUsage {
         name: name.clone(),
-        entries: agreed(usages.iter().map(|it| it.entries).collect()),
-        bytes: agreed(usages.iter().map(|it| it.bytes).collect()),
+        entries: agreed(usages.iter().map(|usage| usage.entries).collect()),
+        bytes: agreed(usages.iter().map(|usage| usage.bytes).collect()),
         clients: clients.filter(|(_, bytes)| *bytes > 0).collect(),
     }
 }
@@ -138,7 +145,7 @@ impl Operation for Spaces {
         }
         let size = step.size();
         if self.end.is_none() && self.listed.len() >= size.quorum() {
-            let ends = self.listed.values().map(|it| it.end.clone());
+            let ends = self.listed.values().map(|listed| listed.end.clone());
             self.end = reached_by(self.listed.len() - size.faults(), ends);
         }
         let end = self.end.clone()?;

@@ -137,7 +137,7 @@ impl Watch {
         let behind = self
             .journals
             .iter()
-            .filter(|(replica, it)| it.is_behind && !self.tally.is_far_ahead(**replica));
+            .filter(|(replica, journal)| journal.is_behind && !self.tally.is_far_ahead(**replica));
         let is_catching_up = behind.count() >= step.size().weak_quorum();
         for (replica, progress) in &mut self.journals {
             let waits = is_catching_up && self.tally.is_far_ahead(*replica);
@@ -160,7 +160,7 @@ impl Watch {
 
     /// Returns the time up to which the client has read the journals of `q` replicas.
     fn read_by_quorum(&self, step: &Step<'_>) -> Time {
-        let times = self.journals.values().map(|it| it.read_until);
+        let times = self.journals.values().map(|journal| journal.read_until);
         reached_by(step.size().quorum(), times).unwrap_or_default()
     }
 }

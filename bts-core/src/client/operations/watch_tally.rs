@@ -100,7 +100,7 @@ impl WatchTally {
             return;
         }
         self.checked_until = read_until;
-        let reports = self.unconfirmed.values().flat_map(|it| &it.order);
+        let reports = self.unconfirmed.values().flat_map(|reports| &reports.order);
         let mut overdue = reports.filter(|(at, _)| *at >= self.warned_until && is_overdue(*at));
         if overdue
             .any(|(_, id)| self.reporters(id).union(self.gaps).len() >= self.size.weak_quorum())
@@ -114,7 +114,7 @@ impl WatchTally {
     pub(super) fn is_far_ahead(&self, replica: ReplicaId) -> bool {
         self.unconfirmed
             .get(&replica)
-            .is_some_and(|it| it.order.len() > WATCH_EVENTS_MAX / 2)
+            .is_some_and(|reports| reports.order.len() > WATCH_EVENTS_MAX / 2)
     }
 
     fn deliver(&mut self, (hash, is_taken): EventId, event: JournalEvent, now: Time) {
@@ -138,7 +138,7 @@ impl WatchTally {
 
     fn reporters(&self, id: &EventId) -> ReplicaSet {
         let all = self.unconfirmed.iter();
-        all.filter(|(_, it)| it.values.contains_key(id))
+        all.filter(|(_, reports)| reports.values.contains_key(id))
             .map(|(replica, _)| *replica)
             .collect()
     }

@@ -168,7 +168,9 @@ impl Prefetch {
 
     /// Returns the window for the next read of a take.
     pub(in crate::client) fn window(&self, query: &Query, now: Time) -> u16 {
-        self.by_query.get(query).map_or(1, |it| it.window.size(now))
+        self.by_query
+            .get(query)
+            .map_or(1, |prefetch| prefetch.window.size(now))
     }
 
     /// Notes that the client has competed for `count` ranked versions, and has lost.
@@ -191,7 +193,10 @@ impl Prefetch {
     /// Returns the state of a template. If that is one too many, drops the one whose last win is the oldest.
     fn entry(&mut self, query: &Query) -> &mut Prefetched {
         if self.by_query.len() >= TEMPLATES_MAX && !self.by_query.contains_key(query) {
-            let oldest = self.by_query.iter().min_by_key(|(_, it)| it.won_at);
+            let oldest = self
+                .by_query
+                .iter()
+                .min_by_key(|(_, prefetch)| prefetch.won_at);
             let oldest = oldest.map(|(query, _)| query.clone());
             oldest.and_then(|query| self.by_query.remove(&query));
         }
@@ -227,8 +232,9 @@ impl Prefetch {
             return;
         };
         // With ranks, concurrent takes find the same versions, so the client must look further ahead.
-        let is_used =
-            |it: &&ReadyVersion| tier_of(it.head).is_some() && taken_versions.is_used(&it.id);
+        let is_used = |version: &&ReadyVersion| {
+            tier_of(version.head).is_some() && taken_versions.is_used(&version.id)
+        };
         if entries.iter().filter(is_used).count() > 1 {
             prefetched.is_exhausted = false;
             prefetched.depth = (prefetched.depth * 2).min(CANDIDATES_MAX);

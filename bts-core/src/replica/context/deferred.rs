@@ -202,7 +202,9 @@ impl DeferredForVersion {
             .get(&SenderKey::Client(key))
             .into_iter()
             .flatten();
-        queued.map(|it| it.bytes + WAITER_OVERHEAD_BYTES).sum()
+        queued
+            .map(|queued| queued.bytes + WAITER_OVERHEAD_BYTES)
+            .sum()
     }
 
     /// Returns the next message that can be handled.

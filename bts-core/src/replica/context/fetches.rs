@@ -176,7 +176,11 @@ impl Context {
         let Some(first) = self.fetches.to_repeat.remove(&peer) else {
             return;
         };
-        let mut targets = self.fetches.open.range(first..).map(|it| it.0.clone());
+        let mut targets = self
+            .fetches
+            .open
+            .range(first..)
+            .map(|fetch| fetch.0.clone());
         for target in targets.by_ref().take(REPEATED_AT_ONCE) {
             self.kernel
                 .send(Outgoing::Peer(peer, PeerMessage::Fetch(target)));

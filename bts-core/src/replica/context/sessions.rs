@@ -43,7 +43,7 @@ impl Sessions {
     ) -> Vec<ClientId> {
         let over = self.closed.iter().filter(|(_, until)| **until <= now);
         let over = over.map(|(client, _)| *client);
-        let over: Vec<_> = over.filter(|it| !undecided.contains(it)).collect();
+        let over: Vec<_> = over.filter(|client| !undecided.contains(client)).collect();
         for client in &over {
             self.closed.remove(client);
         }

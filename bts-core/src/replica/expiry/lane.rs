@@ -99,8 +99,15 @@ impl Lane {
 
     /// Returns when a content is stale, or can be announced.
     pub(super) fn due(&self) -> Option<Time> {
-        let stale = self.announced.keys().next().map(|it| it.0 + REPEAT_AFTER);
+        let stale = self
+            .announced
+            .keys()
+            .next()
+            .map(|announced| announced.0 + REPEAT_AFTER);
         let expired = self.waiting.first().filter(|_| self.used < self.window);
-        stale.into_iter().chain(expired.map(|it| it.0)).min()
+        stale
+            .into_iter()
+            .chain(expired.map(|expired| expired.0))
+            .min()
     }
 }

@@ -64,7 +64,8 @@ impl Expiries {
     /// Returns the time that each running timer has left.
     pub(super) fn remaining(&self, now: Time) -> RemainingTtls {
         let running = self.of_version.iter().flat_map(|(id, contents)| {
-            let left = move |it: &ExpiryState| Some((id.clone(), it.hash, it.at?.since(now)));
+            let left =
+                move |state: &ExpiryState| Some((id.clone(), state.hash, state.at?.since(now)));
             contents.iter().filter_map(left)
         });
         RemainingTtls(running.collect())
@@ -73,7 +74,7 @@ impl Expiries {
     /// Continues the timers of the previous generation. The pause does not count, but the wall clock still bounds a long TTL.
     pub(super) fn resume(&mut self, ctx: &mut Context, ttls: RemainingTtls) {
         for (id, hash, left) in ttls.0 {
-            if let Some(state) = self.get_mut(&id, hash).filter(|it| it.at.is_some()) {
+            if let Some(state) = self.get_mut(&id, hash).filter(|state| state.at.is_some()) {
                 let due = ctx.now + left.min(state.expiry.remaining(wall_clock(ctx)));
                 self.schedule(ctx, &id, hash, due);
             }
@@ -83,7 +84,7 @@ impl Expiries {
     /// Notes a content that has become present. If it has a TTL, starts its timer, but not before its parent is removed.
     pub(super) fn track(&mut self, ctx: &mut Context, content: &HeldContent) {
         let attributes = content.attributes.as_ref();
-        let Some(expiry) = attributes.and_then(|it| it.expiry.as_ref()) else {
+        let Some(expiry) = attributes.and_then(|attributes| attributes.expiry.as_ref()) else {
             return;
         };
         let (id, hash) = (&content.id, content.hash);
@@ -137,7 +138,11 @@ impl Expiries {
         of: ExpiryLane,
     ) {
         let now = ctx.now;
-        while let Some((_, id, hash)) = self.lanes.get_mut(&of).and_then(|it| it.next_stale(now)) {
+        while let Some((_, id, hash)) = self
+            .lanes
+            .get_mut(&of)
+            .and_then(|lane| lane.next_stale(now))
+        {
             self.schedule(ctx, &id, hash, now);
         }
         for _ in 0..BATCH_MAX {
@@ -173,9 +178,9 @@ impl Expiries {
 
     fn may_follow(&self, ctx: &Context, id: &VersionId, hash: ContentHash) -> bool {
         let mut contents = self.of_version.get(id).into_iter().flatten();
-        let state =
-            contents.find(|it| it.hash == hash && !ctx.state().has_announced_expiry(id, &hash));
-        let waiting = state.and_then(|it| it.at.zip(self.lanes.get(&it.lane(id))));
+        let state = contents
+            .find(|state| state.hash == hash && !ctx.state().has_announced_expiry(id, &hash));
+        let waiting = state.and_then(|state| state.at.zip(self.lanes.get(&state.lane(id))));
         waiting.is_some_and(|(at, lane)| lane.may_follow(&(at, id.clone(), hash), ctx.now))
     }
 
@@ -215,7 +220,7 @@ impl Expiries {
 
     /// Starts the timer of a content, unless the timer is running.
     fn start_timer(&mut self, ctx: &mut Context, id: &VersionId, hash: ContentHash) {
-        if let Some(state) = self.get_mut(id, hash).filter(|it| it.at.is_none()) {
+        if let Some(state) = self.get_mut(id, hash).filter(|state| state.at.is_none()) {
             let due = ctx.now + state.expiry.remaining(wall_clock(ctx));
             self.schedule(ctx, id, hash, due);
         }
@@ -247,7 +252,7 @@ impl Expiries {
 
     fn get_mut(&mut self, id: &VersionId, hash: ContentHash) -> Option<&mut ExpiryState> {
         let contents = self.of_version.get_mut(id)?;
-        contents.iter_mut().find(|it| it.hash == hash)
+        contents.iter_mut().find(|state| state.hash == hash)
     }
 }
 

@@ -86,7 +86,7 @@ impl ExpiryTallies {
     /// Returns whether this is the expiry request of a present content whose expiry `q` replicas have announced.
     pub(super) fn is_agreed(&self, take: &Verified<TakeRequest>) -> bool {
         let mut tallies = self.0.get(&take.id).into_iter().flatten();
-        tallies.any(|it| it.agreed == Some(take.hash()))
+        tallies.any(|tally| tally.agreed == Some(take.hash()))
     }
 
     /// Returns the tally of a content, and creates it if necessary. Returns `None` unless the content is present and has a TTL.
@@ -98,7 +98,7 @@ impl ExpiryTallies {
     ) -> Option<&mut Tally> {
         state.find(id, &hash).filter(|held| held.expires)?;
         let tallies = self.0.entry(id.clone()).or_default();
-        if !tallies.iter().any(|it| it.hash == hash) {
+        if !tallies.iter().any(|tally| tally.hash == hash) {
             tallies.reserve_exact(1);
             tallies.push(Tally {
                 hash,
@@ -106,6 +106,6 @@ impl ExpiryTallies {
                 agreed: None,
             });
         }
-        tallies.iter_mut().find(|it| it.hash == hash)
+        tallies.iter_mut().find(|tally| tally.hash == hash)
     }
 }

@@ -115,7 +115,10 @@ impl Accounts {
 
     pub(in crate::replica) fn set_limits(&mut self, quota_bytes: u64, store_bytes: u64) {
         (self.quota_bytes, self.store_bytes) = (quota_bytes, store_bytes);
-        let near = self.accounts.iter().filter(|it| it.1.is_near(quota_bytes));
+        let near = self
+            .accounts
+            .iter()
+            .filter(|account| account.1.is_near(quota_bytes));
         self.near_quota = near.map(|(id, _)| id.clone()).collect();
     }
 
@@ -184,7 +187,9 @@ impl Accounts {
             Some(key) => space.clients.range(key..=key),
             None => space.clients.range(..),
         };
-        let mut clients: Vec<_> = clients.map(|(key, it)| (*key, it.unsigned_abs())).collect();
+        let mut clients: Vec<_> = clients
+            .map(|(key, bytes)| (*key, bytes.unsigned_abs()))
+            .collect();
         clients.sort_by_key(|(_, bytes)| Reverse(*bytes));
         clients.truncate(CLIENTS_PER_SPACE_MAX);
         Some(SpaceUsage {
@@ -208,7 +213,7 @@ impl Accounts {
             (true, Some(_)) => change(take.client, Charge::Patched, charge_of_replacement(take)),
             _ => {}
         }
-        if let Some(creator) = take.id.creator().filter(|it| **it != take.client) {
+        if let Some(creator) = take.id.creator().filter(|creator| **creator != take.client) {
             change(*creator, Charge::Gaps, TOMBSTONE_RANGE_BYTES);
         }
     }

@@ -170,12 +170,12 @@ impl Context {
             return Some(refused);
         }
         let taken = self.state().find(&take.id, &take.content);
-        let frees_own = taken.is_some_and(|it| it.author() == take.client)
+        let frees_own = taken.is_some_and(|taken| taken.author() == take.client)
             && !self.accounts.is_copy(&take.content);
         let is_own = take
             .id
             .creator()
-            .is_some_and(|it| frees_own || *it == take.client);
+            .is_some_and(|creator| frees_own || *creator == take.client);
         let refused = self.check_own(take.client, space, stored, is_own);
         if self.stores_more_than_it_removes(take) {
             return self.check_disk(space, stored).or(refused);

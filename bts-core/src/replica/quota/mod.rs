@@ -43,7 +43,9 @@ pub(super) fn charge_of_entry(entry: &Verified<EntryPayload>) -> u32 {
 /// Returns the bytes that are charged for a kept decision, without its replacement.
 pub(super) fn charge_of_decision(decided: &DecidedTake) -> u64 {
     let votes = &decided.certificate().certificate().votes;
-    let paths = votes.iter().map(|(_, it)| size_of_val(it.path.as_slice()));
+    let paths = votes
+        .iter()
+        .map(|(_, signature)| size_of_val(signature.path.as_slice()));
     let further_votes = votes.get(DECISION_VOTES..).map_or(0, size_of_val);
     DECISION_BYTES + (padding_of(decided.take()) + paths.sum::<usize>() + further_votes) as u64
 }
@@ -71,7 +73,11 @@ pub(super) fn charge_of_reply(reply: &ReplyBody) -> usize {
             candidates.len()
         }
         ReplyBody::Counts(page) => page.groups.len(),
-        ReplyBody::Spaces(page) => page.spaces.iter().map(|it| 1 + it.clients.len()).sum(),
+        ReplyBody::Spaces(page) => page
+            .spaces
+            .iter()
+            .map(|space| 1 + space.clients.len())
+            .sum(),
         ReplyBody::Journal(page) => page.events.len(),
         _ => 0,
     };
@@ -85,8 +91,13 @@ pub(super) fn weight_of(take: &Verified<TakeRequest>) -> usize {
 
 /// Estimates [`weight_of`] the expiry request of a content, without computing the request.
 pub(super) fn weight_of_expiry(content: &HeldContent) -> usize {
-    let patched = content.attributes.as_ref().filter(|it| it.patch.is_some());
-    let bytes = patched.map_or(0, |it| codec::encoded_len(&(&content.tuple, it)));
+    let patched = content
+        .attributes
+        .as_ref()
+        .filter(|attributes| attributes.patch.is_some());
+    let bytes = patched.map_or(0, |attributes| {
+        codec::encoded_len(&(&content.tuple, attributes))
+    });
     1 + bytes / OPEN_VOTE_BYTES
 }
 

@@ -92,13 +92,13 @@ impl Journal {
         } else {
             Excluded(at)
         };
-        let present = journal.map(|it| it.present.range((first, Unbounded)));
+        let present = journal.map(|journal| journal.present.range((first, Unbounded)));
         let present = present.into_iter().flatten().map(|(at, held)| JournalItem {
             at: *at,
             held,
             removed_at: None,
         });
-        let removed = journal.map(|it| it.removed.range((Excluded(position), Unbounded)));
+        let removed = journal.map(|journal| journal.removed.range((Excluded(position), Unbounded)));
         let removed = removed
             .into_iter()
             .flatten()
@@ -121,7 +121,7 @@ impl Journal {
         let complete_after = self
             .spaces
             .get(space)
-            .map_or(self.complete_after, |it| it.complete_after);
+            .map_or(self.complete_after, |journal| journal.complete_after);
         let complete_after = complete_after.max(self.replay_complete_after);
         (complete_after > cursor.since && Position::end_of(complete_after) > cursor.after)
             .then_some(complete_after)

@@ -97,7 +97,7 @@ impl Readers {
     /// Sends the pending offers to an `in` that ends or is reissued, if other waiters of its session may use them. Its credit
     /// limits their number.
     pub(super) fn flush_offers(&mut self, ctx: &mut Context, waiter: WaiterKey) {
-        let is_in = |it: &Waiter| it.kind == WaiterKind::In;
+        let is_in = |waiter: &Waiter| waiter.kind == WaiterKind::In;
         if self.waiters.get(&waiter).is_some_and(is_in) && self.waiters.has_several(waiter.0) {
             let pending = self.notifications.pending.remove(&waiter);
             for named in pending.into_iter().flatten() {
@@ -112,7 +112,7 @@ impl Readers {
         if self
             .waiters
             .get(&to)
-            .is_some_and(|it| it.kind == WaiterKind::Watch)
+            .is_some_and(|waiter| waiter.kind == WaiterKind::Watch)
         {
             ctx.reply(to.0, to.1, ReplyBody::NewEvents);
             return 0;

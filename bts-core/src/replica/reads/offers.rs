@@ -143,7 +143,7 @@ impl Readers {
             .collect();
         let keys = self
             .waiters
-            .takers(id.space(), tuples.iter_mut().map(|it| &mut it.1));
+            .takers(id.space(), tuples.iter_mut().map(|tuple| &mut tuple.1));
         let encoded = codec::encode(id);
         let start_of = |key: &PublicKey| start_of_turns(id, &encoded, key);
         let mut order = BTreeMap::new();
@@ -238,7 +238,9 @@ impl Readers {
         by: ClientId,
     ) {
         let first = self.offers.get(id).and_then(|offers| offers.first);
-        let offered_at = first.filter(|(client, _)| *client == by).map(|it| it.1);
+        let offered_at = first
+            .filter(|(client, _)| *client == by)
+            .map(|first| first.1);
         if let Some(since) = offered_at.or_else(|| self.reserved_since(id, by)) {
             self.answer_time.note(ctx.now.since(since));
         }

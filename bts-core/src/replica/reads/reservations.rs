@@ -28,7 +28,7 @@ impl Readers {
     /// Returns since when the replica has waited for this client to take a version that it has reserved (R-4.3d).
     pub(super) fn reserved_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
         let held = self.reservations.get(id);
-        held.filter(|it| it.client == client)?.timed_from
+        held.filter(|held| held.client == client)?.timed_from
     }
 
     /// Returns whether a penalty keeps a client key from reserving this version. Penalties concern only tuples, because a client

@@ -103,7 +103,9 @@ fn read_journal(
             page.events.push(JournalEvent {
                 id: item.held.id(),
                 signer: item.held.author(),
-                is_anonymous: attributes.as_ref().is_some_and(|it| it.is_anonymous),
+                is_anonymous: attributes
+                    .as_ref()
+                    .is_some_and(|attributes| attributes.is_anonymous),
                 tuple: tuple.clone(),
                 is_taken,
             });

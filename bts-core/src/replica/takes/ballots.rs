@@ -29,7 +29,7 @@ impl Instances {
     ) -> bool {
         let own = ctx.state().acceptor(id);
         let pending = self.pending.get(id);
-        let next = pending.and_then(|it| it.next_ballot(ctx, own, missing));
+        let next = pending.and_then(|pending| pending.next_ballot(ctx, own, missing));
         let Some((ballot, why)) = next else {
             return false;
         };

@@ -117,7 +117,7 @@ impl Pending {
             ctx.kernel
                 .peers()
                 .iter()
-                .any(|it| !self.instance.votes.has_voted(it))
+                .any(|peer| !self.instance.votes.has_voted(peer))
         };
         if is_waiting && !self.takes.is_empty() && !self.are_votes_late && lacks_a_peer() {
             let took = ctx.now.since(self.opened_at);
@@ -136,7 +136,10 @@ impl Pending {
         if self.takes.len() <= TAKES_PER_INSTANCE_MAX {
             return None;
         }
-        let others = self.takes.values().filter(|it| Some(it.hash()) != first);
+        let others = self
+            .takes
+            .values()
+            .filter(|take| Some(take.hash()) != first);
         let worst = others.max_by_key(|take| total_rank(ctx, take))?.hash();
         self.takes.remove(&worst)
     }

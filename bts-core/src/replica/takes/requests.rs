@@ -38,11 +38,12 @@ pub(in crate::replica) fn verify(
 ) -> Option<(Verified<TakeRequest>, Option<HeldContent>)> {
     let take = ctx.prechecks.take(&ctx.verifier, message.take);
     let take = take
-        .map_err(|it| ctx.refuse_invalid(from, request, it))
+        .map_err(|error| ctx.refuse_invalid(from, request, error))
         .ok()?;
     // A client may learn that it has won, even if it has lost its rights since.
     let decided = ctx.state().decision(&take.id);
-    let has_won = take.taker() == from && decided.is_some_and(|it| it.hash() == take.hash());
+    let has_won =
+        take.taker() == from && decided.is_some_and(|decided| decided.hash() == take.hash());
     if !has_won && ctx.hides_key(&from, &take.id) {
         ctx.refuse_key(from, request, &take.id);
         return None;
@@ -53,7 +54,7 @@ pub(in crate::replica) fn verify(
     };
     let content = ctx.verifier.content(content, &take.id);
     let content = content
-        .map_err(|it| ctx.refuse_invalid(from, request, it))
+        .map_err(|error| ctx.refuse_invalid(from, request, error))
         .ok()?;
     // A change of the policy has dropped the version, so the request cannot win any more.
     if is_forbidden(ctx, &content) {
@@ -153,7 +154,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, wh
             ctx.reply(from, request, ReplyBody::NotHeld { id, hash });
         }
         NoVote::After(earlier, take, content) => {
-            let again = again(from, request, &take, content.map(|it| *it));
+            let again = again(from, request, &take, content.map(|content| *content));
             ctx.defer(&earlier, Need::VotesThenDecision, again);
         }
     }

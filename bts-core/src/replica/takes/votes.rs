@@ -87,8 +87,9 @@ impl Instances {
 
     fn queue_vote(&mut self, ctx: &Context, vote: DurableVote) {
         let pending = self.pending.get(vote.id());
-        let is_alone = pending.is_none_or(|it| !it.has_competition());
-        let is_urgent = vote.kind() != VoteKind::First || pending.is_some_and(|it| it.is_awaited);
+        let is_alone = pending.is_none_or(|pending| !pending.has_competition());
+        let is_urgent =
+            vote.kind() != VoteKind::First || pending.is_some_and(|pending| pending.is_awaited);
         let mut send_at = self.unsent.soonest(ctx, is_alone);
         if is_alone && !is_urgent && self.can_decide_fast(ctx) {
             let delay = ctx.backlog.of_peers().clamp(SEND_AFTER_MIN, SEND_AFTER_MAX);
@@ -170,7 +171,7 @@ impl Instances {
         let pending = self.pending.get(&shown.statement().id);
         for conflict in pending
             .into_iter()
-            .flat_map(|it| it.instance.votes.conflicts_in(shown))
+            .flat_map(|pending| pending.instance.votes.conflicts_in(shown))
         {
             ctx.report_conflicting_votes(conflict);
         }

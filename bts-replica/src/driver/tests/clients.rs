@@ -70,7 +70,7 @@ async fn driver_r73_shares_its_time_among_client_keys() {
     }
     (0..6).for_each(|_| driver.on_arrivals());
     let trace = trace.lock().expect("not poisoned");
-    let count = |name| trace.iter().filter(|it| *it == name).count();
+    let count = |name| trace.iter().filter(|step| *step == name).count();
     assert_eq!((count("write_back"), count("inspect")), (6, 6));
 }
 

@@ -85,7 +85,10 @@ async fn driver_ignores_a_peer_for_a_while_after_a_forgery() {
     let trace = trace.lock().expect("nobody panicked");
     assert!(trace.ends_with(&["input".into(), "expensive input".into()]));
     assert_eq!(
-        trace.iter().filter(|it| it.contains("expensive")).count(),
+        trace
+            .iter()
+            .filter(|step| step.contains("expensive"))
+            .count(),
         1
     );
 }

@@ -209,7 +209,7 @@ fn store_compresses_records_but_counts_their_plain_length() {
         put(&mut store, batch);
     }
     let state = store.state().clone();
-    let stored: u64 = state.complete_files.iter().map(|it| it.end).sum();
+    let stored: u64 = state.complete_files.iter().map(|file| file.end).sum();
     assert!(state.bytes() > 200 * 1000 && stored < state.bytes() / 4);
     store.close().expect("it closes");
     let store = open(dir.path()).expect("it opens");

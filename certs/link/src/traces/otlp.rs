@@ -31,7 +31,8 @@ impl Otlp {
     pub(super) fn from_env(side: Side, instance: &str) -> Option<Arc<dyn Exporter>> {
         variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
             .or(variable("OTEL_EXPORTER_OTLP_ENDPOINT"))?;
-        let is = |name, value| variable(name).is_some_and(|it| it.eq_ignore_ascii_case(value));
+        let is =
+            |name, value| variable(name).is_some_and(|setting| setting.eq_ignore_ascii_case(value));
         if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
             return None;
         }

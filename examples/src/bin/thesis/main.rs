@@ -80,7 +80,9 @@ async fn thesis(arguments: Arguments) -> Result {
     let svg = arguments.svg.display();
     fs::write(&arguments.svg, figure::svg(&all)).map_err(|error| format!("{svg}: {error}"))?;
     println!("\nThe figure is in {svg}.");
-    let mut tolerated = all.iter().flat_map(|it| &it.scores[..=TOLERATED as usize]);
+    let mut tolerated = all
+        .iter()
+        .flat_map(|series| &series.scores[..=TOLERATED as usize]);
     tolerated.try_for_each(demand_right)
 }
 

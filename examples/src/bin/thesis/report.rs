@@ -51,7 +51,9 @@ pub(crate) fn print_tables(all: &[Series]) {
                 Some(false) => "None",
                 None => "?",
             };
-            let ours = all.iter().map(|it| describe(&it.scores[faulty][check]));
+            let ours = all
+                .iter()
+                .map(|series| describe(&series.scores[faulty][check]));
             print_row(name, thesis, ours);
         }
         println!();
@@ -61,7 +63,7 @@ pub(crate) fn print_tables(all: &[Series]) {
     print_row("faulty", "thesis", names());
     for faulty in 0..all[0].scores.len() {
         let thesis = shares(|check| thesis_percent(faulty, check));
-        let ours = |it: &Series| shares(|check| Some(it.scores[faulty][check].percent()));
+        let ours = |series: &Series| shares(|check| Some(series.scores[faulty][check].percent()));
         print_row(&faulty.to_string(), &thesis, all.iter().map(ours));
     }
     println!("?: not on record. absent: rd of a tuple that nobody wrote.");

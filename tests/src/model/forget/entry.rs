@@ -142,7 +142,10 @@ impl Rules {
 
     fn change(&mut self, mut state: State, without: usize, lie: Log) -> Option<State> {
         let all = state.logs.into_iter().chain([lie]).enumerate();
-        let snapshots: Vec<_> = all.filter(|it| it.0 != without).map(|it| it.1).collect();
+        let snapshots: Vec<_> = all
+            .filter(|snapshot| snapshot.0 != without)
+            .map(|snapshot| snapshot.1)
+            .collect();
         let mut log = self.merge(&state, &snapshots)?;
         state.entry_age = older(state.entry_age);
         state.take_age = state.take_age.map(older);
@@ -172,7 +175,9 @@ impl Rules {
             Taker::Client => state.take_age,
             Taker::Rival => Some(0),
         };
-        let is_held = voters.clone().all(|it| state.logs[it] == Log::Present);
+        let is_held = voters
+            .clone()
+            .all(|voter| state.logs[voter] == Log::Present);
         let Some(age) = age.filter(|_| is_held) else {
             return Ok(None);
         };
@@ -218,7 +223,13 @@ impl Model for Rules {
             steps.push(Step::AnswerTake(taker));
             steps.extend((0..3).map(|without| Step::Decide { taker, without }));
         }
-        steps.extend((0..3).flat_map(|it| [Step::Receive(it), Step::Learn(it), Step::Collect(it)]));
+        steps.extend((0..3).flat_map(|replica| {
+            [
+                Step::Receive(replica),
+                Step::Learn(replica),
+                Step::Collect(replica),
+            ]
+        }));
         let lies = [Log::Nothing, Log::Present, Log::Tombstone].into_iter();
         for lie in lies.chain(state.is_provable.then_some(Log::Decision)) {
             steps.extend((0..5).map(|without| Step::Change { without, lie }));
@@ -231,9 +242,9 @@ impl Model for Rules {
         let is_recent_or = |rule| is_recent(state.entry_age) || self.breaks(rule);
         let stored_decision = count(&logs, Log::Decision) + count(&logs, Log::Tombstone);
         match *step {
-            Step::Receive(it) if logs[it] == Log::Nothing => {
+            Step::Receive(replica) if logs[replica] == Log::Nothing => {
                 if is_recent_or(BrokenRule::OldEntryStored) {
-                    next.logs[it] = Log::Present;
+                    next.logs[replica] = Log::Present;
                 }
             }
             Step::AnswerOut if is_recent_or(BrokenRule::OldOutAnswered) => {
@@ -242,16 +253,18 @@ impl Model for Rules {
             }
             Step::SignTake => next.take_age = state.take_age.or(Some(0)),
             Step::Decide { taker, without } => return self.decide(next, taker, without),
-            Step::Learn(it) if state.is_provable && !state.is_removed(logs[it]) => {
-                next.logs[it] = Log::Decision;
+            Step::Learn(replica) if state.is_provable && !state.is_removed(logs[replica]) => {
+                next.logs[replica] = Log::Decision;
             }
             Step::AnswerTake(taker) => return self.answer_take(next, taker),
             // R-6.7 (a), and R-6.7 (b) with the word of the faulty replica.
-            Step::Collect(it)
-                if (logs[it] == Log::Decision && state.is_settled && stored_decision >= TWO)
+            Step::Collect(replica)
+                if (logs[replica] == Log::Decision
+                    && state.is_settled
+                    && stored_decision >= TWO)
                     || logs.contains(&Log::Tombstone) =>
             {
-                next.logs[it] = Log::Tombstone;
+                next.logs[replica] = Log::Tombstone;
             }
             Step::Change { without, lie } => return Ok(self.change(next, without, lie)),
             Step::Receive(_) | Step::AnswerOut | Step::Learn(_) | Step::Collect(_) => {}

@@ -78,7 +78,10 @@ impl Rules {
 
 impl State {
     fn write(&mut self, is_deletion: bool) -> Result<(), Violation> {
-        let version = self.stored.map_or(self.generation * STRIDE, |it| it.0) + 1;
+        let version = self
+            .stored
+            .map_or(self.generation * STRIDE, |stored| stored.0)
+            + 1;
         require(version > self.highest_written, "a version repeats")?;
         (self.stored, self.highest_written) = (Some((version, is_deletion)), version);
         self.writes += 1;

@@ -65,7 +65,7 @@ impl World {
         let answering = |fetch_answer| {
             observed
                 .iter()
-                .filter(move |it| it.fetch_answer(entry) == fetch_answer)
+                .filter(move |replica| replica.fetch_answer(entry) == fetch_answer)
         };
         let is_dropped = answering(FetchAnswer::Dropped).count() > 0;
         require(
@@ -229,7 +229,7 @@ impl World {
             let next = cluster.iter().filter_map(RealReplica::deadline).min();
             let Some(next) = next.filter(|next| *next <= end) else {
                 let live = [0, 1, 2].map(|i| Entry::ALL.map(|entry| cluster[i].holds(entry)));
-                let removed = cluster.iter().any(|it| it.said.removed(Entry::Y));
+                let removed = cluster.iter().any(|replica| replica.said.removed(Entry::Y));
                 return self.check_alike(live, removed);
             };
             now = now.max(next);

@@ -117,7 +117,7 @@ impl Messages {
     fn keys(&self) -> &Keys {
         self.successors
             .as_ref()
-            .map_or(&self.cluster.keys, |it| &it.keys)
+            .map_or(&self.cluster.keys, |successors| &successors.keys)
     }
 
     /// Determines the smallest numbers of votes with which the verifier accepts certificates.

@@ -78,7 +78,7 @@ impl Successors {
         let stale = previous
             .ending
             .replicas()
-            .map(|it| (it, previous.having_resumed(it)));
+            .map(|replica| (replica, previous.having_resumed(replica)));
         Self {
             keys: keys.for_stop(STOP),
             stale: stale.collect(),
@@ -124,7 +124,7 @@ impl Successors {
             .iter()
             .fold(Ballots::default(), |own, act| after(&own, *act));
         let prepared = promise_of(&after(&own, Action::Enter(self.ballots + 1))).prepared;
-        let prepared = prepared.map(|it| self.vote_of(&it.payload));
+        let prepared = prepared.map(|prepared| self.vote_of(&prepared.payload));
         let mut answers = Answers {
             promised: promise_of(&own).ballot.0 as u8,
             told: ReportedVotes {
@@ -138,20 +138,23 @@ impl Successors {
         };
         let gives = |ballot, pick, act, vote: fn(&Ballots) -> Option<&SignedVote>| {
             let own = after(&after(&own, Action::Enter(ballot)), act);
-            let is_given = vote(&own).is_some_and(|it| self.vote_of(&it.payload) == (ballot, pick));
+            let is_given =
+                vote(&own).is_some_and(|signed| self.vote_of(&signed.payload) == (ballot, pick));
             is_given && promise_of(&own).ballot.0 == u32::from(ballot)
         };
         for ballot in 1..=self.ballots {
             let at = usize::from(ballot);
             // All prepared certificates of one ballot are for the same successor.
-            let pick = prepared.filter(|it| it.0 == ballot).map_or(0, |it| it.1);
+            let pick = prepared
+                .filter(|vote| vote.0 == ballot)
+                .map_or(0, |vote| vote.1);
             let commit = Action::Commit(ballot, pick);
-            answers.may_commit[at] = gives(ballot, pick, commit, |it| {
-                it.commit.as_ref().map(|it| &it.0)
+            answers.may_commit[at] = gives(ballot, pick, commit, |ballots| {
+                ballots.commit.as_ref().map(|commit| &commit.0)
             });
             for pick in 0..self.values.len() as Pick {
-                let votes = gives(ballot, pick, Action::Prepare(ballot, pick), |it| {
-                    it.prepare.as_ref()
+                let votes = gives(ballot, pick, Action::Prepare(ballot, pick), |ballots| {
+                    ballots.prepare.as_ref()
                 });
                 answers.may_prepare[at] |= u8::from(votes) << pick;
             }
@@ -250,7 +253,10 @@ impl Successors {
 
     fn vote_of(&self, payload: &[u8]) -> (u8, Pick) {
         let vote: Statement = codec::decode_payload(payload).expect("a statement");
-        let pick = self.values.iter().position(|it| it.hash() == vote.hash);
+        let pick = self
+            .values
+            .iter()
+            .position(|value| value.hash() == vote.hash);
         (
             vote.ballot.0 as u8,
             pick.expect("a successor of this model") as Pick,
@@ -276,8 +282,11 @@ impl Successors {
 
     /// Returns a replica that proposes in none of these ballots.
     fn bystander(&self, ballots: std::ops::RangeInclusive<u8>) -> ReplicaId {
-        let proposers = Vec::from_iter(ballots.map(|it| self.proposer(it)));
-        let found = self.ending.replicas().find(|it| !proposers.contains(it));
+        let proposers = Vec::from_iter(ballots.map(|ballot| self.proposer(ballot)));
+        let found = self
+            .ending
+            .replicas()
+            .find(|replica| !proposers.contains(replica));
         found.expect("there are more replicas than ballots")
     }
 }

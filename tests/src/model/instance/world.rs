@@ -131,9 +131,12 @@ impl Model for World {
     fn describe(&self, state: &State, (who, step): &(usize, Step)) -> String {
         let act = |act| self.describe_act(&state.locals[*who], act);
         match *step {
-            Step::Action(it) => format!("s{who} {}", act(it)),
+            Step::Action(action) => format!("s{who} {}", act(action)),
             Step::Restart => format!("s{who} restarts"),
-            Step::Kept(it) => format!("s{who} {}, restarts before it sends anything", act(it)),
+            Step::Kept(action) => format!(
+                "s{who} {}, restarts before action sends anything",
+                act(action)
+            ),
         }
     }
 

@@ -212,7 +212,11 @@ impl Model for Votes {
             let lies = lies.filter(|_| who < self.bounds.deceived);
             let is_own =
                 |event: &&Event| matches!(event, Event::Message(by, _) if usize::from(by.0) == who);
-            let messages = sent.iter().copied().chain(lies).filter(|it| !is_own(it));
+            let messages = sent
+                .iter()
+                .copied()
+                .chain(lies)
+                .filter(|event| !is_own(event));
             steps.extend(messages.map(|message| (who, message.clone())));
         }
         steps

@@ -120,8 +120,9 @@ impl Scenario for Attacked {
         }
         attacker.kill();
         attacker.clear_log()?;
-        let memory = REPLICAS.map(|it| mib(memory(cluster.node(it).pid()).peak_kib));
-        let disk = REPLICAS.map(|it| mib(disk_kib(&cluster.deployment().data_of(ReplicaId(it)))));
+        let memory = REPLICAS.map(|replica| mib(memory(cluster.node(replica).pid()).peak_kib));
+        let disk = REPLICAS
+            .map(|replica| mib(disk_kib(&cluster.deployment().data_of(ReplicaId(replica)))));
         let (name, latency) = (self.current().name(), latency(correct.took.take()));
         self.has_baseline = true;
         Ok(format!(

@@ -38,7 +38,9 @@ impl RoundState {
     /// Writes the two tuples that clients only swap: the token and the counter.
     pub(super) async fn begin(deployment: &Deployment, space: SpaceName) -> Result<Self, String> {
         let round = Self {
-            configs: (1..=CLIENTS).map(|it| config(deployment, it)).collect(),
+            configs: (1..=CLIENTS)
+                .map(|number| config(deployment, number))
+                .collect(),
             recorder: Arc::new(HistoryRecorder::new(&space)),
             space,
             counted: AtomicU64::new(0),
@@ -55,7 +57,8 @@ impl RoundState {
     /// Runs the clients until the round is over. All their operations must succeed.
     pub(super) async fn work(&self, mut rng: Rng) -> Result<(), String> {
         let clients = (1..).zip(&self.configs);
-        try_join_all(clients.map(|(number, it)| run_clients(number, it, self, rng.fork()))).await?;
+        try_join_all(clients.map(|(number, config)| run_clients(number, config, self, rng.fork())))
+            .await?;
         Ok(())
     }
 

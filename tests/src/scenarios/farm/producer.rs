@@ -64,7 +64,7 @@ pub(super) async fn push(
 ) -> Result<(), Failure> {
     let queues = &queues
         .clone()
-        .map(|it| it.attempts(ATTEMPTS).backoff(BACKOFF));
+        .map(|queue| queue.attempts(ATTEMPTS).backoff(BACKOFF));
     let push_group = |group: u64| {
         let numbers = numbers.start.max(group * GROUP)..numbers.end.min((group + 1) * GROUP);
         async move {
@@ -107,7 +107,8 @@ async fn push_one(
         Kind::Dependent => task.after = earlier[earlier.len() - 3..].to_vec(),
         Kind::AfterHopeless => task.after = earlier[earlier.len() - 1..].to_vec(),
         Kind::Duplicate => {
-            let [one, other] = [queue, rival].map(|it| it.push_with(task.clone(), with_id(number)));
+            let [one, other] =
+                [queue, rival].map(|queue| queue.push_with(task.clone(), with_id(number)));
             let (one, other) = tokio::try_join!(one, other)?;
             return if one.is_new() != other.is_new() {
                 Ok(one.id().into())

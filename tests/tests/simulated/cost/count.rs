@@ -271,9 +271,13 @@ impl Counted {
             return all;
         };
         let mut delays = BTreeMap::new();
-        let mut delay = |it: &Message| *delays.entry(it.link()).or_insert_with(|| rng.below(1000));
+        let mut delay = |message: &Message| {
+            *delays
+                .entry(message.link())
+                .or_insert_with(|| rng.below(1000))
+        };
         all.sort_by_cached_key(&mut delay);
-        self.messages = all.split_off(all.partition_point(|it| delay(it) < 800));
+        self.messages = all.split_off(all.partition_point(|message| delay(message) < 800));
         all
     }
 

@@ -222,7 +222,9 @@ fn cost_of_swap_in_a_loop() {
     let mut cluster = cluster();
     cluster.run(0, out(0));
     check("swap in a loop", cluster, bounds, |cluster| {
-        one_by_one(cluster, 1, swapp, |it| matches!(it, Outcome::Swapped(..)));
+        one_by_one(cluster, 1, swapp, |outcome| {
+            matches!(outcome, Outcome::Swapped(..))
+        });
     });
 }
 

@@ -61,7 +61,7 @@ fn swap_in_loops(per_mille: [u64; 4], workers: usize, span_ms: u64) -> (usize, u
         let op = swap(template(&words(worker)), false, tuple(&words(worker)));
         c.start(clients[worker % 4], op)
     };
-    let mut running: Vec<_> = (0..workers).map(|it| start(&mut c, it)).collect();
+    let mut running: Vec<_> = (0..workers).map(|worker| start(&mut c, worker)).collect();
     let mut done = 0;
     for _ in 0..span_ms {
         c.run_ms(1);

@@ -103,7 +103,9 @@ fn cost_r44_blocked_ins_of_one_client_share_a_burst() {
     cluster.per_op(1, |_| {});
     let costs = cluster.per_op(1, |cluster| {
         (0..8).for_each(|number| _ = cluster.begin(1, write(number, true)));
-        blocked.into_iter().for_each(|it| _ = cluster.end(it));
+        blocked
+            .into_iter()
+            .for_each(|handle| _ = cluster.end(handle));
     });
     // Notifications after the first one wait for 1 ms, which is 20 rounds. The next offers would come after 1000 rounds.
     assert!(costs.0[0] <= 25.0, "{costs}");

@@ -53,7 +53,7 @@ const SPLITS_MAX: u64 = 2;
 #[test]
 fn memory_r73_and_work_of_hostile_clients_are_charged() {
     let number = |name, default| {
-        let set = std::env::var(name).map(|it| it.parse().expect("a number"));
+        let set = std::env::var(name).map(|text| text.parse().expect("a number"));
         set.unwrap_or(default)
     };
     let (first, count) = (number("BTS_FIRST_SEED", 1), number("BTS_SEEDS", SEEDS));
@@ -145,7 +145,7 @@ impl Run {
         self.attack
             .clients
             .iter()
-            .for_each(|it| it.disconnect(cluster));
+            .for_each(|client| client.disconnect(cluster));
         self.check_cost(SHARED, before[0] + INDEXES_COST);
         self.clean_up();
         self.check_nothing_is_left();
@@ -248,14 +248,16 @@ impl Bounds {
         charges
             .iter()
             .flatten()
-            .for_each(|it| self.check_limits(it));
+            .for_each(|charges| self.check_limits(charges));
         // A replica also holds the votes of its peers, even if it has not seen their take requests.
-        let open_votes = |of: &Vec<Charges>| of.iter().map(|it| it.open_votes as u64).sum();
+        let open_votes =
+            |of: &Vec<Charges>| of.iter().map(|charges| charges.open_votes as u64).sum();
         let open_votes: u64 = charges.iter().map(open_votes).max().unwrap_or(0);
         for (metered, charges) in cluster.replicas.iter().zip(&charges) {
-            let memory = |it: &Charges| {
-                let bytes = it.stored_bytes + it.waiting_bytes as u64;
-                bytes * MEMORY_PER_CHARGED_BYTE + (it.fetches + it.sessions) as u64 * SMALL_BYTES
+            let memory = |charges: &Charges| {
+                let bytes = charges.stored_bytes + charges.waiting_bytes as u64;
+                bytes * MEMORY_PER_CHARGED_BYTE
+                    + (charges.fetches + charges.sessions) as u64 * SMALL_BYTES
             };
             let charged = charges.iter().map(memory).sum::<u64>() + open_votes * UNDECIDED_BYTES;
             let (bytes, charged) = (metered.bytes - self.empty, charged.cast_signed());

@@ -191,11 +191,17 @@ impl Attack {
 
     /// Lets each hostile session that has won a kept decision connect, settle all its take requests, and leave.
     pub(crate) fn settle_all(&self, cluster: &mut Cluster) {
-        let winners = cluster.replicas.iter().flat_map(|it| it.replica.kept());
+        let winners = cluster
+            .replicas
+            .iter()
+            .flat_map(|metered| metered.replica.kept());
         let winners: BTreeSet<_> = winners.map(|(_, winner)| winner).collect();
         for client in &self.clients {
             client.disconnect(cluster);
-            for winner in winners.iter().filter(|it| it.key == client.forge.public()) {
+            for winner in winners
+                .iter()
+                .filter(|winner| winner.key == client.forge.public())
+            {
                 let mut session = Client {
                     forge: client.forge.in_session(winner.session),
                     counter: u64::MAX - 1,
@@ -239,7 +245,7 @@ impl Attack {
                 self.checks.extend(check);
                 let shown = candidates.into_iter().take(1);
                 self.shown
-                    .extend(shown.filter_map(|it| Some((it.id, it.full?.0))));
+                    .extend(shown.filter_map(|candidate| Some((candidate.id, candidate.full?.0))));
             }
         }
     }
@@ -326,7 +332,7 @@ impl Attack {
     /// Returns a count by some of the wildcards.
     fn count(&mut self, space: SpaceName, template: Template) -> ClientBody {
         let wildcards = (0..).zip(template.patterns());
-        let wildcards = wildcards.filter(|(_, it)| !matches!(it, Pattern::Exact(_)));
+        let wildcards = wildcards.filter(|(_, pattern)| !matches!(pattern, Pattern::Exact(_)));
         let (skipped, taken) = (self.rng.index(2), self.rng.one_of([0, 1, FIELDS_MAX]));
         let by = wildcards.map(|(at, _)| at).skip(skipped).take(taken);
         ClientBody::Count(CountRequest {
@@ -449,7 +455,7 @@ impl Attack {
             })
         });
         let invented = std::iter::repeat_with(|| PublicKey(self.rng.bytes()));
-        let keys = self.clients.iter().map(|it| it.forge.public());
+        let keys = self.clients.iter().map(|client| client.forge.public());
         let keys = [self.cleaner].into_iter().chain(keys);
         let keys: Vec<_> = keys.chain(invented).take(self.style.listed).collect();
         let mut list = || (!keys.is_empty() && self.rng.chance(600)).then(|| keys.clone());

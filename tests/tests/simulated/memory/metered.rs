@@ -41,7 +41,9 @@ impl Cluster {
             replies: Vec::new(),
             in_flight: VecDeque::new(),
         };
-        for (one, other) in (0..REPLICAS).flat_map(|one| (0..REPLICAS).map(move |it| (one, it))) {
+        for (one, other) in
+            (0..REPLICAS).flat_map(|one| (0..REPLICAS).map(move |other| (one, other)))
+        {
             if one != other {
                 cluster.step(one, || Input::PeerConnected(ReplicaId(other), 0));
             }
@@ -113,7 +115,10 @@ impl Cluster {
         loop {
             self.settle();
             check(self);
-            let deadlines = self.replicas.iter().filter_map(|it| it.replica.deadline());
+            let deadlines = self
+                .replicas
+                .iter()
+                .filter_map(|metered| metered.replica.deadline());
             match deadlines.map(|(at, _)| at).min().filter(|at| *at <= end) {
                 Some(at) => self.now = at,
                 None => return self.now = end,
@@ -147,7 +152,7 @@ impl Metered {
     pub(crate) fn present(&self) -> Vec<(VersionId, ContentHash)> {
         self.replica
             .present_contents()
-            .map(|it| copy(&it))
+            .map(|content| copy(&content))
             .collect()
     }
 }

@@ -195,11 +195,14 @@ async fn events(State(site): State<Arc<Site>>, Query(given): Query<Parameters>) 
             Ok::<_, Infallible>(Event::default().event(name).data(state.to_string()))
         }
     };
-    let overviews = changes(site.overview.clone()).map(|it| it.shown);
+    let overviews = changes(site.overview.clone()).map(|overview| overview.shown);
     let contents = space::contents(site.client.clone(), space, site.spaces.clone());
-    let spaces =
-        changes(site.spaces.clone()).map(move |it| spaces::show(&it, &given.space, &given.search));
-    let controls = site.controls.as_ref().map(|it| changes(it.state.clone()));
+    let spaces = changes(site.spaces.clone())
+        .map(move |spaces| spaces::show(&spaces, &given.space, &given.search));
+    let controls = site
+        .controls
+        .as_ref()
+        .map(|controls| changes(controls.state.clone()));
     let all = stream::select_all([
         overviews.map(event("overview")).boxed(),
         spaces.map(event("spaces")).boxed(),
@@ -240,7 +243,7 @@ async fn evidence(State(site): State<Arc<Site>>) -> impl IntoResponse {
         .borrow()
         .proofs
         .iter()
-        .map(|it| it.to_text())
+        .map(|proof| proof.to_text())
         .collect();
     let download = HeaderValue::from_static("attachment; filename=evidence.txt");
     ([(header::CONTENT_DISPOSITION, download)], text)

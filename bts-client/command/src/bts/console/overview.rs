@@ -64,10 +64,12 @@ async fn add_proofs(
     proofs: &mut Vec<VerifiedEvidence>,
 ) {
     let is_new = |key| proofs.iter().all(|proof| proof.key() != key);
-    let reports = replicas.iter().filter_map(|it| it.report.as_ref());
+    let reports = replicas
+        .iter()
+        .filter_map(|replica| replica.report.as_ref());
     if reports
-        .flat_map(|it| &it.evidence)
-        .any(|it| is_new(it.accused()))
+        .flat_map(|report| &report.evidence)
+        .any(|evidence| is_new(evidence.accused()))
     {
         let mut found = client.evidence(REPORT_TIMEOUT).await.unwrap_or_default();
         found.retain(|proof| is_new(proof.key()));
@@ -84,10 +86,10 @@ fn overview(
     let size = client.cluster().configuration().size();
     let reports: Vec<_> = replicas
         .iter()
-        .filter_map(|it| it.report.as_ref())
+        .filter_map(|replica| replica.report.as_ref())
         .collect();
-    let entries = agreed_number(size, reports.iter().map(|it| it.entries).collect());
-    charts.retain(|key, _| replicas.iter().any(|it| it.key == *key));
+    let entries = agreed_number(size, reports.iter().map(|report| report.entries).collect());
+    charts.retain(|key, _| replicas.iter().any(|replica| replica.key == *key));
     let show_replica = |replica: &ReplicaStatus| {
         let charts = charts.entry(replica.key).or_default();
         charts.add(replica, entries);
@@ -96,7 +98,7 @@ fn overview(
             "name": replica.name,
             "address": replica.address,
             "state": status::state(replica),
-            "data": report.map(|it| Progress::of(it, replicas, size.quorum()).shown()),
+            "data": report.map(|report| Progress::of(report, replicas, size.quorum()).shown()),
             "files": report.map(|report| describe_files(report.files)),
             "lied": proofs.iter().any(|proof| proof.key() == replica.key),
             "samples": charts.samples,
@@ -111,15 +113,15 @@ fn overview(
             "count": count,
         })
     };
-    let show_proof = |proof: &VerifiedEvidence| json!({ "text": proof.to_string(), "signatures": proof.signatures().map(|it| hex(&it)) });
+    let show_proof = |proof: &VerifiedEvidence| json!({ "text": proof.to_string(), "signatures": proof.signatures().map(|signature| hex(&signature)) });
     let shown = json!({
         "client": short_name(client, client.public_key()),
         "faults": size.faults(),
         "quorum": size.quorum(),
         "answered": reports.len(),
         "replicas": replicas.iter().map(show_replica).collect::<Value>(),
-        "pause": client.pause().map(|it| it.to_string()),
-        "lastPause": status::last_pause(client, replicas).map(|it| it.to_string()),
+        "pause": client.pause().map(|pause| pause.to_string()),
+        "lastPause": status::last_pause(client, replicas).map(|pause| pause.to_string()),
         "problems": status::problems(client, replicas),
         "blocked": blocked(size, &reports).into_iter().map(show_blocked).collect::<Value>(),
         "evidence": proofs.iter().map(show_proof).collect::<Value>(),
@@ -134,9 +136,10 @@ impl Charts {
     /// Adds a sample. The lag is the difference between the replica's number of entries and `agreed_entries`.
     fn add(&mut self, replica: &ReplicaStatus, agreed_entries: Option<u64>) {
         let report = replica.report.as_ref();
-        let counter = |name: &str| Some(report?.counters.iter().find(|it| it.0 == name)?.1);
+        let counter =
+            |name: &str| Some(report?.counters.iter().find(|counter| counter.0 == name)?.1);
         let now = report
-            .map(|it| it.uptime_us)
+            .map(|report| report.uptime_us)
             .zip(counter(counters::REQUESTS));
         let throughput = self.last.zip(now).and_then(|(last, now)| {
             let micros = now.0.checked_sub(last.0).filter(|micros| *micros > 0)?;
@@ -147,8 +150,8 @@ impl Charts {
             self.samples.pop_front();
         }
         self.samples.push_back(json!({
-            "latency": replica.latency.map(|it| it.as_secs_f64() * 1e3),
-            "lag": report.zip(agreed_entries).map(|(it, agreed)| it.entries.abs_diff(agreed)),
+            "latency": replica.latency.map(|latency| latency.as_secs_f64() * 1e3),
+            "lag": report.zip(agreed_entries).map(|(report, agreed)| report.entries.abs_diff(agreed)),
             "throughput": throughput,
             "disk": counter(counters::STORE_BYTES),
             "memory": counter(counters::MEMORY_BYTES),
@@ -160,7 +163,11 @@ impl Charts {
 fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWaiter, u64> {
     let count = |report: &&StatusReport| {
         let mut counts = BTreeMap::new();
-        for blocked in report.blocked.iter().filter(|it| !is_of_a_queue(it)) {
+        for blocked in report
+            .blocked
+            .iter()
+            .filter(|blocked| !is_of_a_queue(blocked))
+        {
             *counts.entry(blocked.clone()).or_default() += 1;
         }
         counts
@@ -203,7 +210,9 @@ mod tests {
 
     fn agreed_of(reports: &[&[(&'static str, u64)]]) -> Vec<(&'static str, u64)> {
         let size = ClusterSize::new(4, 1).expect("four replicas tolerate one fault");
-        let reports = reports.iter().map(|it| it.iter().copied().collect());
+        let reports = reports
+            .iter()
+            .map(|report| report.iter().copied().collect());
         agreed(size, reports).into_iter().collect()
     }
 

@@ -28,7 +28,7 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
     let shown = &queues[..queues.len().min(QUEUES_MAX)];
     let selected = shown
         .iter()
-        .max_by_key(|it| (it.name == wanted, it.total()));
+        .max_by_key(|queue| (queue.name == wanted, queue.total()));
     let (mut listings, mut checked) = (Vec::new(), Vec::new());
     let mut holdups = Vec::new();
     if let Some(queue) = selected {
@@ -37,18 +37,21 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
         if queue.tasks.unfinished() > 0 {
             holdups = tasks.holdups().await?;
         }
-        for state in TaskState::ALL.into_iter().filter(|it| queue.count(*it) > 0) {
+        for state in TaskState::ALL
+            .into_iter()
+            .filter(|state| queue.count(*state) > 0)
+        {
             let listing = tasks.list(state).take(listed_max(state));
             listings.push(listing.try_collect::<Vec<_>>());
         }
     }
     let tasks = try_join_all(listings).await?.concat();
     let show_queue = |queue: &QueueInfo| match selected {
-        Some(it) if it.name == queue.name => agreeing_with(&tasks, show_queue(queue)),
+        Some(open) if open.name == queue.name => agreeing_with(&tasks, show_queue(queue)),
         _ => show_queue(queue),
     };
     let show_worker = |worker: &WorkerInfo| {
-        let queue = shown.iter().position(|it| it.name == worker.queue)?;
+        let queue = shown.iter().position(|queue| queue.name == worker.queue)?;
         Some(json!({
             "queue": queue,
             "name": shorten(&worker.name),
@@ -62,10 +65,10 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
         "queues": shown.iter().map(show_queue).collect::<Value>(),
         "more_queues": queues.len() - shown.len(),
         "workers": workers.iter().filter_map(show_worker).take(WORKERS_MAX).collect::<Value>(),
-        "checked": checked.iter().map(|it| show_task(client, it)).collect::<Value>(),
+        "checked": checked.iter().map(|task| show_task(client, task)).collect::<Value>(),
         "holdups": holdups.iter().map(|holdup| shorten_lines(&holdup.to_string())).collect::<Value>(),
-        "selected": selected.map(|it| &it.name),
-        "tasks": tasks.iter().map(|it| show_task(client, it)).collect::<Value>(),
+        "selected": selected.map(|queue| &queue.name),
+        "tasks": tasks.iter().map(|task| show_task(client, task)).collect::<Value>(),
     }))
 }
 
@@ -96,7 +99,7 @@ fn listed_max(state: TaskState) -> usize {
 /// Corrects the counts of a queue by its lists, which were read a moment later.
 fn agreeing_with(tasks: &[TaskInfo], mut queue: Value) -> Value {
     for state in TaskState::ALL {
-        let listed = tasks.iter().filter(|it| it.state == state).count();
+        let listed = tasks.iter().filter(|task| task.state == state).count();
         let counted = queue[state.name()].as_u64().unwrap_or(0);
         if listed < listed_max(state) || counted < listed as u64 {
             queue[state.name()] = listed.into();
@@ -116,11 +119,11 @@ fn show_task(client: &Client, task: &TaskInfo) -> Value {
         "lost_claims": task.lost_claims,
         "worker": task.worker.as_deref().map(shorten),
         "author": task.author.map(|key| short_name(client, key)),
-        "duration": task.duration.map(|it| it.as_secs_f64()),
+        "duration": task.duration.map(|duration| duration.as_secs_f64()),
         "due_in": task.due.map(|due| left(due).as_secs_f64()),
-        "error": task.errors.last().map(|it| shorten_lines(it)),
+        "error": task.errors.last().map(|error| shorten_lines(error)),
         "report": shorten_lines(&task.report),
-        "verdict": task.verdict.as_ref().map(|it| show_verdict(client, it)),
+        "verdict": task.verdict.as_ref().map(|verdict| show_verdict(client, verdict)),
     })
 }
 
@@ -130,7 +133,7 @@ fn show_verdict(client: &Client, verdict: &Verdict) -> Value {
             short_name(client, vote.key),
             vote.sha256.as_ref().or(vote.error.as_ref()),
         );
-        json!({ "name": shorten(&name), "stance": vote.stance, "detail": detail.map(|it| shorten_lines(it)) })
+        json!({ "name": shorten(&name), "stance": vote.stance, "detail": detail.map(|detail| shorten_lines(detail)) })
     };
     let votes = verdict.votes.iter().map(vote).collect::<Value>();
     json!({ "agree": verdict.agree, "is_disputed": verdict.is_disputed, "votes": votes })

@@ -93,7 +93,7 @@ impl Lister {
         self.lengths.extend(&listing.lengths);
         if self.spaces.has_changed().unwrap_or(false) {
             let spaces = self.spaces.borrow_and_update();
-            let reported = spaces.iter().find(|it| it.0 == self.space.name());
+            let reported = spaces.iter().find(|space| space.0 == self.space.name());
             let found = listing.hidden.saturating_add(listing.tuples.len() as u64);
             if listing.is_complete && reported.is_some_and(|(_, count)| *count > found) {
                 self.next_search = Instant::now();
@@ -125,7 +125,7 @@ async fn list(space: &Space, lengths: Vec<usize>) -> Result<Listing, Error> {
         listing.lengths.insert(fields.len());
         if fields
             .first()
-            .is_some_and(|it| is_internal(it, fields.len()))
+            .is_some_and(|field| is_internal(field, fields.len()))
         {
             listing.hidden = listing.hidden.saturating_add(1);
         } else {

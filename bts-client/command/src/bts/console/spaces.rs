@@ -29,10 +29,13 @@ pub(super) async fn keep_current(client: &Client, published: watch::Sender<Space
         };
         let cluster = client.cluster();
         let named = &cluster.configuration().policy().spaces;
-        spaces.sort_by_key(|it| Reverse((named.contains_key(it.name.as_str()), it.bytes)));
-        let parts = spaces
-            .into_iter()
-            .flat_map(|it| [(it.name.clone(), it.tuples), (it.name + "#keys", it.keys)]);
+        spaces.sort_by_key(|space| Reverse((named.contains_key(space.name.as_str()), space.bytes)));
+        let parts = spaces.into_iter().flat_map(|space| {
+            [
+                (space.name.clone(), space.tuples),
+                (space.name + "#keys", space.keys),
+            ]
+        });
         published.send_replace(parts.filter(|(_, count)| *count > 0).collect());
         tokio::time::sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE, PAUSE * 10)).await;
     }

@@ -61,9 +61,10 @@ pub struct Descendants {
 
 /// Kills the programs that have these process ids or marks.
 pub(crate) fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let items = arguments.filter_map(|it| it.into_string().ok());
-    let (marks, ids): (Vec<_>, Vec<_>) = items.partition(|it| it.starts_with(MARK_PREFIX));
-    let roots: Vec<_> = ids.iter().filter_map(|it| parse_pid(it)).collect();
+    let items = arguments.filter_map(|argument| argument.into_string().ok());
+    let (marks, ids): (Vec<_>, Vec<_>) =
+        items.partition(|argument| argument.starts_with(MARK_PREFIX));
+    let roots: Vec<_> = ids.iter().filter_map(|id| parse_pid(id)).collect();
     kill(&roots, &marks);
     ExitCode::SUCCESS
 }
@@ -80,7 +81,7 @@ impl Descendants {
         let mut roots = in_session(self.leader);
         roots.extend(self.signalled);
         roots.extend(children(self.leader));
-        roots.retain(|it| *it != self.leader);
+        roots.retain(|root| *root != self.leader);
         kill(&roots, &[]);
         let _ = kill_process_group(self.leader, Signal::KILL);
         let _ = kill_process(self.leader, Signal::KILL);
@@ -127,7 +128,7 @@ pub(super) fn children(parent: Pid) -> Vec<Pid> {
     let pids = of_threads().or_else(|_| {
         let mut pgrep = Command::new("pgrep");
         let found = pgrep.args(["-P", &parent]).output();
-        found.map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
+        found.map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
     });
     let pids = pids.unwrap_or_default();
     pids.split_whitespace().filter_map(parse_pid).collect()
@@ -182,10 +183,14 @@ fn kill(roots: &[Pid], marks: &[String]) {
 /// Returns the processes that have one of these marks, except for daemons, which have left the session.
 fn marked(marks: &[String]) -> Vec<Pid> {
     let session = session_of("self");
-    let is_mark = |variable: &[u8]| marks.iter().any(|it| variable.starts_with(it.as_bytes()));
+    let is_mark = |variable: &[u8]| {
+        marks
+            .iter()
+            .any(|mark| variable.starts_with(mark.as_bytes()))
+    };
     let is_marked = |pid: &Pid| {
         let variables = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero()));
-        variables.is_ok_and(|all| all.split(|it| *it == 0).any(is_mark))
+        variables.is_ok_and(|all| all.split(|byte| *byte == 0).any(is_mark))
     };
     members(session).filter(is_marked).collect()
 }
@@ -215,5 +220,5 @@ fn session_of(process: &str) -> Option<u32> {
 
 /// Refuses 1, because a signal to that group would reach all processes.
 fn parse_pid(text: &str) -> Option<Pid> {
-    Pid::from_raw(text.parse().ok().filter(|it| *it > 1)?)
+    Pid::from_raw(text.parse().ok().filter(|pid| *pid > 1)?)
 }

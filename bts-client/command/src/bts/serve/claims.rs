@@ -107,7 +107,7 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
     let mut is_stopping = claims.is_stopping.subscribe();
     let claim = tokio::select! {
         biased;
-        _ = is_stopping.wait_for(|it| *it) => {
+        _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {
             return Err(Kind::Stopping.because("`bts serve` is stopping, and hands out no more tasks"));
         }
         claim = within(&queue, work.timeout, "nothing was claimed", worker.claim()) => claim?,
@@ -123,7 +123,7 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
     }
     let held = CallerClaim {
         claim,
-        lease: work.lease.map_or(LEASE, |it| it.0),
+        lease: work.lease.map_or(LEASE, |lease| lease.0),
         renewed: Instant::now(),
         _worker: worker,
     };
@@ -135,7 +135,7 @@ async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> 
     let Renew { report } = parse(&body)?;
     let mut by_name = lock(&server.claims.by_name);
     let held = by_name.get_mut(&name);
-    let held = held.filter(|it| !it.claim.attempt().is_stopped());
+    let held = held.filter(|held| !held.claim.attempt().is_stopped());
     let held = held.ok_or_else(lost)?;
     held.renewed = Instant::now();
     if let Some(report) = report {
@@ -175,11 +175,12 @@ async fn release(State(server): Shared, Path(name): Path<String>, body: Bytes) -
 impl Claims {
     /// Drops the claims that have ended or were not renewed in time, and the idle workers.
     pub(super) async fn expire(&self) -> Infallible {
-        let has_ended =
-            |it: &CallerClaim| it.claim.attempt().is_stopped() || it.renewed.elapsed() > it.lease;
+        let has_ended = |held: &CallerClaim| {
+            held.claim.attempt().is_stopped() || held.renewed.elapsed() > held.lease
+        };
         loop {
             tokio::time::sleep(TICK).await;
-            for (_, ended) in lock(&self.by_name).extract_if(|_, it| has_ended(it)) {
+            for (_, ended) in lock(&self.by_name).extract_if(|_, held| has_ended(held)) {
                 ended.claim.lose();
             }
             lock(&self.workers).retain(|_, (worker, used)| {

@@ -108,21 +108,23 @@ async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
     let spaces = server.client.spaces().await?;
     let spaces = spaces
         .iter()
-        .map(|it| lists::space_json(&server.client, it));
+        .map(|space| lists::space_json(&server.client, space));
     answer(json!({ "spaces": Value::from_iter(spaces) }))
 }
 
 async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let ListKeys { prefix } = parse(&body)?;
     let keys = server.space(&space, None, None)?.keys(&prefix).await?;
-    let keys = keys.iter().map(|it| lists::key_json(&server.client, it));
+    let keys = keys.iter().map(|key| lists::key_json(&server.client, key));
     answer(json!({ "keys": Value::from_iter(keys) }))
 }
 
 async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
     let locks = server.space(&space, None, None)?.locks().await?;
-    let locks = locks.iter().map(|it| lists::lock_json(&server.client, it));
+    let locks = locks
+        .iter()
+        .map(|lock| lists::lock_json(&server.client, lock));
     answer(json!({ "locks": Value::from_iter(locks) }))
 }
 
@@ -155,7 +157,7 @@ async fn find(
         Search::Count => json!({ "count": space.count(query).await? }),
         Search::All => {
             let all = space.rd_all(query).await?.into_iter();
-            json!({ "tuples": all.map(|it| found(&server, Some(it))).collect::<Value>() })
+            json!({ "tuples": all.map(|tuple| found(&server, Some(tuple))).collect::<Value>() })
         }
     })
 }
@@ -212,7 +214,10 @@ async fn get_key(
     let Empty {} = parse(&body)?;
     let key = server.space(&space, None, None)?.key(&key);
     let current = key.get_with_author::<Field>().await?;
-    let value = current.value.as_ref().map(|it| field_value(&it.value));
+    let value = current
+        .value
+        .as_ref()
+        .map(|authored| field_value(&authored.value));
     let author = author(&server, current.value);
     answer(json!({ "value": value, "version": current.version, "author": author }))
 }
@@ -265,7 +270,7 @@ pub(super) async fn unless_sealed<T, E: From<Error>>(
 }
 
 fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
-    let tuple = found.as_ref().map(|it| tuple_values(&it.value));
+    let tuple = found.as_ref().map(|found| tuple_values(&found.value));
     json!({ "tuple": tuple, "author": author(server, found) })
 }
 

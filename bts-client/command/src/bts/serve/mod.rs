@@ -121,8 +121,9 @@ impl Server {
 }
 
 fn given_token() -> Result<Option<String>, Failure> {
-    let is_good =
-        |it: &str| it.len() >= TOKEN_LENGTH_MIN && it.bytes().all(|it| it.is_ascii_graphic());
+    let is_good = |token: &str| {
+        token.len() >= TOKEN_LENGTH_MIN && token.bytes().all(|byte| byte.is_ascii_graphic())
+    };
     match env::var("BTS_TOKEN") {
         Err(VarError::NotPresent) => Ok(None),
         Ok(token) if is_good(&token) => Ok(Some(token)),
@@ -138,7 +139,7 @@ fn given_token() -> Result<Option<String>, Failure> {
 /// Refuses requests without the token, before their bodies are read.
 async fn guard(State(server): Shared, request: Request, next: Next) -> Response {
     let given = request.headers().get(header::AUTHORIZATION);
-    match given.and_then(|it| it.to_str().ok()?.split_once(' ')) {
+    match given.and_then(|header| header.to_str().ok()?.split_once(' ')) {
         Some((scheme, token))
             if scheme.eq_ignore_ascii_case("bearer")
                 && loopback::is_token(token, &server.token) =>
@@ -171,7 +172,7 @@ async fn errors_as_json(response: Response) -> Response {
     let is_json = response
         .headers()
         .get(header::CONTENT_TYPE)
-        .is_some_and(|it| it == JSON);
+        .is_some_and(|content_type| content_type == JSON);
     let problem = match response.status() {
         status if is_json || status.is_success() => return response,
         StatusCode::PAYLOAD_TOO_LARGE => {

@@ -116,7 +116,7 @@ pub(super) async fn within<T>(
     what: &str,
     future: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Problem> {
-    let after = timeout.map_or(Duration::MAX, |it| it.0);
+    let after = timeout.map_or(Duration::MAX, |timeout| timeout.0);
     if let Ok(ended) = tokio::time::timeout(after, future).await {
         return Ok(ended?);
     }
@@ -159,17 +159,21 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
     let space = server.space(&names.0, push.timeout, None)?;
     let limits = Limits {
         attempts: push.attempts,
-        backoff: push.backoff.map(|it| it.0),
-        time_limit: push.time_limit.map(|it| it.0),
+        backoff: push.backoff.map(|backoff| backoff.0),
+        time_limit: push.time_limit.map(|time_limit| time_limit.0),
     };
-    let queue = limits.queue(&space, &names.1, push.keep_results.map(|it| it.0));
+    let queue = limits.queue(
+        &space,
+        &names.1,
+        push.keep_results.map(|keep_results| keep_results.0),
+    );
     let mut queue = server.checked(queue, push.attesters, push.agree, push.deadline)?;
     if let Some(clients) = &push.trust {
         queue = queue.trusting(server.keys_of(clients)?);
     }
     let mut options = tasks::Push::default()
         .priority(push.priority)
-        .delay(push.delay.map_or(Duration::ZERO, |it| it.0))
+        .delay(push.delay.map_or(Duration::ZERO, |delay| delay.0))
         .after(push.after);
     if let Some(id) = push.id {
         options = options.id(id);
@@ -184,12 +188,12 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
     let space = server.space(&names.0, None, None)?;
     let limits = Limits {
         attempts: map.attempts,
-        backoff: map.backoff.map(|it| it.0),
-        time_limit: map.time_limit.map(|it| it.0),
+        backoff: map.backoff.map(|backoff| backoff.0),
+        time_limit: map.time_limit.map(|time_limit| time_limit.0),
     };
     let queue = limits.queue(&space, &names.1, None);
     let queue = server.checked(queue, map.attesters, map.agree, map.deadline)?;
-    let inputs = map.tasks.iter().map(|it| field_of(it));
+    let inputs = map.tasks.iter().map(|task| field_of(task));
     let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
     let all = async {
         let mut running = unless_sealed(&space, queue.map(inputs)).await?;
@@ -303,7 +307,11 @@ impl Server {
             return Ok(queue);
         }
         let check = Check::by(self.keys_of(&attesters.unwrap_or_default())?);
-        Ok(queue.checked(check.agree(agree).deadline(deadline.map(|it| it.0)))?)
+        Ok(queue.checked(
+            check
+                .agree(agree)
+                .deadline(deadline.map(|deadline| deadline.0)),
+        )?)
     }
 
     fn task(&self, path: TaskPath, timeout: Option<Seconds>) -> Result<Handle<Field>, Problem> {

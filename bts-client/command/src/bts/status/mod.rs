@@ -68,7 +68,7 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
         // The report may have been waiting for those of slower replicas.
         let slowest = replicas
             .iter()
-            .filter_map(|it| it.latency)
+            .filter_map(|replica| replica.latency)
             .max()
             .unwrap_or_default();
         let tolerance = Duration::from_millis(CLOCK_TOLERANCE_MS) + slowest;
@@ -76,7 +76,8 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
             .report
             .as_ref()
             .filter(|_| reports(replicas).count() == replicas.len());
-        report.is_some_and(|it| Duration::from_millis(it.clock_ms).abs_diff(now) > tolerance)
+        report
+            .is_some_and(|report| Duration::from_millis(report.clock_ms).abs_diff(now) > tolerance)
     };
     let describe_pause = |pause| format!("the cluster has been pausing {pause}: clients wait");
     let mut lines = Vec::from_iter(client.pause().map(describe_pause));
@@ -93,8 +94,8 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
 
 /// Returns the `(f+1)`-th longest of the pauses that the replicas report as their last.
 pub(crate) fn last_pause(client: &Client, replicas: &[ReplicaStatus]) -> Option<Pause> {
-    let mut pauses = Vec::from_iter(reports(replicas).filter_map(|(_, it)| it.last_pause));
-    pauses.sort_by_key(|it| Reverse(it.duration_ms));
+    let mut pauses = Vec::from_iter(reports(replicas).filter_map(|(_, report)| report.last_pause));
+    pauses.sort_by_key(|pause| Reverse(pause.duration_ms));
     let faults = client.cluster().configuration().size().faults();
     pauses.get(faults).copied()
 }
@@ -159,7 +160,9 @@ struct Accusation {
 
 /// Returns whether `f + 1` replicas accuse this replica of the same kind of fault. At least one of them is then correct.
 fn is_faulty(replica: &ReplicaStatus, accusations: &[Accusation], weak_quorum: usize) -> bool {
-    let proves = |it: &Accusation| it.accused == replica.key && it.by.len() >= weak_quorum;
+    let proves = |accusation: &Accusation| {
+        accusation.accused == replica.key && accusation.by.len() >= weak_quorum
+    };
     accusations.iter().any(proves)
 }
 
@@ -200,13 +203,14 @@ fn readiness(
         .filter(|replica| matches!(replica.link, LinkState::RefusesUs(_)))
         .count();
     if answered >= quorum {
-        let is_unready =
-            |(_, report): (usize, &StatusReport)| report.problems.iter().any(|it| !it.is_warning);
+        let is_unready = |(_, report): (usize, &StatusReport)| {
+            report.problems.iter().any(|problem| !problem.is_warning)
+        };
         let is_well = answered == replicas.len()
             && broken_links(replicas).next().is_none()
             && !replicas
                 .iter()
-                .any(|it| is_faulty(it, accusations, weak_quorum))
+                .any(|replica| is_faulty(replica, accusations, weak_quorum))
             && !reports(replicas).any(is_unready);
         return if is_well { Exit::Done } else { Exit::NotFound };
     }
@@ -288,7 +292,7 @@ fn progress(
 /// Describes the state of a replica in one or two words.
 pub(crate) fn state(replica: &ReplicaStatus) -> String {
     let state = match (&replica.link, &replica.report) {
-        (_, Some(report)) => match report.problems.iter().find(|it| !it.is_warning) {
+        (_, Some(report)) => match report.problems.iter().find(|problem| !problem.is_warning) {
             Some(problem) => return plain(&problem.name, 16).replace('_', " "),
             None if report.problems.is_empty() => "ok",
             None => "warning",
@@ -309,7 +313,7 @@ fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [Str
     [
         replica.name.clone(),
         replica.address.clone(),
-        replica.route.map_or("-".into(), |it| it.to_string()),
+        replica.route.map_or("-".into(), |route| route.to_string()),
         state.into(),
         progress.map_or_else(|| "-".into(), Progress::shown),
         of(|report| {
@@ -373,7 +377,7 @@ fn replica_as_json(replica: &ReplicaStatus, progress: Option<Progress>) -> Value
         "address": replica.address,
         "key": hex(&replica.key.0),
         "connected": connected,
-        "via": replica.route.map(|it| it.to_string()),
+        "via": replica.route.map(|route| route.to_string()),
         "reason": (!connected).then(|| replica.link.to_string()),
         "data": progress.map(Progress::as_json),
         "report": replica.report.as_ref().map(report_as_json),
@@ -387,8 +391,7 @@ fn report_as_json(report: &StatusReport) -> Value {
             .map(|(key, count)| (key.to_string(), json!(count)))
             .collect()
     };
-    let problem =
-        |it: &Problem| json!({ "name": it.name, "text": it.text, "warning": it.is_warning });
+    let problem = |problem: &Problem| json!({ "name": problem.name, "text": problem.text, "warning": problem.is_warning });
     let counters = report
         .counters
         .iter()

@@ -436,8 +436,10 @@ impl Saving {
 pub(super) fn files_of(sent: &[String], returned: &[String]) -> Files {
     let files = sent
         .iter()
-        .fold(Files::default(), |files, it| files.sending(it));
-    returned.iter().fold(files, |files, it| files.returning(it))
+        .fold(Files::default(), |files, path| files.sending(path));
+    returned
+        .iter()
+        .fold(files, |files, path| files.returning(path))
 }
 
 impl Checking {

@@ -19,7 +19,7 @@ const SHOWN: usize = 10;
 pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failure> {
     let queues = space.queues().await?;
     if output.json {
-        output.lines(queues.iter().map(|it| counts_as_json(it).to_string()))?;
+        output.lines(queues.iter().map(|queue| counts_as_json(queue).to_string()))?;
     } else if queues.is_empty() {
         let name = space.name();
         output.message(&format!("the space {name} has no tasks and no workers"));
@@ -56,13 +56,14 @@ pub(super) async fn queue(
         first(TaskState::Running),
         first(TaskState::Failed),
     )?;
-    workers.retain(|it| it.queue == info.name);
+    workers.retain(|worker| worker.queue == info.name);
     if info.tasks.unfinished() == 0 {
         print_hint(queue, output).await;
     }
     if output.json {
-        let all =
-            |tasks: &[TaskInfo]| Value::from_iter(tasks.iter().map(|it| json::task(client, it)));
+        let all = |tasks: &[TaskInfo]| {
+            Value::from_iter(tasks.iter().map(|task| json::task(client, task)))
+        };
         let mut object = counts_as_json(&info);
         object["details"] =
             json!({ "workers": workers, "running": all(&running), "failed": all(&failed) });
@@ -114,9 +115,9 @@ pub(super) async fn tasks(
 
 /// Returns the table of the queues, and that of their jobs.
 fn counts(queues: &[QueueInfo]) -> Vec<String> {
-    let states = TaskState::ALL.map(|it| it.name().to_uppercase());
+    let states = TaskState::ALL.map(|state| state.name().to_uppercase());
     let states = states.each_ref().map(String::as_str);
-    let numbers = |tasks: &StateCounts| TaskState::ALL.map(|it| tasks.count(it).to_string());
+    let numbers = |tasks: &StateCounts| TaskState::ALL.map(|state| tasks.count(state).to_string());
     let mut queue_rows = Vec::new();
     let mut job_rows = Vec::new();
     for queue in queues {
@@ -164,14 +165,15 @@ fn section(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<Stri
 }
 
 fn worker_row(worker: &WorkerInfo) -> Vec<String> {
-    let numbers = [worker.slots as u64, worker.finished, worker.failed].map(|it| it.to_string());
+    let numbers =
+        [worker.slots as u64, worker.finished, worker.failed].map(|count| count.to_string());
     [worker.name.clone()].into_iter().chain(numbers).collect()
 }
 
 fn task_row(task: &TaskInfo) -> Vec<String> {
     let mut row = vec![task.id.clone(), show::input(task, terminal::task)];
     if let Some(verdict) = &task.verdict {
-        let error = task.errors.last().map(|it| terminal::gist(it) + ": ");
+        let error = task.errors.last().map(|error| terminal::gist(error) + ": ");
         row.push(format!("{}{verdict}", error.unwrap_or_default()));
         return row;
     }

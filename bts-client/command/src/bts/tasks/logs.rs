@@ -77,9 +77,9 @@ impl Printer<'_> {
         let lines = self
             .unprinted
             .iter()
-            .rposition(|it| matches!(it, b'\n' | b'\r'));
+            .rposition(|byte| matches!(byte, b'\n' | b'\r'));
         if stdout().is_terminal() && self.unprinted.len() < LINE_BYTES_MAX {
-            self.flush(lines.map_or(0, |it| it + 1))
+            self.flush(lines.map_or(0, |index| index + 1))
         } else {
             self.flush(self.unprinted.len())
         }
@@ -99,7 +99,9 @@ impl Printer<'_> {
         if stdout().is_terminal() {
             bytes = for_terminal(&with_line_feeds(&bytes)).into_bytes();
         }
-        self.is_within_line = bytes.last().map_or(self.is_within_line, |it| *it != b'\n');
+        self.is_within_line = bytes
+            .last()
+            .map_or(self.is_within_line, |byte| *byte != b'\n');
         self.output.write(&bytes).map(drop)
     }
 }

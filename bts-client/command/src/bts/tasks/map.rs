@@ -94,7 +94,7 @@ pub(super) async fn run(
             is_serving = false;
             Err(error.into())
         }
-        never = note_absent_attesters(client, space, options, |it| above(&bar, || output.message(it))) => match never {},
+        never = note_absent_attesters(client, space, options, |note| above(&bar, || output.message(note))) => match never {},
         () = pipe::closed() => Ok(()),
         () = signals.next() => Err(interrupted()),
     };
@@ -238,9 +238,9 @@ async fn note_absent_attesters(
         let has_worker = |key: &_| {
             workers
                 .iter()
-                .any(|it| it.queue == options.queue && it.client == Some(*key))
+                .any(|worker| worker.queue == options.queue && worker.client == Some(*key))
         };
-        for key in keys.into_iter().filter(|it| !has_worker(it)) {
+        for key in keys.into_iter().filter(|key| !has_worker(key)) {
             let absent = authors::short_name(client, key);
             say(&format!(
                 "{absent} has no worker for this queue: each attester must run `bts tasks work` with its own --config"
@@ -371,12 +371,13 @@ impl Printer {
         let verdict = self.map.verdict();
         let silent = verdict
             .filter(|_| result.is_ok())
-            .map(|it| it.names(Stance::Silent));
+            .map(|verdict| verdict.names(Stance::Silent));
         for attester in silent.unwrap_or_default() {
             *self.silent.entry(attester.into()).or_default() += 1;
         }
-        let dissents = |it: &Vote| matches!(it.stance, Stance::Differed | Stance::Failed);
-        if let Some(verdict) = verdict.filter(|it| result.is_ok() && it.votes.iter().any(dissents))
+        let dissents = |vote: &Vote| matches!(vote.stance, Stance::Differed | Stance::Failed);
+        if let Some(verdict) =
+            verdict.filter(|verdict| result.is_ok() && verdict.votes.iter().any(dissents))
         {
             let message = format!("{}: {verdict}", value::show(&input));
             above(&self.bar, || self.output.message(&message));

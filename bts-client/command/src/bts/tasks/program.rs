@@ -168,15 +168,20 @@ impl Program {
 
     /// Refuses the task of another client if it brings a file in place of one that the command line names here, such as a script.
     fn check_files(&self, attempt: &Attempt) -> Result<(), String> {
-        let is_separator = |it: char| it.is_whitespace() || "=;&|<>()'\"`:,".contains(it);
-        let arguments = Vec::from_iter(self.arguments.iter().map(|it| it.to_string_lossy()));
+        let is_separator =
+            |character: char| character.is_whitespace() || "=;&|<>()'\"`:,".contains(character);
+        let arguments = Vec::from_iter(
+            self.arguments
+                .iter()
+                .map(|argument| argument.to_string_lossy()),
+        );
         let words = arguments
             .iter()
-            .flat_map(|it| it.split(is_separator).chain([&**it]));
-        let named = words.map(|it| Path::new(it.trim_start_matches("./")));
-        let mut own = named.filter(|it| *it != Path::new(""));
+            .flat_map(|argument| argument.split(is_separator).chain([&**argument]));
+        let named = words.map(|word| Path::new(word.trim_start_matches("./")));
+        let mut own = named.filter(|path| *path != Path::new(""));
         let is_replaced =
-            |word: &&Path| attempt.files().iter().any(|it| it == word) && word.exists();
+            |word: &&Path| attempt.files().iter().any(|file| file == word) && word.exists();
         match own
             .find(is_replaced)
             .filter(|_| attempt.submitter() != self.me)
@@ -277,7 +282,9 @@ impl Program {
             } else if known > 0 {
                 unprinted.push(b'\n');
             }
-            let end = unprinted.iter().rposition(|it| matches!(it, b'\n' | b'\r'));
+            let end = unprinted
+                .iter()
+                .rposition(|byte| matches!(byte, b'\n' | b'\r'));
             let all = (unprinted.len() >= CHUNK_BYTES).then_some(unprinted.len());
             if let Some(length) = end.map(|end| end + 1).or(all) {
                 let lines = unprinted.drain(..length).collect();
@@ -316,7 +323,7 @@ impl<P: AsyncRead + Readable + Unpin> Reader<P> {
     /// Waits until the program has exited.
     async fn exited(&self) {
         if let Some(mut has_exited) = self.has_exited.clone() {
-            let _ = has_exited.wait_for(|it| *it).await;
+            let _ = has_exited.wait_for(|has_exited| *has_exited).await;
         }
     }
 
@@ -345,7 +352,7 @@ async fn write(
         return Ok(());
     };
     let mut has_exited = has_exited.subscribe();
-    let exited = async { drop(has_exited.wait_for(|it| *it).await) };
+    let exited = async { drop(has_exited.wait_for(|has_exited| *has_exited).await) };
     // The program need not read its task.
     tokio::select! {
         written = input.write_all(task) => match written {
@@ -448,7 +455,7 @@ fn argument_of(bytes: Vec<u8>) -> io::Result<OsString> {
     let argument = Some(std::os::unix::ffi::OsStringExt::from_vec(bytes));
     #[cfg(not(unix))]
     let argument = String::from_utf8(bytes).ok().map(OsString::from);
-    let is_valid = |it: &OsString| !it.as_encoded_bytes().contains(&0);
+    let is_valid = |argument: &OsString| !argument.as_encoded_bytes().contains(&0);
     let why = "the task cannot be an argument, for example because it contains a NUL byte";
     (argument.filter(is_valid)).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, why))
 }
@@ -463,12 +470,15 @@ fn find(name: &Path) -> Result<PathBuf, String> {
         vec![name.into()]
     } else {
         std::env::split_paths(&path)
-            .map(|it| it.join(name))
+            .map(|directory| directory.join(name))
             .collect()
     };
-    files.retain(|it| it.is_file());
-    if let Some(file) = files.iter().find(|it| access(*it, Access::EXEC_OK).is_ok()) {
-        return std::path::absolute(file).map_err(|it| it.to_string());
+    files.retain(|file| file.is_file());
+    if let Some(file) = files
+        .iter()
+        .find(|file| access(*file, Access::EXEC_OK).is_ok())
+    {
+        return std::path::absolute(file).map_err(|error| error.to_string());
     }
     Err(match files.first() {
         Some(file) => format!("{file:?} is not executable: `chmod +x` changes that"),

@@ -61,15 +61,15 @@ async fn push_lines(
         let handles = queue.push_all_with(tasks, push.clone()).await;
         let handles = handles.map_err(|error| with_count(error, pushed))?;
         pushed += handles.len();
-        for old in handles.iter().filter(|it| !it.is_new()) {
+        for old in handles.iter().filter(|handle| !handle.is_new()) {
             let id = old.id();
             output.message(&format!("task {id} exists already, so nothing was added"));
         }
-        output.lines(handles.iter().map(|it| {
+        output.lines(handles.iter().map(|handle| {
             if output.json {
-                json!({ "id": it.id(), "new": it.is_new() }).to_string()
+                json!({ "id": handle.id(), "new": handle.is_new() }).to_string()
             } else {
-                it.id().into()
+                handle.id().into()
             }
         }))?;
     }

@@ -77,7 +77,9 @@ async fn print_ends(
         let Ended {
             result, verdict, ..
         } = ended?;
-        let signed = verdict.as_ref().and_then(|it| it.receipt.as_ref());
+        let signed = verdict
+            .as_ref()
+            .and_then(|verdict| verdict.receipt.as_ref());
         if let Some((signed, path)) = signed.zip(receipt).filter(|_| result.is_ok()) {
             save_receipt(files, path, signed.to_json().as_ref())?;
         }
@@ -178,7 +180,7 @@ fn print_outcome(
 
 /// Tells a user who waits without `--return` that the task has files.
 pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
-    let returns = queue.task(id).info().await.map(|it| it.returns);
+    let returns = queue.task(id).info().await.map(|info| info.returns);
     if let Some(first) = returns.unwrap_or_default().first() {
         output.message(&format!(
             "task {id} returns files, which only --results or --return save: for example --return {first:?}"

@@ -31,7 +31,7 @@ pub(super) async fn run(
     }
     let mut rows = rows(client, &task, SystemTime::now());
     for (name, files) in [("returns", &task.returns), ("files", &task.files)] {
-        let names = Vec::from_iter(files.iter().map(|it| it.to_string_lossy()));
+        let names = Vec::from_iter(files.iter().map(|file| file.to_string_lossy()));
         if !names.is_empty() {
             rows.insert(2, (name, names.join("\n")));
         }
@@ -79,7 +79,10 @@ fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str,
         ("id", Some(task.id.clone())),
         ("task", Some(input(task, value::show))),
         ("state", Some(task.state.name().into())),
-        ("reason", reason.map(|it| it.name().replace('_', " "))),
+        (
+            "reason",
+            reason.map(|reason| reason.name().replace('_', " ")),
+        ),
         ("job", task.job.clone()),
         ("priority", priority.map(String::from)),
         ("pushed", Some(pushed)),
@@ -94,10 +97,13 @@ fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str,
         ("signed by", task.author.map(|key| short_name(client, key))),
         ("duration", task.duration.map(duration)),
     ];
-    let errors = task.errors.iter().map(|it| ("error", Some(it.clone())));
+    let errors = task
+        .errors
+        .iter()
+        .map(|error| ("error", Some(error.clone())));
     let all = rows.into_iter().chain(errors);
     all.chain([("report", Some(task.report.clone()))])
-        .filter_map(|(name, text)| Some((name, text.filter(|it| !it.is_empty())?)))
+        .filter_map(|(name, text)| Some((name, text.filter(|text| !text.is_empty())?)))
         .collect()
 }
 
@@ -127,15 +133,15 @@ fn checked_rows(
     let width = verdict
         .votes
         .iter()
-        .map(|it| it.name.len())
+        .map(|vote| vote.name.len())
         .max()
         .unwrap_or(0);
     for vote in &verdict.votes {
         let hash = vote
             .sha256
             .as_ref()
-            .map(|it| format!("sha256 {}…", &it[..16]));
-        let state = vote.state.map(|it| match it {
+            .map(|sha256| format!("sha256 {}…", &sha256[..16]));
+        let state = vote.state.map(|state| match state {
             TaskState::Running => "running".to_owned(),
             TaskState::Waiting => "waits for a worker of this attester".into(),
             _ => "starts later".into(),

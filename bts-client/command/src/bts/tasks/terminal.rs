@@ -36,7 +36,7 @@ pub(super) fn task(input: &Field) -> String {
 pub(super) fn gist(text: &str) -> String {
     let mut lines = text.trim().lines();
     let last = lines.next_back().unwrap_or_default().trim();
-    let is_status = |it: &&str| it.starts_with("exit code ") || it.starts_with("killed by ");
+    let is_status = |line: &&str| line.starts_with("exit code ") || line.starts_with("killed by ");
     let status = lines.next().filter(is_status).unwrap_or_default();
     without_middle(format!("{status} {last}").trim(), LINE_WIDTH)
 }

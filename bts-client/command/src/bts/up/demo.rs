@@ -83,8 +83,11 @@ pub(crate) async fn work(space: &Space, options: WorkerOptions) -> Result<Exit, 
             if !lies {
                 sleep(Duration::from_millis(rand::random_range(TASK_MILLIS))).await;
             }
-            let number = task.strip_prefix("square ").and_then(|it| it.parse().ok());
-            let square = number.and_then(|it: u64| it.checked_mul(it)?.checked_add(lies.into()));
+            let number = task
+                .strip_prefix("square ")
+                .and_then(|digits| digits.parse().ok());
+            let square =
+                number.and_then(|number: u64| number.checked_mul(number)?.checked_add(lies.into()));
             square.ok_or(r#"expected a task such as "square 17""#)
         })
     };
@@ -169,7 +172,7 @@ async fn produce(
         let tasks = numbers.map(|number| format!("square {number}"));
         for task in queue.push_all(tasks).await? {
             outstanding.insert(task.id().to_owned());
-            counter.send_modify(|it| it.written += 1);
+            counter.send_modify(|counter| counter.written += 1);
         }
         sleep(PRODUCER_PAUSE).await;
         let listed = list(queue).await?;
@@ -181,7 +184,7 @@ async fn produce(
             match queue.task(&id).info().await {
                 Err(Error::TaskGone { .. }) => {
                     outstanding.remove(&id);
-                    counter.send_modify(|it| it.lost += 1);
+                    counter.send_modify(|counter| counter.lost += 1);
                 }
                 found => drop(found?),
             }
@@ -189,7 +192,7 @@ async fn produce(
         let finished = listed.iter().filter(|task| task.state.is_finished());
         for task in finished.rev().skip(DONE_TASKS) {
             if queue.task(&task.id).remove().await? && !outstanding.remove(&task.id) {
-                counter.send_modify(|it| it.duplicated += 1);
+                counter.send_modify(|counter| counter.duplicated += 1);
             }
         }
     }

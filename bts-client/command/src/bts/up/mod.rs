@@ -80,7 +80,7 @@ pub(crate) async fn run(
 
 /// Returns the user's settings, if `bts up` has created its default directory in the current one.
 pub(crate) fn settings_here() -> Option<PathBuf> {
-    Some(settings_path(Path::new(DIRECTORY), USER)).filter(|it| directory::contains(it))
+    Some(settings_path(Path::new(DIRECTORY), USER)).filter(|path| directory::contains(path))
 }
 
 /// Runs a replica that lies. Its signatures become evidence against it, so it must belong to a cluster of `bts up`.
@@ -107,7 +107,7 @@ fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
     let programs = Path::new(command.get_program()).parent();
     let programs = programs.unwrap_or(Path::new("."));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let add_to_path = if std::env::split_paths(&path).any(|it| it == programs) {
+    let add_to_path = if std::env::split_paths(&path).any(|directory| directory == programs) {
         String::new()
     } else {
         format!("\n  export PATH={}:\"$PATH\"", quoted(programs))

@@ -94,7 +94,11 @@ impl<'a> Playground<'a> {
                 .send_if_modified(|shown| std::mem::replace(shown, state.clone()) != state);
             if let Ok(Some((button, answer))) = timeout(INTERVAL, self.pressed.recv()).await {
                 // This fails if the page was closed.
-                let _ = answer.send(self.on_button(button).await.map_err(|it| it.message));
+                let _ = answer.send(
+                    self.on_button(button)
+                        .await
+                        .map_err(|failure| failure.message),
+                );
             }
         }
     }
@@ -108,7 +112,7 @@ impl<'a> Playground<'a> {
 
     pub(super) async fn stop(mut self) {
         let processes = (0..REPLICAS).filter_map(|index| self.replicas.remove(index));
-        join_all(processes.map(async |mut it| it.stop(STOP_TIMEOUT).await)).await;
+        join_all(processes.map(async |mut process| process.stop(STOP_TIMEOUT).await)).await;
     }
 
     async fn on_button(&mut self, button: Button) -> Result<(), Failure> {
@@ -119,7 +123,7 @@ impl<'a> Playground<'a> {
                 let Some(worker) = self
                     .workers
                     .iter_mut()
-                    .find(|it| matches!(it, Worker::Running(_)))
+                    .find(|worker| matches!(worker, Worker::Running(_)))
                 else {
                     return refused("No worker is running.");
                 };
@@ -193,9 +197,9 @@ impl<'a> Playground<'a> {
             let (runs, lies) = (ended == Some(None), self.liar == Some(index));
             json!({ "name": replica_name(index), "runs": runs, "lies": lies, "failure": ended.flatten() })
         };
-        let worker = |(it, name): (&Worker, _)| {
+        let worker = |(worker, name): (&Worker, _)| {
             let lies = self.worker_lies && name == WORKERS[LYING_WORKER];
-            json!({ "name": name, "runs": matches!(it, Worker::Running(_)), "lies": lies })
+            json!({ "name": name, "runs": matches!(worker, Worker::Running(_)), "lies": lies })
         };
         json!({
             "replicas": (0..REPLICAS).map(replica).collect::<Value>(),

@@ -53,7 +53,7 @@ fn large(seed: u8, size: usize) -> Vec<u8> {
 
 fn only(space: &Space, read: Option<&[&Client]>, take: Option<&[&Client]>) -> Space {
     let keys = |clients: &[&Client]| -> Vec<PublicKey> {
-        clients.iter().map(|it| it.public_key()).collect()
+        clients.iter().map(|client| client.public_key()).collect()
     };
     space.with_access(Access {
         read: read.map(keys),
@@ -208,9 +208,9 @@ async fn compare(new: &Site) -> Outcome {
     space.key("guarded").set(2).await?;
     assert_eq!(space.counter("builds").add(1).await?, 42);
     let log: Vec<(u64, u64)> = space.log("events").read_from(0).try_collect().await?;
-    assert_eq!(log, (0..20).map(|it| (it, it)).collect::<Vec<_>>());
+    assert_eq!(log, (0..20).map(|index| (index, index)).collect::<Vec<_>>());
     let motd = space.key("motd").get_with_author::<String>().await?.value;
-    assert_eq!(motd.and_then(|it| it.author), Some(bob.public_key()));
+    assert_eq!(motd.and_then(|motd| motd.author), Some(bob.public_key()));
     assert_eq!(space.count(template!["later", _]).await?, 0);
     Ok(())
 }
@@ -241,7 +241,7 @@ async fn compare_sealed(new: &Site) -> Outcome {
 async fn backup_is_one_instant_while_clients_work() -> Outcome {
     let mut site = start();
     let space = site.client("bob").await.space("busy")?;
-    space.out_all((0..8).map(|it| ("ball", it, 0))).await?;
+    space.out_all((0..8).map(|ball| ("ball", ball, 0))).await?;
     let play = async |space: Space, ball: u64| -> Result<(), Error> {
         for step in 1_u64.. {
             space
@@ -252,7 +252,7 @@ async fn backup_is_one_instant_while_clients_work() -> Outcome {
         Ok(())
     };
     let players: Vec<_> = (0..8)
-        .map(|it| tokio::spawn(play(space.clone(), it)))
+        .map(|ball| tokio::spawn(play(space.clone(), ball)))
         .collect();
     tokio::task::block_in_place(|| site.expect("ann --timeout 120 backup all", 0, "saved"));
     for player in players {

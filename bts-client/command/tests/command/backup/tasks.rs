@@ -35,12 +35,12 @@ async fn ids(queue: &Queue, state: TaskState) -> Outcome<Vec<String>> {
     Ok(list(queue, state)
         .await?
         .into_iter()
-        .map(|it| it.id)
+        .map(|task| task.id)
         .collect())
 }
 
 async fn has_state(task: &Handle<Vec<u8>>, state: TaskState) -> bool {
-    task.info().await.is_ok_and(|it| it.state == state)
+    task.info().await.is_ok_and(|info| info.state == state)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,7 +111,9 @@ async fn finish_three(jobs: &Queue, worker: &tasks::Worker<Vec<u8>, Vec<u8>>) ->
 
 /// Pushes a task that depends on many others, and would otherwise run before them.
 async fn push_fan_in(queue: &Queue) -> Outcome {
-    let names: Vec<_> = (0..DEPENDENCIES).map(|it| format!("{it:0200}")).collect();
+    let names: Vec<_> = (0..DEPENDENCIES)
+        .map(|index| format!("{index:0200}"))
+        .collect();
     let pushes = names.iter().map(|name| queue.push_with(vec![], id(name)));
     futures_util::future::try_join_all(pushes).await?;
     let sum = id("sum").priority(Priority::High).after(names);

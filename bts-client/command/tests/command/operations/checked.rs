@@ -123,7 +123,7 @@ async fn verify_tells_a_number_from_its_text() -> Outcome {
     queue
         .worker()
         .until_empty()
-        .run(async |it, _| 2 * it)
+        .run(async |number, _| 2 * number)
         .await?;
     site.expect("alice tasks wait q a --receipt a.json > a.txt", 0, "");
     site.expect(r#"grep -E '^"?alice"? =' cluster.toml > attesters"#, 0, "");

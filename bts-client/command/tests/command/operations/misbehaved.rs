@@ -65,7 +65,7 @@ async fn operations_one_command_excludes_a_client_and_drops_its_data() -> Outcom
         "KiB in space default",
         "KiB in space files",
     ];
-    assert!(parts.iter().all(|it| shown.contains(it)), "{shown}");
+    assert!(parts.iter().all(|part| shown.contains(part)), "{shown}");
     site.expect("eve key get owner", 0, "eve");
     site.until(ANCHORS, 0, "2\n");
 

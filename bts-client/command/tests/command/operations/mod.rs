@@ -100,7 +100,7 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
 fn operations_writer_can_free_the_files_of_tasks_that_others_keep() {
     let site = Site::with_processes(1, "", "");
     let taken = |fields: std::ops::Range<usize>| {
-        String::from_iter(fields.map(|it| format!(", {{\"taken\": {it}}}")))
+        String::from_iter(fields.map(|index| format!(", {{\"taken\": {index}}}")))
     };
     let task = format!(r#"["task"{}]"#, ", null".repeat(14));
     for kept in [
@@ -123,7 +123,7 @@ async fn operations_junk_spaces_hide_no_other_space() -> Outcome {
     let spaces = (0..1500).map(|number| eve.space(&format!("0{number}")));
     let spaces = spaces.collect::<Result<Vec<_>, _>>()?;
     for some in spaces.chunks(100) {
-        try_join_all(some.iter().map(|it| it.out((0,)))).await?;
+        try_join_all(some.iter().map(|space| space.out((0,)))).await?;
     }
     site.expect(
         "alice --space orders out '(1)' && alice --space orders key set k 1",
@@ -214,7 +214,7 @@ async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
     let names = keys.rd_all(template![?String, _, _]).await?;
     let (marker, ..) = names
         .iter()
-        .find(|it| it.0.ends_with("/sealed"))
+        .find(|entry| entry.0.ends_with("/sealed"))
         .ok_or("no marker")?
         .clone();
     let unmarked = keys.swapp(template![marker.clone(), _, _], move |_| {
@@ -224,7 +224,7 @@ async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
         unmarked.await,
         Err(bts_client::Error::Malformed(_))
     ));
-    let logs = names.iter().filter(|it| it.0.contains("space-key/"));
+    let logs = names.iter().filter(|entry| entry.0.contains("space-key/"));
     assert_eq!(
         logs.count(),
         2,

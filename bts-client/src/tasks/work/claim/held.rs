@@ -136,7 +136,7 @@ impl Held {
             let quota = transfer::quota(self.worker.queue().entries()).await?;
             let bytes = files
                 .iter()
-                .map(|it| it.charged_bytes())
+                .map(|file| file.charged_bytes())
                 .fold(0, u64::saturating_add);
             let part = bytes.min(quota) as f64 / quota as f64;
             self.add_extra_bytes((part * self.worker.report().quota as f64) as u64)
@@ -241,7 +241,7 @@ impl Held {
         means: Means,
     ) -> Result<Worked, Error> {
         items.truncate(self.claimed.task.inputs() as usize);
-        let done = items.iter().filter(|it| it.is_ok()).count();
+        let done = items.iter().filter(|item| item.is_ok()).count();
         let failed = items.len() - done;
         let output = if self.claimed.task.is_batch() {
             batch::pack(items)
@@ -346,7 +346,7 @@ impl Held {
                 own.extra_bytes = known.extra_bytes;
                 State::Holding(own)
             }
-            other => State::Lost(other.map(|it| it.task)),
+            other => State::Lost(other.map(|stored| stored.task)),
         })
     }
 
@@ -369,7 +369,7 @@ impl Held {
         } else {
             (None, Vec::new())
         };
-        self.add_files(&Vec::from_iter(files.iter().map(|it| it.root)))
+        self.add_files(&Vec::from_iter(files.iter().map(|file| file.root)))
             .await?;
         let sign = || {
             self.worker
@@ -386,7 +386,7 @@ impl Held {
         let delivered = self.apply(&Event::Succeed(success)).await;
         // A step whose outcome is forgotten may have stored the reference.
         let is_unused = |state: &State| match state {
-            State::Lost(task) => task.as_ref().map(|it| &it.output) != output.as_ref(),
+            State::Lost(task) => task.as_ref().map(|task| &task.output) != output.as_ref(),
             _ => false,
         };
         if !files.is_empty() && is_unused(&*self.state.lock().await) {
@@ -412,8 +412,8 @@ impl Held {
         let workers = presence::list(&queue.space, Some(&queue.name)).await?;
         let mut serving = workers
             .iter()
-            .filter(|it| it.serves(task.terms.group.as_ref()));
+            .filter(|worker| worker.serves(task.terms.group.as_ref()));
         let is_complete = self.worker.contact.is_steady(Instant::now());
-        Ok(is_complete && serving.all(|it| task.was_declined_by(&it.name)))
+        Ok(is_complete && serving.all(|worker| task.was_declined_by(&worker.name)))
     }
 }

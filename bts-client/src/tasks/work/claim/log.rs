@@ -46,7 +46,7 @@ pub(super) async fn publish(held: &Held, end: watch::Receiver<()>) {
     let costs = entries
         .iter()
         .flatten()
-        .map(|it| OVERHEAD_BYTES + it.page.1 as u64);
+        .map(|entry| OVERHEAD_BYTES + entry.page.1 as u64);
     held.add_extra_bytes(costs.sum()).await;
 }
 
@@ -101,7 +101,7 @@ async fn publish_page(
     earlier: Option<Published>,
 ) -> Result<Option<Published>, Error> {
     let page = (number, bytes.len());
-    if earlier.as_ref().is_some_and(|it| it.page == page) {
+    if earlier.as_ref().is_some_and(|earlier| earlier.page == page) {
         return Ok(earlier);
     }
     let Some(content) = content_of(held, number, bytes) else {

@@ -68,7 +68,10 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     }
     // The timer of a blocked task ignores its delay, and any client could have ended a timer.
     let was_blocked = task.has_dependencies() || task.run_of().is_some();
-    let is_early = task.terms.not_before.is_some_and(|it| it > now_ms());
+    let is_early = task
+        .terms
+        .not_before
+        .is_some_and(|not_before| not_before > now_ms());
     if is_early && (was_blocked || queue.trusted.is_some()) {
         return Err(Obstacle::Event(Event::Postpone));
     }
@@ -87,9 +90,11 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let mut own_files = Vec::new();
     if claimed.submitter() == queue.me() && task.run_of().is_none() {
         let large = Reference::parse(&task.input);
-        let brought = workspace.iter().flat_map(|it| it.manifest.files.values());
-        own_files.extend(large.map(|it| it.root));
-        own_files.extend(brought.filter(|it| !it.is_shared).map(|it| it.root));
+        let brought = workspace
+            .iter()
+            .flat_map(|workspace| workspace.manifest.files.values());
+        own_files.extend(large.map(|reference| reference.root));
+        own_files.extend(brought.filter(|file| !file.is_shared).map(|file| file.root));
     }
     Ok(Ready {
         inputs: inputs_of(worker, claimed, input.value).await?,

@@ -104,9 +104,12 @@ impl Usage {
     pub(crate) fn full_for(&self, claims: u64) -> impl Iterator<Item = PublicKey> {
         let free = self.free();
         let is_full =
-            move |it: &Share| it.total() > 0 && it.admitted(free, claims) != Admitted::All;
-        let full = self.submitters.iter().filter(move |it| is_full(it.1));
-        full.map(|it| *it.0)
+            move |share: &Share| share.total() > 0 && share.admitted(free, claims) != Admitted::All;
+        let full = self
+            .submitters
+            .iter()
+            .filter(move |submitter| is_full(submitter.1));
+        full.map(|submitter| *submitter.0)
     }
 
     pub(crate) fn is_limited(&self, claims: u64) -> bool {
@@ -120,24 +123,26 @@ impl Usage {
         let counted = self.droppable.iter().filter(is_counted);
         let total = counted
             .clone()
-            .map(|it| it.1.bytes)
+            .map(|queue| queue.1.bytes)
             .fold(0, u64::saturating_add);
         let bytes_over = total.saturating_sub(self.free() / 8 * DROPPABLE_EIGHTHS);
-        let by_bytes = counted.max_by_key(|it| it.1.bytes).map(|(name, results)| {
-            let mean = results.bytes / results.number.max(1);
-            let over = bytes_over.div_ceil(mean.max(1));
-            (
-                name.as_str(),
-                over.min(results.number - u64::from(name == own)),
-            )
-        });
-        let own_number = self.droppable.get(own).map_or(0, |it| it.number);
+        let by_bytes = counted
+            .max_by_key(|queue| queue.1.bytes)
+            .map(|(name, results)| {
+                let mean = results.bytes / results.number.max(1);
+                let over = bytes_over.div_ceil(mean.max(1));
+                (
+                    name.as_str(),
+                    over.min(results.number - u64::from(name == own)),
+                )
+            });
+        let own_number = self.droppable.get(own).map_or(0, |results| results.number);
         let by_number = (own, own_number.saturating_sub(results_max));
         let largest = by_bytes
             .into_iter()
             .chain([by_number])
-            .max_by_key(|it| it.1);
-        largest.filter(|it| it.1 > 0)
+            .max_by_key(|excess| excess.1);
+        largest.filter(|excess| excess.1 > 0)
     }
 
     fn free(&self) -> u64 {

@@ -26,13 +26,13 @@ impl Party {
         let blocked = and(runs(), STATE, "blocked");
         until(async || raw.rdp(&blocked).await.expect("a quorum").is_none()).await;
         let mut all = raw.rd_all(runs().with_author()).await.expect("tuples");
-        all.retain(|it| record_of(&it.value)["terms"]["parent"]["task"][1] == id);
+        all.retain(|run| record_of(&run.value)["terms"]["parent"]["task"][1] == id);
         all
     }
 
     async fn done_run_of(&self, id: &str) -> Tuple {
         let runs = self.runs_of(id).await;
-        let own = runs.into_iter().find(|it| it.author == Some(self.key));
+        let own = runs.into_iter().find(|run| run.author == Some(self.key));
         own.expect("this attester has answered").value
     }
 
@@ -107,12 +107,12 @@ async fn colluding_attesters_and_a_lying_replica_cannot_forge_or_read_a_result()
         hash.to_vec(),
         bts_link::hex(&hash).into_bytes(),
     ];
-    for field in all.into_iter().flat_map(|it| it.0) {
+    for field in all.into_iter().flat_map(|tuple| tuple.0) {
         let bytes = bts_core::codec::encode(&field);
         assert!(
             hints
                 .iter()
-                .all(|hint| !bytes.windows(hint.len()).any(|it| it == hint))
+                .all(|hint| !bytes.windows(hint.len()).any(|window| window == hint))
         );
     }
     // The cheats can clear only their own runs.
@@ -155,12 +155,12 @@ async fn answer_of_another_task_or_attester_is_invalid() -> Outcome {
     paris.answer(text("good")).await;
     let old = kyoto.done_run_of("old").await;
     kyoto
-        .swap_run("new", move |it| with_outcome_of(it, &old))
+        .swap_run("new", move |run| with_outcome_of(run, &old))
         .await;
     let copied = paris.done_run_of("new").await;
     let waiting = and(runs(), PHASE, "open");
     eve.swapper()
-        .swap(waiting, move |it| with_outcome_of(it, &copied))
+        .swap(waiting, move |run| with_outcome_of(run, &copied))
         .await?;
     assert_eq!(
         stances(&task).await,
@@ -177,7 +177,7 @@ async fn result_is_read_from_another_attester_if_one_withholds_it() -> Outcome {
         attester.answer(text("good")).await;
     }
     paris
-        .swap_run("a", |it| with(it, vec![(OUTPUT, text("evil"))]))
+        .swap_run("a", |run| with(run, vec![(OUTPUT, text("evil"))]))
         .await;
     assert_eq!(task.wait().await?, text("good"));
     Ok(())
@@ -198,7 +198,7 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
         eve.space.out_all(vec![genuine; 20]).await?;
     }
     let runs = eve.runs_of("a").await;
-    let run = runs.into_iter().find(|it| it.author == Some(alice.key));
+    let run = runs.into_iter().find(|run| run.author == Some(alice.key));
     eve.space
         .out(with_evil_input(run.ok_or("a run")?.value))
         .await?;
@@ -206,7 +206,13 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
     assert_eq!(echo.run(|input, _| async { input }).await?.finished, 1);
     assert_eq!(alice.queue.task("a").wait().await?, text("input"));
     let results: Vec<_> = alice.queue.results().try_collect().await?;
-    assert_eq!(results.iter().filter(|it| it.verdict.is_some()).count(), 1);
+    assert_eq!(
+        results
+            .iter()
+            .filter(|ended| ended.verdict.is_some())
+            .count(),
+        1
+    );
     Ok(())
 }
 
@@ -275,7 +281,11 @@ async fn ordinary_task_never_passes_for_a_checked_one() -> Outcome {
         .await;
     assert!(matches!(dependent, Err(Error::Invalid { .. })));
     paris.answer(text("good")).await;
-    let results: Vec<_> = queue.results().map_ok(|it| it.result).try_collect().await?;
+    let results: Vec<_> = queue
+        .results()
+        .map_ok(|ended| ended.result)
+        .try_collect()
+        .await?;
     assert_eq!(results, [Ok(text("good"))]);
 
     let forged = eve.space.rd(having(PHASE, "finished")).await?;

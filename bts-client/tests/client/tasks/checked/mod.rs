@@ -45,7 +45,7 @@ async fn parties(space: &str) -> [Party; 6] {
 
 impl Party {
     fn checked_by(&self, attesters: &[&Party]) -> Queue {
-        self.with(Check::by(attesters.iter().map(|it| it.key)))
+        self.with(Check::by(attesters.iter().map(|attester| attester.key)))
     }
 
     /// Pushes a checked task with the input `input`.
@@ -77,7 +77,7 @@ async fn verdict(task: &Handle<Field>) -> Verdict {
 
 async fn stances(task: &Handle<Field>) -> Vec<Stance> {
     let votes = verdict(task).await.votes;
-    votes.iter().map(|it| it.stance).collect()
+    votes.iter().map(|vote| vote.stance).collect()
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn check_sees_only_who_has_answered(attester: &Party) -> Outcome {
             && seen
                 .votes
                 .iter()
-                .all(|it| (it.stance, &it.sha256) == (Stance::Answered, &None))
+                .all(|vote| (vote.stance, &vote.sha256) == (Stance::Answered, &None))
     );
     assert!(matches!(
         foreign.wait().await,
@@ -191,7 +191,12 @@ async fn task_stays_disputed_after_its_deadline_and_a_cancelled_one_does_not_run
     let [alice, paris, oslo, ..] = parties("deadline").await;
     let queue = alice.with(Check::by([paris.key, oslo.key]).deadline(Duration::from_secs(1)));
     let task = queue.push(text("input")).await?;
-    assert!(task.ended().await?.verdict.is_some_and(|it| it.is_disputed));
+    assert!(
+        task.ended()
+            .await?
+            .verdict
+            .is_some_and(|verdict| verdict.is_disputed)
+    );
     let cancelled = alice
         .checked_by(&[&paris, &oslo])
         .push(text("input"))
@@ -213,7 +218,7 @@ async fn task_stays_disputed_after_its_deadline_and_a_cancelled_one_does_not_run
 async fn check_needs_a_majority_of_different_attesters() -> Outcome {
     let [alice, paris, oslo, lima, kyoto, _] = parties("invalid").await;
     let four = || Check::by([paris.key, oslo.key, lima.key, kyoto.key]);
-    let many = Check::by((0..33).map(|it| PublicKey([it; 32])));
+    let many = Check::by((0..33).map(|byte| PublicKey([byte; 32])));
     for check in [
         four().agree(2),
         four().agree(5),
@@ -240,7 +245,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
     let attesters = [alice.key, paris.key, kyoto.key];
     for (attester, error) in [(&alice, 0), (&paris, 0), (&kyoto, 1)] {
         let worker = attester.space.tasks::<u64, u64>("q").worker();
-        tokio::spawn(worker.run(move |it, _| async move { it * it + error }));
+        tokio::spawn(worker.run(move |number, _| async move { number * number + error }));
     }
     let queue = alice
         .space
@@ -252,7 +257,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
         assert_eq!(square, input * input);
         let receipt = map
             .verdict()
-            .and_then(|it| it.receipt.as_ref())
+            .and_then(|verdict| verdict.receipt.as_ref())
             .ok_or("a receipt")?;
         receipt.verify(&attesters, None, &input, &square)?;
     }
@@ -280,7 +285,10 @@ async fn output_of_many_mb_and_a_large_input_are_checked() -> Outcome {
         attester.answer(Field::from(output.clone())).await;
     }
     let ended = task.ended().await?;
-    let receipt = ended.verdict.and_then(|it| it.receipt).ok_or("a receipt")?;
+    let receipt = ended
+        .verdict
+        .and_then(|verdict| verdict.receipt)
+        .ok_or("a receipt")?;
     let output = Field::from(output);
     receipt.verify(&[paris.key, oslo.key], None, &input, &output)?;
     assert!(ended.result? == output);
@@ -324,7 +332,8 @@ async fn cancelling_a_task_stops_its_running_runs() -> Outcome {
 #[tokio::test]
 async fn attesters_agree_on_equal_hash_maps() -> Outcome {
     let [alice, paris, oslo, ..] = parties("hash-maps").await;
-    let squares = |end: u32| HashMap::<_, _>::from_iter((0..end).map(|it| (it, it * it)));
+    let squares =
+        |end: u32| HashMap::<_, _>::from_iter((0..end).map(|number| (number, number * number)));
     let task = alice
         .checked_by(&[&paris, &oslo])
         .push(Field::from(99))
@@ -386,7 +395,10 @@ async fn checked_job_is_continued_with_its_receipts() -> Outcome {
     assert_eq!(paris.answer(text("good")).await, 2);
     let mut job = queue.map_job("night", [text("a"), text("b")]).await?;
     assert_eq!(job.next_outcome().await?, Some(Ok(text("good"))));
-    assert!(job.verdict().is_some_and(|it| it.receipt.is_some()));
+    assert!(
+        job.verdict()
+            .is_some_and(|verdict| verdict.receipt.is_some())
+    );
     let fewer = queue.map_job("night", [text("a")]).await?;
     assert_eq!(fewer.plan().map(|plan| plan.done), Some(1));
     assert_eq!(queue.remove_job("night").await?, 2);

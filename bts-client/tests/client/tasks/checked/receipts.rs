@@ -78,25 +78,25 @@ fn check_changed_copies(genuine: &Value, other: &Value, attesters: &[PublicKey])
     };
     let [first, foreign] = [&genuine["signatures"][0], &other["signatures"][1]];
     assert!(matches!(
-        changed(&|it| it["signatures"] = json!([first, first])),
+        changed(&|receipt| receipt["signatures"] = json!([first, first])),
         Some(RepeatedSigner(_))
     ));
     assert!(matches!(
-        changed(&|it| it["signatures"] = json!([first, foreign])),
+        changed(&|receipt| receipt["signatures"] = json!([first, foreign])),
         Some(BadSignature(_))
     ));
     assert!(matches!(
-        changed(&|it| it["signatures"] = json!([first])),
+        changed(&|receipt| receipt["signatures"] = json!([first])),
         Some(TooFew { .. })
     ));
     assert!(matches!(
-        changed(&|it| it["more"] = 1.into()),
+        changed(&|receipt| receipt["more"] = 1.into()),
         Some(Malformed(_))
     ));
     let payload = BASE64.decode(genuine["payload"].as_str().ok_or("text")?.as_bytes())?;
     let padded = BASE64.encode(&[&payload[..], b" "].concat());
     assert!(matches!(
-        changed(&|it| it["payload"] = padded.as_str().into()),
+        changed(&|receipt| receipt["payload"] = padded.as_str().into()),
         Some(Malformed(_))
     ));
     let bytes = genuine.to_string().into_bytes();

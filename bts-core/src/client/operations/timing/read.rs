@@ -64,7 +64,11 @@ impl ReadTiming {
         from: ReplicaId,
         answers: &Answers,
     ) -> Option<(Span, Span)> {
-        if self.stragglers.as_ref().is_none_or(|it| !it.is_wait_over) {
+        if self
+            .stragglers
+            .as_ref()
+            .is_none_or(|stragglers| !stragglers.is_wait_over)
+        {
             step.shared.rtt.on_time(from, self.began, step.now);
         }
         if self.stragglers.is_some() || answers.len() < step.size().quorum() {

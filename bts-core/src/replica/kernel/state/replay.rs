@@ -108,7 +108,11 @@ impl DurableState {
         let settled = self.settled.clone().into_iter();
         let entries = contents.into_iter().filter_map(|held| held.signed_entry());
         (entries.map(|entry| Record::Entry(entry, None)))
-            .chain(decided.into_iter().map(|it| Record::Decided(it.to_wire())))
+            .chain(
+                decided
+                    .into_iter()
+                    .map(|decided| Record::Decided(decided.to_wire())),
+            )
             .chain(votes)
             .chain(removed.map(|(session, ranges)| Record::Collected(session, ranges)))
             .chain(settled.map(|(session, (below, _))| Record::Settled(session, below)))

@@ -146,7 +146,7 @@ impl<T: Positioned> Group<T> {
     ) -> impl Iterator<Item = &Arc<T>> {
         let shape = Shape::of(template);
         let projection = shape.project_template(template);
-        let index = self.shapes.get(&shape).filter(|it| it.is_complete());
+        let index = self.shapes.get(&shape).filter(|index| index.is_complete());
         let scanned = match index {
             Some(_) => Vec::new(),
             None => self.scan(template, viewer, walk),
@@ -164,7 +164,10 @@ impl<T: Positioned> Group<T> {
         let found = all.filter(|item| is_visible_match(&***item, template, viewer));
         let with_range = found.filter_map(|item| {
             let position = item.position();
-            Some((walk.ranges().position(|it| it.contains(&position))?, item))
+            Some((
+                walk.ranges().position(|range| range.contains(&position))?,
+                item,
+            ))
         });
         let mut found: Vec<_> = with_range.collect();
         found.sort_by_key(|(range, _)| *range);
@@ -182,7 +185,7 @@ impl<T: Positioned> Group<T> {
     ) -> (Vec<(Tuple, u64)>, Option<u64>) {
         let shape = Shape::of_count(template, by);
         let mut temporary = ShapeIndex::new(&shape, viewer.key, false);
-        let index = self.shapes.get(&shape).filter(|it| it.is_complete());
+        let index = self.shapes.get(&shape).filter(|index| index.is_complete());
         let index = index.unwrap_or_else(|| {
             temporary.extend(&self.all, &shape, usize::MAX);
             &temporary
@@ -206,7 +209,7 @@ impl<T: Positioned> Group<T> {
             spent += item.weight();
             let same = parts
                 .iter_mut()
-                .filter_map(|it| it.next_if(|it| it.0 == hash));
+                .filter_map(|part| part.next_if(|group| group.0 == hash));
             let count = same.map(|(_, count, _)| count).sum();
             // Half a key is too short to prove that the viewer may see these values.
             if is_visible_match(&**item, template, viewer) {
@@ -349,7 +352,9 @@ impl<T: Positioned> ShapeIndex<T> {
         if self.positions.is_empty() && self.counters.is_none() {
             self.positions = positions.into_iter().collect();
         } else {
-            positions.into_iter().for_each(|it| self.insert(it))
+            positions
+                .into_iter()
+                .for_each(|position| self.insert(position))
         }
         let is_complete = rest.next().is_none();
         self.missing = last
@@ -368,9 +373,11 @@ fn keys<'a>(
     let hash = projection
         .and(shape.by.as_ref())
         .map(|by| tuple.hash_of(by));
-    let keys = projection
-        .into_iter()
-        .flat_map(|projection| audiences.iter().map(move |it| it.key(projection)));
+    let keys = projection.into_iter().flat_map(|projection| {
+        audiences
+            .iter()
+            .map(move |audience| audience.key(projection))
+    });
     keys.map(move |key| hash.map_or(key, |hash| with_hash(key, hash)))
 }
 
@@ -381,7 +388,8 @@ pub(super) fn is_visible_match(
     viewer: &Viewer,
 ) -> bool {
     let NewTuple { tuple, attributes } = &*item.body();
-    let includes_viewer = |audience| Audience::including(viewer).any(|it| it == audience);
+    let includes_viewer =
+        |audience| Audience::including(viewer).any(|including| including == audience);
     let mut audiences = Audience::of(attributes.as_ref()).into_iter();
     let is_match = template.selects(tuple, &item.provenance(attributes.as_ref()));
     is_match && audiences.any(includes_viewer)

@@ -54,7 +54,11 @@ impl Shape {
             Pattern::Typed(field_type) => PatternKind::Typed(*field_type),
             Pattern::Any => PatternKind::Free,
         };
-        let kinds = if template.patterns().iter().all(|it| *it == Pattern::Any) {
+        let kinds = if template
+            .patterns()
+            .iter()
+            .all(|pattern| *pattern == Pattern::Any)
+        {
             Vec::new()
         } else {
             template.patterns().iter().map(kind).collect()

@@ -217,8 +217,8 @@ impl Indexes {
     ) -> (Vec<(Tuple, u64)>, Option<u64>) {
         let group = self.group_for(&count.space, &count.template);
         let grouped = (&count.template, count.by.as_slice());
-        group.map_or_else(Default::default, |it| {
-            it.count(grouped, viewer, count.from, limit)
+        group.map_or_else(Default::default, |group| {
+            group.count(grouped, viewer, count.from, limit)
         })
     }
 
@@ -289,7 +289,7 @@ impl Positioned for PresentContent {
 
     /// Computes the hashes of the ids only if their stored bytes are equal, and the versions differ.
     fn compare_positions(&self, other: &Self) -> Ordering {
-        let stored = |it: &Self| (it.head(), it.tie_breaker);
+        let stored = |version: &Self| (version.head(), version.tie_breaker);
         stored(self).cmp(&stored(other)).then_with(|| {
             if self.is_of_same_version(other) {
                 self.hash().cmp(&other.hash())

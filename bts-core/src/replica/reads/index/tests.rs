@@ -191,7 +191,11 @@ fn index_h1_agrees_with_a_scan() {
         assert_eq!(found, expected, "step {step}");
         let after = Some(position.0);
         let found = find(&mut index, &template, &viewer, Walk::After(after));
-        assert!(matching().filter(|it| Some(it.0) > after).eq(found));
+        assert!(
+            matching()
+                .filter(|position| Some(position.0) > after)
+                .eq(found)
+        );
     }
     assert!(index.shapes.len() > 10);
 }
@@ -270,7 +274,7 @@ fn index_r48_counts_agree_with_a_scan() {
         }
         found.sort();
         assert_eq!(found, Vec::from_iter(expected), "step {step}");
-        largest = found.iter().map(|it| it.1).fold(largest, u64::max);
+        largest = found.iter().map(|group| group.1).fold(largest, u64::max);
     }
     assert!(largest > 200);
 }
@@ -348,7 +352,7 @@ fn index_h3_clients_share_a_bounded_number_of_shapes() {
         group
             .shapes
             .values()
-            .filter(|it| it.holder == client)
+            .filter(|index| index.holder == client)
             .count()
     };
     assert_eq!([modest, greedy, late].map(share), [2, 7, 7]);

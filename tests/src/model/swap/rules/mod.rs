@@ -244,7 +244,10 @@ impl Model for Rules {
 
     fn show(&self, state: &State) -> Option<String> {
         let replicas = &state.replicas[..self.correct()];
-        let replicas: Vec<_> = replicas.iter().map(|it| format!("[{it}]")).collect();
+        let replicas: Vec<_> = replicas
+            .iter()
+            .map(|replica| format!("[{replica}]"))
+            .collect();
         Some(replicas.join(" "))
     }
 
