@@ -20,10 +20,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cluster::{Cluster, ReplicaInfo};
-use crate::dial::ReplicaDialer;
-use crate::link::{Link, LinkLimits};
 use crate::local::LocalIdentity;
 use crate::poller::{PollError, connect_as};
+use crate::transport::dial::ReplicaDialer;
+use crate::transport::link::{Link, LinkLimits};
 
 /// The first and the largest window, in requests.
 const WINDOW_FIRST: usize = 2;

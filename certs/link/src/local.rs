@@ -16,8 +16,8 @@ use ed25519_dalek::pkcs8::{DecodePrivateKey, EncodePrivateKey};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::authority::{self, ChainError};
 use crate::cluster::Cluster;
+use crate::identity::authority::{self, ChainError};
 use crate::identity::{CertificateError, ISSUER_WARNING_DAYS, Identity, Role, Validity};
 
 /// Maximum size of a PEM file, in bytes.

@@ -11,11 +11,11 @@ use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ReplicaInfo};
-use crate::dial::ReplicaDialer;
-use crate::link::{Link, LinkLimits};
-use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
-use crate::outbox::SendError;
+use crate::transport::dial::ReplicaDialer;
+use crate::transport::error::LinkError;
+use crate::transport::link::{Link, LinkLimits};
+use crate::transport::outbox::SendError;
 
 /// How long a replica may be silent before its reply is complete. During a change, the replica may be busy merging snapshots.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);

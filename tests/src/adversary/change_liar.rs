@@ -147,9 +147,9 @@ impl ChangeLiar {
         match reply {
             ChangeReply::Part { bytes, .. } if self.tells(Lie::Garble) => {
                 if self.rng.chance(500) {
-                    drop(bytes.pop())
+                    bytes.pop();
                 } else {
-                    bytes.reverse()
+                    bytes.reverse();
                 }
             }
             ChangeReply::Stopped(Some(status)) => {

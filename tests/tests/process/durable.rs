@@ -182,9 +182,9 @@ fn copy_dir(from: &Path, to: &Path) {
         let file = file.expect("it can be read");
         let target = to.join(file.file_name());
         if file.path().is_dir() {
-            copy_dir(&file.path(), &target)
+            copy_dir(&file.path(), &target);
         } else {
-            drop(fs::copy(file.path(), target).expect("copied"))
+            fs::copy(file.path(), target).expect("copied");
         }
     }
 }

@@ -14,7 +14,7 @@ const PACKAGES: &[&str] = &[
     "bts-client/src/",
     "bts-client/bench/src/",
     "bts-client/cluster/src/",
-    "bts-client/command/src/bts/",
+    "bts-client/command/src/",
     "bts-replica/src/",
     "certs/link/src/",
     "certs/src/",

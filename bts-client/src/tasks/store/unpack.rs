@@ -1,7 +1,7 @@
 //! Saves the files of a result.
 
 use std::collections::BTreeMap;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -288,10 +288,11 @@ impl Files {
         // A worker must not reach other directories through the user's links.
         let is_obstacle = |directory: &FileName| {
             let path = self.directory.join(directory.as_path());
-            let may_be_link = named.starts_with(directory.as_path());
-            let is_in_the_way =
-                |metadata: Metadata| !metadata.is_dir() && !(may_be_link && path.is_dir());
-            path.symlink_metadata().is_ok_and(is_in_the_way)
+            if named.starts_with(directory.as_path()) && path.is_dir() {
+                return false;
+            }
+            path.symlink_metadata()
+                .is_ok_and(|metadata| !metadata.is_dir())
         };
         if let Some(obstacle) = name.directories().find(is_obstacle) {
             let why = format!(

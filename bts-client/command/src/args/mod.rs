@@ -1,0 +1,546 @@
+//! The command line. The parser also checks tuples and templates, so `bts` reports mistakes before it connects.
+
+pub(crate) mod help;
+pub(crate) mod manual;
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bts_bench::Bench;
+use bts_client::text::{
+    ParseError, SwapTuple, escape, parse_replacement, parse_template, parse_tuple,
+};
+use bts_client::{Config, Template, Tuple};
+use bts_core::ids::SpaceName;
+use clap::{Parser, Subcommand};
+
+use crate::authors::ShowAuthors;
+use crate::cluster::admin::Admin;
+use crate::cluster::backup::Backup;
+use crate::cluster::evidence::Evidence;
+use crate::cluster::join::{self, Found, Join};
+use crate::cluster::rescue::Rescue;
+use crate::cluster::restore::Restore;
+use crate::exit::{Exit, Failure};
+use crate::keys::hold::{Lock, Program, Semaphore};
+use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
+use crate::seal::{self, SealCommand};
+use crate::tasks;
+use crate::tasks::verify;
+use crate::up::{self, LIAR_COMMAND, Up, demo};
+use crate::value::Ttl;
+use crate::web::console::ConsoleOptions;
+
+/// How long `status` and `evidence` wait for a replica. Exceeds the 5 s after which an attempt to connect fails with a reason.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Byzantine fault-tolerant task queues, keys, locks and tuples, from the shell.
+#[derive(Debug, Parser)]
+#[command(name = "bts", version, next_help_heading = "Global options")]
+pub(crate) struct Args {
+    /// Settings of this client: cluster file, certificate, private key [default: client.toml or the settings of `bts up`
+    /// in the current directory, or else ~/.config/bts/client.toml]
+    #[arg(
+        long,
+        global = true,
+        env = "BTS_CONFIG",
+        default_value_os_t = default_settings(),
+        hide_default_value = true,
+        value_name = "FILE"
+    )]
+    pub(crate) config: PathBuf,
+    /// The space to use [default: `default`, or a new space for `bench`]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) space: Option<String>,
+    /// Time limit for each call, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and `tasks wait` wait
+    /// indefinitely. `tasks work` and `tasks map` ignore this limit
+    #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
+    timeout: Option<Timeout>,
+    /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)
+    #[arg(long, global = true, value_name = "FOUNDER")]
+    pub(crate) sealed: Option<String>,
+    /// See tuples as replicas store them: sealed, and with references instead of large values. Also write plain data into a
+    /// sealed space
+    #[arg(long, global = true, conflicts_with = "sealed")]
+    pub(crate) raw: bool,
+    /// Maximum size of the large values in a tuple or task that this client reads. Also limits the results of `tasks work`, and
+    /// the request bodies of `serve`. K, M and G multiply by 1024, as in 10M
+    #[arg(long, global = true, value_name = "SIZE", default_value_t = bts_client::SIZE_LIMIT, value_parser = crate::value::size)]
+    pub(crate) size_limit: u64,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Log connections to replicas, and each decision of a worker, on stderr
+    #[arg(long, short, global = true)]
+    verbose: bool,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a cluster of four replicas and its console on this machine, to try BTS
+    Up(Up),
+    #[command(name = demo::WORKER_COMMAND, hide = true)]
+    DemoWorker(demo::WorkerOptions),
+    #[command(name = LIAR_COMMAND, hide = true)]
+    DemoLiar,
+    #[command(flatten)]
+    Tuples(TupleCommand),
+    /// Run a program for many inputs, on any number of hosts: map, work, push, wait, ls, ...
+    #[command(subcommand)]
+    Tasks(tasks::Command),
+    /// Read, write, list and watch named values
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Read and change atomic counters
+    #[command(subcommand)]
+    Counter(CounterCommand),
+    /// Write and read append-only logs
+    #[command(subcommand)]
+    Log(LogCommand),
+    /// Wait for a lock, and hold it while a program runs
+    Lock(Lock),
+    /// List the held locks, permits and elections, with their holders
+    Locks,
+    /// Wait for one of several permits, and hold it while a program runs
+    Semaphore(Semaphore),
+    /// Keep a tuple, or the value of a key, as long as a program runs
+    #[command(subcommand)]
+    Hold(Hold),
+    /// Wait until this process is the leader, publish a value, and run a program
+    Elect(HeldValue),
+    /// Print the value that the leader has published
+    Leader {
+        name: String,
+        /// Also print each change
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// Wait until a number of processes have arrived, and print the number of the round
+    Barrier {
+        name: String,
+        /// The number of processes
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        parties: u32,
+    },
+    /// Share a sealing key that hides the tuples of a space from the replicas
+    #[command(subcommand, after_help = seal::EXAMPLE)]
+    Seal(SealCommand),
+    /// Save the conflicting signed statements of replicas that have lied, or check saved ones
+    Evidence(Evidence),
+    /// Check that enough attesters vouch for the output of a checked task. Needs no cluster
+    #[command(after_help = verify::EXAMPLE)]
+    Verify(verify::Verify),
+    /// Save all data of the cluster, as of one instant, in a new file. Or verify such a file
+    ///
+    /// Only operators may make a backup. Clients keep working. The file gets its name only when it is complete.
+    Backup(Backup),
+    /// Make a backup from the data directories of stopped replicas. Needs no running cluster
+    ///
+    /// The command changes nothing in the directories, verifies all signatures and hashes, and skips damage. With whole directories
+    /// of n-f replicas, such as three of four, nothing is lost. With fewer, it warns that the last writes may be missing, and that
+    /// taken tuples may return. Continue with `bts restore`.
+    Rescue(Rescue),
+    /// Prepare a cluster to start again from a backup. Needs no running cluster
+    ///
+    /// Members and rights come from two sources: the BACKUP, and the cluster FILE. The CLIENT of --config is a third source if it
+    /// remembers a later change. By default, nobody gets a right that one source denies. The command prints a table of the
+    /// differences, with the result in the column RESTORED.
+    Restore(Restore),
+    /// Show the state of each replica. Operators of the cluster see more than other clients
+    ///
+    /// STATE is `ok`, `warning` (ready, but something needs attention), a problem such as `disk stalled`, `faulty` (accused by f+1
+    /// replicas), `silent` (connected, but no answer), `unreachable`, `refuses you`, or `not trusted` (the server is not the replica
+    /// in the cluster file, or its certificate is refused). VIA is the way from this client: `UDP`, `TCP`, `proxy` or `forward`. Replicas
+    /// reach each other by UDP, unless a line names TCP. The lines below the table say what to do.
+    ///
+    /// DATA says whether a replica has caught up with the others, and holds all files. UP is its uptime. ENTRIES counts its stored tuples, including
+    /// those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS and PEERS count the
+    /// connected client sessions and replicas. REFUSED counts the requests that the replica has refused since its start.
+    Status {
+        /// Exit with 0 if all replicas are ready, even if there are warnings. One replica may then be stopped
+        #[arg(long)]
+        ready: bool,
+    },
+    /// List the spaces, their sizes, and who pays for them. Only operators see other clients
+    Spaces,
+    /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
+    Console(ConsoleOptions),
+    /// Offer tuples, keys and tasks as HTTP and JSON on 127.0.0.1, for programs in other languages
+    Serve(crate::web::serve::Serve),
+    /// Measure the speed of a temporary cluster on this machine, or of a running one
+    Bench(Bench),
+    /// Show or change the replicas, clients and rights of the cluster
+    #[command(subcommand)]
+    Admin(Admin),
+    /// Print an invitation, with which others can ask to join this cluster. It has no secrets
+    #[command(after_help = join::EXAMPLE)]
+    Invite,
+    /// Make a private key and settings on this host, and print the join code that operators add
+    ///
+    /// If the cluster requires certificates of an authority, the command first writes a signing request, and exits with 4. Run it
+    /// again with --certificate. You can always run it again: it keeps the key, and fetches the newest cluster file.
+    #[command(after_help = join::EXAMPLE)]
+    Join(Join),
+    /// Make the first cluster file from join codes. Each founder gives the same codes the same roles, in any order
+    #[command(after_help = join::FOUNDING)]
+    Found(Found),
+    /// Run one replica, like the program `bts-replica`; see `bts replica --help`
+    Replica,
+    /// Create all files of a cluster at once, like the program `bts-certs`; see `bts certs --help`
+    Certs,
+    /// Print a script for tab completion in your shell
+    Completions { shell: clap_complete::Shell },
+    /// Write the manual pages into a directory, such as ~/.local/share/man/man1
+    Man(manual::Pages),
+}
+
+/// The commands that also work in a sealed space.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TupleCommand {
+    /// Write tuples
+    Out {
+        #[arg(required = true, value_name = "TUPLE", value_parser = tuple)]
+        tuples: Vec<Tuple>,
+        /// Append the bytes of a file of any size to each tuple, as its last field (- is stdin)
+        #[arg(long)]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        ttl: Ttl,
+    },
+    /// Wait for a matching tuple, and print it
+    Rd(Read),
+    /// Print a matching tuple, if there is one
+    Rdp {
+        #[command(flatten)]
+        read: Read,
+        /// Print all matching tuples, unsorted, while the replicas list them
+        #[arg(long, conflicts_with = "field")]
+        all: bool,
+    },
+    /// Wait for a matching tuple, take it, and print it
+    In(Read),
+    /// Take a matching tuple and print it, if there is one
+    Inp {
+        #[command(flatten)]
+        read: Read,
+        /// Take up to this many matching tuples
+        #[arg(
+            long,
+            value_name = "COUNT",
+            default_value = "1",
+            conflicts_with = "field"
+        )]
+        up_to: NonZeroUsize,
+    },
+    /// Wait for a matching tuple, replace it in one step, and print the old one
+    Swap(Swap),
+    /// Replace a matching tuple, if there is one, and print the old one
+    Swapp(Swap),
+    /// Print the number of matching tuples
+    Count {
+        #[arg(value_parser = template)]
+        template: Template,
+    },
+    /// Remove damaged tuples, or all data of this client, and print their number
+    Purge {
+        /// Remove the matching tuples that have missing files or invalid seals
+        #[arg(value_parser = template, required_unless_present = "mine")]
+        template: Option<Template>,
+        /// Free this client's quota in the space: remove all tuples, tasks, results and values of keys that it has written last,
+        /// and its files in all other tasks. Locks and permanent data stay
+        #[arg(long, conflicts_with = "template")]
+        mine: bool,
+    },
+    /// Write the tuples of a file (- is stdin), many at a time: a JSON list of lists, or a tuple on each line
+    Load { file: PathBuf },
+    /// Print all tuples of the space, or all that match. `load` can read the output. Tuples that are written, taken or
+    /// swapped meanwhile may be missing
+    ///
+    /// A dump has only the fields of tuples. To save keys, logs, tasks, TTLs and access lists, use `backup`.
+    Dump {
+        #[arg(value_parser = template)]
+        template: Option<Template>,
+    },
+    /// Print matching tuples as clients write them
+    Watch(Watch),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Read {
+    #[arg(value_parser = template)]
+    pub(crate) template: Template,
+    #[command(flatten)]
+    pub(crate) authors: ShowAuthors,
+    /// Print only this field, counted from 0. Text and bytes are written unchanged unless you use --json or a terminal, so
+    /// `> FILE` saves a large value
+    #[arg(long, value_name = "POSITION", conflicts_with = "author")]
+    pub(crate) field: Option<usize>,
+}
+
+impl Command {
+    /// Returns whether connecting and all steps share one timeout. Other commands make a call for each input or request.
+    pub(crate) fn is_one_call(&self) -> bool {
+        match self {
+            Self::Tuples(TupleCommand::Out { tuples, file, .. }) => {
+                tuples.len() == 1 && file.is_none()
+            }
+            Self::Tuples(TupleCommand::Load { .. } | TupleCommand::Dump { .. }) => false,
+            Self::Tasks(command) => matches!(
+                command,
+                tasks::Command::Wait { .. } | tasks::Command::Show { .. }
+            ),
+            Self::Status { .. }
+            | Self::Evidence(_)
+            | Self::Console(_)
+            | Self::Serve(_)
+            | Self::DemoWorker(_)
+            | Self::Admin(_)
+            | Self::Backup(_) => false,
+            _ => true,
+        }
+    }
+
+    /// Returns whether the command handles Ctrl-C and SIGTERM itself.
+    pub(crate) fn handles_interruption(&self) -> bool {
+        match self {
+            Self::Tasks(command) => command.handles_interruption(),
+            other => matches!(
+                other,
+                Self::Lock(_)
+                    | Self::Semaphore(_)
+                    | Self::Hold(_)
+                    | Self::Elect(_)
+                    | Self::Serve(_)
+            ),
+        }
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Watch {
+    #[arg(value_parser = template)]
+    pub(crate) template: Template,
+    #[command(flatten)]
+    pub(crate) authors: ShowAuthors,
+    /// First print the tuples that already exist
+    #[arg(long)]
+    pub(crate) existing: bool,
+    /// Also print tuples that are taken, are replaced, or expire
+    #[arg(long)]
+    pub(crate) taken: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Hold {
+    /// Write a tuple, and remove it when the program ends
+    Tuple {
+        #[arg(value_parser = tuple)]
+        tuple: Tuple,
+        #[command(flatten)]
+        program: Program,
+    },
+    /// Wait until a key has no value, set one, and delete it when the program ends
+    Key(HeldValue),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HeldValue {
+    #[command(flatten)]
+    pub(crate) new: NamedValue,
+    #[command(flatten)]
+    pub(crate) program: Program,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Swap {
+    #[arg(value_parser = template)]
+    pub(crate) template: Template,
+    /// The new tuple; $0, $1, ... are the fields of the old one
+    #[arg(value_name = "TUPLE", value_parser = replacement)]
+    pub(crate) replacement: SwapTuple,
+    #[command(flatten)]
+    pub(crate) authors: ShowAuthors,
+    #[command(flatten)]
+    pub(crate) ttl: Ttl,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Timeout {
+    After(Duration),
+    Never,
+}
+
+impl Args {
+    /// Returns a function that applies the timeout of the command line to settings.
+    pub(crate) fn apply_timeout(&self) -> impl Fn(Config) -> Config + 'static {
+        let timeout = self.timeout;
+        move |config| match timeout {
+            Some(Timeout::After(timeout)) => config
+                .with_timeout(Some(timeout))
+                .with_connect_timeout(timeout),
+            Some(Timeout::Never) => config.with_timeout(None),
+            None => config,
+        }
+    }
+
+    /// Refuses `--space` for commands that always cover all spaces.
+    pub(crate) fn check_space(&self) -> Result<(), Failure> {
+        let why =
+            "a backup has all spaces: omit --space. `bts dump` prints only the tuples of one space";
+        if self.space.is_some()
+            && matches!(
+                self.command,
+                Command::Backup(_) | Command::Rescue(_) | Command::Restore(_)
+            )
+        {
+            Err(Failure::new(Exit::Usage, why))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Refuses `--sealed` for commands that do not support it. Some of them would write their data unencrypted.
+    pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
+        let can_seal = matches!(self.command, Command::Tuples(_) | Command::Seal(_));
+        if self.sealed.is_none() || can_seal {
+            Ok(())
+        } else {
+            Err(Failure::new(
+                Exit::Usage,
+                "--sealed works only for tuples: tasks, keys, logs and locks cannot be sealed",
+            ))
+        }
+    }
+
+    /// Returns the value of `--space`, or `default`. `bench` has another default.
+    pub(crate) fn space(&self) -> &str {
+        self.space.as_deref().unwrap_or("default")
+    }
+
+    /// Returns the log level that applies if `RUST_LOG` is not set. `bench` and `up` log only errors, because their replicas may
+    /// be faulty on purpose.
+    pub(crate) fn log_level(&self) -> &'static str {
+        match (self.verbose, &self.command) {
+            (true, _) => "debug",
+            (false, Command::Bench(_) | Command::Up(_)) => "error",
+            (false, _) => "warn",
+        }
+    }
+
+    /// Returns the global options that `bench` needs. Without `--space`, it uses a new space.
+    pub(crate) fn bench_context(&self) -> Result<bts_bench::Context, Failure> {
+        let new = || format!("bench-{:08x}", rand::random::<u32>());
+        let name = self.space.clone().unwrap_or_else(new);
+        let space = SpaceName::new(&name).map_err(|error| Failure::new(Exit::Usage, error))?;
+        Ok(bts_bench::Context {
+            replica: crate::process::program::replica,
+            config: self.config.clone(),
+            space,
+            apply_timeout: Box::new(self.apply_timeout()),
+            has_timeout: self.timeout.is_some(),
+            json: self.json,
+        })
+    }
+
+    pub(crate) fn given_timeout(&self) -> Option<Duration> {
+        match self.timeout {
+            Some(Timeout::After(timeout)) => Some(timeout),
+            Some(Timeout::Never) | None => None,
+        }
+    }
+
+    pub(crate) fn status_timeout(&self) -> Duration {
+        self.given_timeout().unwrap_or(STATUS_TIMEOUT)
+    }
+}
+
+fn default_settings() -> PathBuf {
+    let usual = Config::default_path();
+    let of_up = up::settings_here().filter(|_| usual.is_absolute());
+    of_up.unwrap_or(usual)
+}
+
+fn timeout(text: &str) -> Result<Timeout, String> {
+    if text == "none" {
+        return Ok(Timeout::Never);
+    }
+    let seconds = text.parse().ok();
+    let timeout = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    if timeout == Some(Duration::ZERO) {
+        let why = "the replicas need time to answer. To not wait for other clients, use `lock --try`, `semaphore --try`, `inp` or `rdp`";
+        return Err(why.into());
+    }
+    timeout
+        .map(Timeout::After)
+        .ok_or_else(|| "expected seconds, such as 5 or 0.5, or `none`".into())
+}
+
+fn tuple(text: &str) -> Result<Tuple, String> {
+    parse_tuple(text).map_err(|error| point_out(text, &error))
+}
+
+fn template(text: &str) -> Result<Template, String> {
+    parse_template(text).map_err(|error| point_out(text, &error))
+}
+
+fn replacement(text: &str) -> Result<SwapTuple, String> {
+    parse_replacement(text).map_err(|error| point_out(text, &error))
+}
+
+/// Formats an error in `text`. If possible, shows the text with a mark below the mistake.
+fn point_out(text: &str, error: &ParseError) -> String {
+    match error {
+        ParseError::Syntax { column, .. } if *column <= 70 && escape(text) == text => {
+            let (shown, indent) = (text.chars().take(78).collect::<String>(), column - 1);
+            format!("{error}\n\n  {shown}\n  {:indent$}^", "")
+        }
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn args_are_consistent() {
+        Args::command().debug_assert();
+    }
+
+    #[test]
+    fn args_bench_uses_a_new_space_unless_one_is_named() {
+        let space = |line: &[&str]| {
+            let args = Args::try_parse_from(line).expect("they are right");
+            let context = args.bench_context().map_err(|failure| failure.message);
+            context.expect("a good name").space
+        };
+        let named = space(&["bts", "bench", "--space", "default"]);
+        assert_eq!(named.as_str(), "default");
+        assert!(space(&["bts", "bench"]).as_str().starts_with("bench-"));
+    }
+
+    #[test]
+    fn args_timeout_is_seconds_or_none() {
+        assert_eq!(
+            timeout("0.5"),
+            Ok(Timeout::After(Duration::from_millis(500)))
+        );
+        assert_eq!(timeout("none"), Ok(Timeout::Never));
+        for wrong in ["", "-1", "1s", "nan", "1e30"] {
+            assert!(timeout(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn args_mistake_in_a_tuple_is_pointed_out() {
+        let error = tuple(r#"("täsk", next)"#).expect_err("next has no quotes");
+        let expected = "column 10: next is not a value; write text in quotes: \"next\"\n\
+                        \n  (\"täsk\", next)\n           ^";
+        assert_eq!(error, expected);
+    }
+}

@@ -1,0 +1,526 @@
+//! `bts admin`: changes of a cluster by its operators.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bts_certs::KEY_DIGITS_MIN;
+use bts_certs::Newcomers;
+use bts_client::admin::{ApprovalOutcome, Operator, Unanswered};
+use bts_client::backup::{self, LostFile};
+use bts_client::{Client, Config, PublicKey};
+use bts_core::configuration::{Allow, Policy, SpacePolicy};
+use bts_core::quorum::ClusterSize;
+use bts_core::reconfiguration::{ConfigurationChange, Selection};
+use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::describe_authority;
+use clap::Subcommand;
+use indicatif::HumanBytes;
+
+use crate::cluster::authorities;
+use crate::cluster::drops::{self, Dropped, Target};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// How often a change says that the replicas are still copying files.
+const COPYING_NOTE_EVERY: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Admin {
+    /// Print the current cluster file.
+    Show,
+    /// List the changes that some operators have approved, and that wait for others.
+    ///
+    /// The replicas remember only the last approval of each operator.
+    Pending,
+    /// Approve a change of the replicas, clients, operators, rights or authorities, or drop data.
+    ///
+    /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
+    ///
+    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients keep working if
+    /// the change only adds clients or rights. Otherwise they wait until it is complete. A new replica must be running already.
+    ///
+    /// After a change of the replicas, the command waits until the files are copied.
+    Change(ChangeArgs),
+    /// Give a replica a new copy of the data, because its disk is empty, old or damaged.
+    ///
+    /// The replica must be running. Do not restart one that reports damage. If it does not start, move its data directory away.
+    ///
+    /// Each operator runs the same command, and the cluster pauses as for a change. The last command waits until all replicas
+    /// have the data and the files. When it prints `done`, you may touch the next replica.
+    Repair {
+        /// The replicas to repair
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Print the pause, but do not approve the repair
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ChangeArgs {
+    #[command(flatten)]
+    newcomers: Newcomers,
+    /// Remove a replica, client or operator. Give its name or, for a client, at least 8 leading hex digits of its public key
+    #[arg(long, value_name = "NAME|KEY")]
+    remove: Vec<String>,
+    /// Drop data, even if it is permanent or protected: client/NAME, space/NAME, or in the space of --space key/NAME,
+    /// counter/NAME, log/NAME, lock/NAME, semaphore/NAME, election/NAME or barrier/NAME
+    #[arg(long, value_name = "KIND/NAME")]
+    drop: Vec<Target>,
+    /// Trim a log: drop only its values below this index
+    #[arg(long, value_name = "INDEX", requires = "drop")]
+    below: Option<u64>,
+    /// Give up the files that no replica has any more. Their tuples and tasks stay unreadable
+    #[arg(long)]
+    drop_lost_files: bool,
+    /// Number of replicas that may be faulty [default: the maximum if --add-replica or --remove changes the number of replicas]
+    #[arg(long, value_name = "F")]
+    faults: Option<usize>,
+    /// Number of operators that must approve later changes
+    #[arg(long, value_name = "N")]
+    approvals: Option<NonZeroU16>,
+    /// Accept exactly the certificate authorities in these PEM files. Repeat the option for each file
+    #[arg(long, value_name = "FILE")]
+    authority: Vec<PathBuf>,
+    /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`. The file cannot add an operator or
+    /// a replica
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Print the change, the data that it would drop and its pause, but do not approve it
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(crate) async fn run(
+    config: &Config,
+    space: &str,
+    command: &Admin,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let mut operator = Operator::connect(config).await?;
+    match command {
+        Admin::Change(options) => change(operator, config, space, options, output).await,
+        Admin::Repair { names, dry_run } => {
+            let names = Vec::from_iter(names.iter().map(String::as_str));
+            if *dry_run {
+                operator.replicas_named(&names)?;
+                output.line(&describe_pause(&operator, &operator.cluster().unchanged()))?;
+                return Ok(Exit::Done);
+            }
+            repair(&mut operator, &names, output).await
+        }
+        Admin::Pending => list_pending(&mut operator, output).await,
+        Admin::Show => {
+            output.lines(operator.cluster().to_toml().trim_end().lines())?;
+            Ok(Exit::Done)
+        }
+    }
+}
+
+async fn change(
+    mut operator: Operator,
+    config: &Config,
+    space: &str,
+    options: &ChangeArgs,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let mut lost_files = Vec::new();
+    if options.drop_lost_files {
+        lost_files = find_lost_files(&mut operator).await?;
+    }
+    let usage = |why| Failure::new(Exit::Usage, why);
+    let policy = operator.cluster().configuration().policy();
+    let drops = options.drop.iter();
+    let drops =
+        drops.map(|target| target.resolve(space, options.below, |name| client_named(policy, name)));
+    let drops: Vec<_> = drops
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(usage)?
+        .into_iter()
+        .flatten()
+        .collect();
+    let selections = drops.iter().map(|dropped| dropped.selection.clone());
+    let files = lost_files.iter().map(|file| Selection::File(file.name));
+    let mut change = ConfigurationChange {
+        drops: selections.chain(files).collect(),
+        ..options.of(operator.cluster()).map_err(usage)?
+    };
+    let roots = authorities::read(&options.authority)?;
+    if !roots.is_empty() {
+        change.policy.authorities = roots.into_iter().map(Into::into).collect();
+    }
+    if change == operator.cluster().unchanged() {
+        let why = "this would change nothing. To give a replica a new copy of the data, run `bts admin repair NAME`";
+        return Err(Failure::new(Exit::Usage, why));
+    }
+    print_change(operator.cluster(), &change, output)?;
+    print_drops(config, &drops, policy, options.dry_run, output).await?;
+    output.lines(
+        lost_files
+            .iter()
+            .map(|file| format!("  drop a lost file: {file}")),
+    )?;
+    if options.dry_run {
+        output.line(&describe_pause(&operator, &change))?;
+        return Ok(Exit::Done);
+    }
+    if let ApprovalOutcome::Pending { given, needed } = operator.approve(change).await? {
+        return ask_for_approvals(given, needed, output);
+    }
+    wait_for_files(&operator, output).await?;
+    output.line("done: the change is made, and the cluster serves")?;
+    Ok(Exit::Done)
+}
+
+async fn repair(operator: &mut Operator, names: &[&str], output: &Output) -> Result<Exit, Failure> {
+    if let ApprovalOutcome::Pending { given, needed } = operator.repair(names).await? {
+        return ask_for_approvals(given, needed, output);
+    }
+    let names = names.join(", ");
+    if !wait_for_files(operator, output).await?.0.is_empty() {
+        output.line(&format!(
+            "repaired {names}, but touch no further replica yet"
+        ))?;
+        return Ok(Exit::NotFound);
+    }
+    output.line(&format!(
+        "done: repaired {names}, and all replicas have all data"
+    ))?;
+    Ok(Exit::Done)
+}
+
+fn ask_for_approvals(given: usize, needed: usize, output: &Output) -> Result<Exit, Failure> {
+    output.line(&format!(
+        "{given} of {needed} approvals: ask another operator to run the same command"
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// Returns the files that a change may drop. Fails if there are none.
+async fn find_lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Failure> {
+    let found = backup::lost_files(operator).await;
+    let found = found.map_err(crate::cluster::backup::failure)?;
+    if found.is_empty() {
+        let why = "no file is lost, so nothing was changed: see `bts status`";
+        return Err(Failure::new(Exit::NotFound, why));
+    }
+    Ok(found)
+}
+
+/// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas copy their files. Returns the
+/// replicas for which it has not waited.
+async fn wait_for_files(operator: &Operator, output: &Output) -> Result<Unanswered, Failure> {
+    let mut shown_at = Instant::now();
+    let show = |left: &BTreeMap<String, u64>| {
+        if left.is_empty() || shown_at.elapsed() < COPYING_NOTE_EVERY {
+            return;
+        }
+        shown_at = Instant::now();
+        let describe = |(name, bytes): (&String, &u64)| format!("{name} {}", HumanBytes(*bytes));
+        output.message(&format!(
+            "the cluster serves, but keep all replicas running, also removed ones. Files left to copy: {}",
+            Vec::from_iter(left.iter().map(describe)).join(", ")
+        ));
+    };
+    let behind = operator.wait_for_files(show).await?;
+    for (name, why) in &behind.0 {
+        output.message(&format!(
+            "{name} counts as faulty until it has all data, and {why}: erase no disk until `bts status --ready` succeeds"
+        ));
+    }
+    Ok(behind)
+}
+
+fn print_change(
+    current: &Cluster,
+    change: &ConfigurationChange,
+    output: &Output,
+) -> Result<(), Failure> {
+    output.line(&format!("change {}:", change.hash()))?;
+    let lines = differences(&current.unchanged(), change);
+    // A change from another operator may have any characters.
+    output.lines(
+        lines
+            .iter()
+            .map(|line| format!("  {}", line.replace(char::is_control, "?"))),
+    )
+}
+
+async fn list_pending(operator: &mut Operator, output: &Output) -> Result<Exit, Failure> {
+    let all = operator.pending().await?;
+    let policy = operator.cluster().configuration().policy();
+    for pending in &all {
+        print_change(operator.cluster(), &pending.change, output)?;
+        for selection in &pending.change.drops {
+            let title = drops::title(selection, "a key or log", |key| describe(policy, key));
+            output.line(&format!("  {title}"))?;
+        }
+        let name = |key: &PublicKey| policy.name_of(key).map_or(key.to_string(), String::from);
+        let names = Vec::from_iter(pending.approved_by.iter().map(name));
+        let needed = policy.approvals_needed();
+        output.line(&format!(
+            "{} of {needed} approvals: {}",
+            names.len(),
+            names.join(", ")
+        ))?;
+    }
+    if all.is_empty() {
+        output.message("no change waits for approval");
+    }
+    Ok(Exit::Done)
+}
+
+fn describe_pause(operator: &Operator, change: &ConfigurationChange) -> String {
+    let is_light = change.is_light(operator.cluster().configuration());
+    match operator.expected_pause() {
+        _ if is_light => "the cluster would not pause for this change".into(),
+        Some(pause) => format!(
+            "the cluster would pause for about {} s",
+            pause.as_secs_f64().ceil()
+        ),
+        None => "the cluster pauses now, and would pause again for this change".into(),
+    }
+}
+
+/// Prints what a change drops. Only a dry run measures it, because a change must also work while the cluster serves no clients.
+async fn print_drops(
+    config: &Config,
+    drops: &[Dropped],
+    policy: &Policy,
+    is_dry_run: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut measured = None;
+    if is_dry_run && !drops.is_empty() {
+        let client = Client::connect(config.clone()).await?;
+        measured = Some((client.spaces().await?, client));
+    }
+    for dropped in drops {
+        output.line(&format!("  {}", dropped.title(|key| describe(policy, key))))?;
+        if let Some((spaces, client)) = &measured {
+            let amounts = dropped.amounts(client, spaces).await?;
+            output.lines(amounts.iter().map(|line| format!("    {line}")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the client key with this name in the policy, or with these hex digits. A key that the policy does not list needs all 64.
+fn client_named(policy: &Policy, name: &str) -> Result<PublicKey, String> {
+    let whole = name.parse::<PublicKey>().ok();
+    match (whole, &clients_named(policy, name)[..]) {
+        (Some(key), _) | (None, &[key]) => Ok(key),
+        (None, _) => Err(format!(
+            "{name} does not name one client of the policy: give all 64 digits of its key, which `bts --json spaces` shows"
+        )),
+    }
+}
+
+/// Returns the clients of the policy that have this name, or whose keys begin with these digits.
+fn clients_named(policy: &Policy, name: &str) -> Vec<PublicKey> {
+    let mut listed: BTreeSet<_> = policy.names.values().copied().collect();
+    listed.extend(policy.clients.union(&policy.operators));
+    let is_named = |key: &PublicKey| {
+        let is_prefix = name.len() >= KEY_DIGITS_MIN && key.to_string().starts_with(name);
+        is_prefix || policy.names.get(name) == Some(key)
+    };
+    listed.into_iter().filter(is_named).collect()
+}
+
+/// Returns a client key with its name, if the policy has one.
+fn describe(policy: &Policy, key: &PublicKey) -> String {
+    match policy.name_of(key) {
+        Some(name) => format!("{name}, key {key}"),
+        None => key.to_string(),
+    }
+}
+
+impl ChangeArgs {
+    /// Returns the change that the options ask for.
+    fn of(&self, current: &Cluster) -> Result<ConfigurationChange, String> {
+        let mut change = current.unchanged();
+        if let Some(path) = &self.to {
+            let edited = Cluster::load(path).map_err(|error| error.to_string())?;
+            let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
+            let to = current.change_to(&edited);
+            change = to.ok_or_else(|| format!("{}: {why}", path.display()))?;
+            let checked = check_roles(&current.unchanged(), &change);
+            checked.map_err(|why| format!("{}: {why}", path.display()))?;
+        }
+        let before = change.replicas.len();
+        let mut vacant = Vec::new();
+        for name in &self.remove {
+            vacant.extend(remove(&mut change, name)?);
+        }
+        let kept = change.replicas.len();
+        let added = self
+            .newcomers
+            .add_to(&mut change.replicas, &mut change.policy);
+        added.map_err(|error| error.to_string())?;
+        // A new replica gets the index of a removed one, if any, so that the others keep theirs.
+        for replica in change.replicas.split_off(kept) {
+            let index = vacant.pop().unwrap_or(change.replicas.len());
+            change.replicas.insert(index, replica);
+        }
+        let replicas = change.replicas.len();
+        let faults_max = (replicas != before).then(|| ClusterSize::faults_max(replicas));
+        change.faults = self.faults.or(faults_max).unwrap_or(change.faults);
+        let faults = current.configuration().size().faults();
+        if change.faults < faults && self.faults.is_none() {
+            let new = change.faults;
+            return Err(format!(
+                "the cluster would tolerate {new} faulty replicas instead of {faults}: confirm with --faults {new}"
+            ));
+        }
+        change.policy.approvals = self.approvals.or(change.policy.approvals);
+        Ok(change)
+    }
+}
+
+/// Fails if an edited cluster file has a new operator or replica. Somebody else may have written the file, so each approver must
+/// give these roles on the command line.
+fn check_roles(current: &ConfigurationChange, edited: &ConfigurationChange) -> Result<(), String> {
+    let mut operators = edited
+        .policy
+        .operators
+        .difference(&current.policy.operators);
+    if let Some(key) = operators.next() {
+        let operator = describe(&edited.policy, key);
+        return Err(format!(
+            "a file cannot add an operator ({operator}): undo this edit, and use --add-operator with the join code"
+        ));
+    }
+    let is_new = |new: &&ReplicaInfo| current.replicas.iter().all(|old| old.key != new.key);
+    match edited.replicas.iter().find(is_new) {
+        Some(ReplicaInfo { name, key, .. }) => Err(format!(
+            "a file cannot add a replica ({name}, key {key}): undo this edit, and use --add-replica with the join code"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Removes a replica, client or operator. Returns the index of a removed replica.
+fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
+    let policy = &change.policy;
+    let mut clients = clients_named(policy, name);
+    clients.retain(|key| policy.admits(key) || policy.operators.contains(key));
+    let replica = change
+        .replicas
+        .iter()
+        .position(|replica| replica.name == name);
+    // Clients choose their own names, so a name may imitate another name or a client key.
+    match (replica, &clients[..]) {
+        (Some(index), []) => drop(change.replicas.remove(index)),
+        (None, [key]) => change.policy.remove(key),
+        (None, []) => {
+            return Err(format!(
+                "{name} is neither the name of a replica or client, nor the first {KEY_DIGITS_MIN} digits of a client key: \
+                 `bts admin show` lists them"
+            ));
+        }
+        _ => {
+            return Err(format!(
+                "{name} is ambiguous: give the whole client key, or use --to"
+            ));
+        }
+    }
+    Ok(replica)
+}
+
+/// Describes a change as a diff between the `statements` of two configurations.
+fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<String> {
+    let (old, new) = (statements(old), statements(new));
+    let removed = old
+        .difference(&new)
+        .map(|statement| format!("- {statement}"));
+    let added = new
+        .difference(&old)
+        .map(|statement| format!("+ {statement}"));
+    let lines: Vec<_> = removed.chain(added).collect();
+    if lines.is_empty() {
+        vec!["the replicas get a new copy of the data; they, the clients and their rights stay the same".into()]
+    } else {
+        lines
+    }
+}
+
+/// Describes a configuration as a set of lines, so that two configurations can be compared.
+pub(crate) fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
+    let Policy {
+        spaces,
+        others,
+        clients,
+        operators,
+        approvals: _,
+        names,
+        authorities,
+    } = &change.policy;
+    let client = |key: &PublicKey| describe(&change.policy, key);
+    let mut all = BTreeSet::from([
+        format!(
+            "faults {} of {} replicas",
+            change.faults,
+            change.replicas.len()
+        ),
+        format!(
+            "approvals {} of {} operators",
+            change.policy.approvals_needed(),
+            operators.len()
+        ),
+    ]);
+    let replica = |replica: &ReplicaInfo| {
+        format!(
+            "replica {} at {}, key {}",
+            replica.name, replica.address, replica.key
+        )
+    };
+    all.extend(change.replicas.iter().map(replica));
+    all.extend(
+        authorities
+            .iter()
+            .map(|der| format!("authority {}", describe_authority(der))),
+    );
+    all.extend(
+        operators
+            .iter()
+            .map(|key| format!("operator {}", client(key))),
+    );
+    all.extend(
+        names
+            .values()
+            .filter(|key| !change.policy.admits(key))
+            .map(|key| format!("name {}", client(key))),
+    );
+    all.extend(clients.iter().map(|key| format!("client {}", client(key))));
+    let named = spaces
+        .iter()
+        .map(|(name, rights)| (format!("space {:?}", name.as_str()), rights));
+    for (space, rules) in named.chain([("other spaces".into(), others)]) {
+        let SpacePolicy {
+            insert,
+            read,
+            take,
+            sealed,
+        } = rules;
+        for (right, allow) in [("insert", insert), ("read", read), ("take", take)] {
+            all.extend(allowed(&format!("{space}: {right}"), allow, client));
+        }
+        all.extend(sealed.then(|| format!("{space}: sealed")));
+    }
+    all
+}
+
+/// Returns the statements that say who has a right.
+fn allowed(right: &str, allow: &Allow, name: impl Fn(&PublicKey) -> String) -> Vec<String> {
+    match allow {
+        Allow::All => vec![format!("{right} all")],
+        Allow::Keys(keys) if keys.is_empty() => vec![format!("{right} nobody")],
+        Allow::Keys(keys) => keys
+            .iter()
+            .map(|key| format!("{right} {}", name(key)))
+            .collect(),
+    }
+}

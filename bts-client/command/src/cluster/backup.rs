@@ -1,0 +1,218 @@
+//! `bts backup`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use bts_client::admin::Operator;
+use bts_client::backup::{self, BackupError, IfLost, Saved};
+use bts_client::{Config, PublicKey};
+use bts_core::reconfiguration::Census;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::output::table::table;
+
+/// Nobody watches a backup, so it waits longer for restarting replicas than other commands do.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const DOUBTS: &str = "WARNING: this backup was rescued from too few directories: the last writes may be missing, and taken tuples may return";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Backup {
+    /// The file to create, or to verify
+    file: PathBuf,
+    /// Read all of an existing backup, check its hashes, and print what it has. Needs no cluster and no settings
+    #[arg(long, conflicts_with = "without_lost_files")]
+    pub(crate) verify: bool,
+    #[command(flatten)]
+    lost_files: WithoutLostFiles,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct WithoutLostFiles {
+    /// Make the backup even if files are lost, and list them. Their tuples and tasks are saved, but stay unreadable
+    #[arg(long)]
+    without_lost_files: bool,
+}
+
+impl WithoutLostFiles {
+    pub(crate) fn choice(&self) -> IfLost {
+        if self.without_lost_files {
+            IfLost::Omit
+        } else {
+            IfLost::Fail
+        }
+    }
+}
+
+impl Backup {
+    /// `has_timeout` says whether the user has chosen the timeouts in `config`.
+    pub(crate) async fn run(
+        &self,
+        config: &Config,
+        has_timeout: bool,
+        output: &Output,
+    ) -> Result<Exit, Failure> {
+        let mut config = config.clone();
+        if !has_timeout {
+            config = config.with_connect_timeout(CONNECT_TIMEOUT);
+        }
+        let mut operator = Operator::connect(&config).await?;
+        let saved = backup::save(&mut operator, &self.file, self.lost_files.choice()).await;
+        print_saved(&self.file, &saved.map_err(failure)?, output)
+    }
+
+    pub(crate) fn verify(&self, output: &Output) -> Result<Exit, Failure> {
+        let saved = backup::Backup::open(&self.file).map_err(failure)?;
+        let spaces = saved.verify().map_err(failure)?;
+        let omitted = saved.omitted_files().map_err(failure)?;
+        let omitted = Vec::from_iter(omitted.iter().map(ToString::to_string));
+        let cluster = saved.cluster();
+        let policy = cluster.configuration().policy();
+        let name = |key: &PublicKey| policy.name_of(key).map_or(key.to_string(), String::from);
+        let replicas = Vec::from_iter(cluster.replicas().map(|(_, replica)| replica.name.clone()));
+        let operators = Vec::from_iter(policy.operators.iter().map(name));
+        let clients = Vec::from_iter(policy.clients.iter().map(name));
+        let made = utc(saved.made_at());
+        if output.json {
+            let spaces = spaces
+                .iter()
+                .map(|(name, census)| (name.clone(), census_as_json(*census)));
+            let json = json!({
+                "made": made,
+                "cluster": cluster.id().to_string(),
+                "replicas": replicas,
+                "operators": operators,
+                "clients": clients,
+                "spaces": Value::from_iter(spaces),
+                "omitted": omitted,
+                "may_lack_writes": saved.may_lack_writes(),
+            });
+            output.line(&json.to_string())?;
+            return Ok(Exit::Done);
+        }
+        output.line(&format!("made       {made}"))?;
+        output.line(&format!("cluster    {}", cluster.id()))?;
+        for (title, mut names) in [
+            ("replicas", replicas),
+            ("operators", operators),
+            ("clients", clients),
+        ] {
+            names.sort();
+            output.line(&format!("{title:11}{}", names.join(", ")))?;
+        }
+        output.lines(space_table(&spaces))?;
+        output.lines(
+            omitted
+                .iter()
+                .map(|file| format!("lacks a lost file: {file}")),
+        )?;
+        output.lines(saved.may_lack_writes().then_some(DOUBTS))?;
+        output.line(&format!("intact: {}", describe(total(&spaces))))?;
+        Ok(Exit::Done)
+    }
+}
+
+/// Prints what a new backup has and lacks.
+pub(crate) fn print_saved(path: &Path, saved: &Saved, output: &Output) -> Result<Exit, Failure> {
+    let backup = backup::Backup::open(path).map_err(failure)?;
+    let census = total(&backup.census().map_err(failure)?);
+    let omitted = Vec::from_iter(saved.omitted.iter().map(ToString::to_string));
+    if output.json {
+        let mut json = census_as_json(census);
+        json["bytes"] = saved.bytes.into();
+        json["omitted"] = omitted.into();
+        json["may_lack_writes"] = backup.may_lack_writes().into();
+        output.line(&json.to_string())?;
+    } else {
+        output.lines(
+            omitted
+                .iter()
+                .map(|file| format!("left out a lost file: {file}")),
+        )?;
+        let (path, bytes) = (path.display(), HumanBytes(saved.bytes));
+        output.line(&format!("saved {path} ({bytes}): {}", describe(census)))?;
+    }
+    Ok(Exit::Done)
+}
+
+fn space_table(spaces: &BTreeMap<String, Census>) -> Vec<String> {
+    let row = |(name, census): (&String, &Census)| {
+        let Census {
+            tuples,
+            keys,
+            files,
+            file_bytes,
+        } = *census;
+        let bytes = HumanBytes(file_bytes).to_string();
+        [
+            name.clone(),
+            tuples.to_string(),
+            keys.to_string(),
+            files.to_string(),
+            bytes,
+        ]
+    };
+    table(
+        &["SPACE", "TUPLES", "KEYS", "FILES", "IN FILES"],
+        spaces.iter().map(row),
+    )
+}
+
+fn total(spaces: &BTreeMap<String, Census>) -> Census {
+    let sum = |part: fn(&Census) -> u64| spaces.values().map(part).sum();
+    Census {
+        tuples: sum(|census| census.tuples),
+        keys: sum(|census| census.keys),
+        files: sum(|census| census.files),
+        file_bytes: sum(|census| census.file_bytes),
+    }
+}
+
+fn describe(census: Census) -> String {
+    let counts = [
+        (census.tuples, "tuple"),
+        (census.keys, "key"),
+        (census.files, "file"),
+    ];
+    let words =
+        counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    words.join(", ")
+}
+
+fn census_as_json(census: Census) -> Value {
+    json!({ "tuples": census.tuples, "keys": census.keys, "files": census.files, "file_bytes": census.file_bytes })
+}
+
+/// Returns a text such as `2026-10-01 12:00:00 UTC`.
+pub(crate) fn utc(time: SystemTime) -> String {
+    let seconds = time
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
+    let Ok(time) = OffsetDateTime::from_unix_timestamp(seconds.try_into().unwrap_or(i64::MAX))
+    else {
+        return "an impossible date".into();
+    };
+    let (hour, minute, second) = time.to_hms();
+    format!("{} {hour:02}:{minute:02}:{second:02} UTC", time.date())
+}
+
+pub(crate) fn failure(error: BackupError) -> Failure {
+    let exit = match error {
+        BackupError::Admin(error) => return error.into(),
+        BackupError::Unavailable | BackupError::FilesUnavailable | BackupError::Interrupted => {
+            Exit::Timeout
+        }
+        BackupError::Exists(_)
+        | BackupError::NotABackup(_)
+        | BackupError::OtherVersion { .. }
+        | BackupError::NothingToRescue
+        | BackupError::Restore(_) => Exit::Usage,
+        _ => Exit::Failed,
+    };
+    Failure::new(exit, error)
+}

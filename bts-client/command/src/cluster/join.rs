@@ -1,0 +1,256 @@
+//! `bts invite`, `bts join` and `bts found`: hosts enter a cluster by pasted lines, and keep their private keys.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use bts_certs::join::{self, JoinError, Member};
+use bts_certs::{JoinRole, Newcomers};
+use bts_client::admin::Operator;
+use bts_client::{Client, Config, ErrorKind};
+use bts_link::cluster::Cluster;
+use bts_link::{Identity, Invitation, InvitationError, Role, hex, xdg};
+
+use crate::cluster::admin::statements;
+use crate::cluster::authorities;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// How often a newcomer asks whether the operators have added it.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) const EXAMPLE: &str = "Example:
+  ann$ bts invite
+  bob$ bts join INVITATION --name bob    # prints a join code, and waits
+  ann$ bts admin change --add CODE
+  bob$ bts tasks ls";
+
+pub(crate) const FOUNDING: &str = "Example:
+  paris$ bts join --new --name paris --replica paris.example:7400   # likewise on three more hosts
+  ann$   bts join --new --name ann
+  each$  bts found --add-operator CODE --add-replica CODE --add-replica CODE ...
+  paris$ bts replica";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Join {
+    /// The line that `bts invite` has printed. Take it only from somebody whom you trust
+    #[arg(required_unless_present = "new")]
+    invitation: Option<Invitation>,
+    /// Only make the key and the join code, for a cluster that does not exist yet. Continue with `bts found`
+    #[arg(long, conflicts_with_all = ["invitation", "certificate"])]
+    new: bool,
+    /// The name of this client or replica in the cluster
+    #[arg(long)]
+    name: String,
+    /// Join as a replica that others reach at this address
+    #[arg(long, value_name = "HOST:PORT")]
+    replica: Option<String>,
+    #[command(flatten)]
+    files: Files,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Found {
+    #[command(flatten)]
+    founders: Newcomers,
+    /// Require that each replica and client has a certificate from an authority in this PEM file
+    #[arg(long, value_name = "FILE")]
+    authority: Vec<PathBuf>,
+    /// Number of replicas that may be faulty [default: the maximum, (n-1)/3]
+    #[arg(long, value_name = "F")]
+    faults: Option<usize>,
+    #[command(flatten)]
+    files: Files,
+}
+
+#[derive(Debug, clap::Args)]
+struct Files {
+    /// The certificate that the authority has issued for the signing request, followed by its intermediate ones (- is stdin)
+    #[arg(long, value_name = "FILE")]
+    certificate: Option<PathBuf>,
+    /// Directory for the private key and the settings [default: ~/.config/bts]
+    #[arg(long, default_value_os_t = xdg::settings_dir(), hide_default_value = true)]
+    dir: PathBuf,
+}
+
+pub(crate) async fn invite(config: &Config, output: &Output) -> Result<Exit, Failure> {
+    let operator = Operator::connect(config).await?;
+    output.line(&Invitation::to(operator.cluster()).to_string())?;
+    Ok(Exit::Done)
+}
+
+impl Join {
+    /// Gives up waiting for the operators after `timeout`.
+    pub(crate) async fn run(
+        &self,
+        timeout: Option<Duration>,
+        output: &Output,
+    ) -> Result<Exit, Failure> {
+        let role = match &self.replica {
+            Some(address) => JoinRole::Replica(address.clone()),
+            None => JoinRole::Client,
+        };
+        let certificate = self.files.certificate()?;
+        let member = Member::create(&self.files.dir, &self.name, role)?;
+        let Some(invitation) = &self.invitation else {
+            output.line(&member.code.to_string())?;
+            output.message(&format!(
+                "each founder now runs `bts found` with the join codes of all. For an authority, the signing request is {}",
+                member.signing_request().display()
+            ));
+            return Ok(Exit::Done);
+        };
+        let cluster = invitation.fetch(&member.identity()?).await?;
+        enter(&member, &cluster, certificate.as_deref(), output)?;
+        output.line(&member.code.to_string())?;
+        if member.code.role.kind() == Role::Replica {
+            let start = start_command(&member);
+            output.message(&format!(
+                "start the replica with `{start}`. Then the operators add this join code with `bts admin change --add-replica CODE`"
+            ));
+            return Ok(Exit::Done);
+        }
+        if cluster.name_of(&member.code.key).is_none() {
+            output.message("waiting until the operators have added this join code with `bts admin change --add CODE`");
+        }
+        let added = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), until_added(&member));
+        let late =
+            "not added yet. The settings work as soon as the operators have added the join code";
+        added
+            .await
+            .map_err(|_| Failure::new(Exit::Timeout, late))??;
+        output.message(&format!("{} has joined{}", self.name, use_advice(&member)));
+        Ok(Exit::Done)
+    }
+}
+
+impl Found {
+    pub(crate) fn run(&self, output: &Output) -> Result<Exit, Failure> {
+        let authorities = authorities::read(&self.authority)?;
+        let cluster = join::found(&self.founders, authorities, self.faults)?;
+        let members = self.own_members()?;
+        let certificate = self.files.certificate()?;
+        let holder = certificate
+            .as_deref()
+            .and_then(|pem| Identity::from_pem(pem).ok());
+        let is_holder = |member: &&Member| {
+            holder
+                .as_ref()
+                .is_some_and(|own| own.key == member.code.key.0)
+        };
+        // If the certificate is that of no member, the first one reports this.
+        let certified = members.iter().find(is_holder).unwrap_or(&members[0]);
+        enter(certified, &cluster, certificate.as_deref(), output)?;
+        for member in &members {
+            enter(member, &cluster, None, output)?;
+        }
+        output.lines(statements(&cluster.unchanged()))?;
+        output.line(&format!("cluster {}", hex(&cluster.id().0)))?;
+        output.message("continue only if you expect exactly these members in these roles, and all founders see the same last line");
+        for member in &members {
+            output.message(&match member.code.role.kind() {
+                Role::Replica => format!("start the replica with `{}`", start_command(member)),
+                Role::Client => format!(
+                    "{} can connect once the replicas run{}",
+                    member.code.name,
+                    use_advice(member)
+                ),
+            });
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Returns the members in the directory, which are at least one. Fails if the code of one is missing.
+    fn own_members(&self) -> Result<Vec<Member>, Failure> {
+        let dir = &self.files.dir;
+        let mut members = Vec::from_iter(Member::open(dir, Role::Replica)?);
+        members.extend(Member::open(dir, Role::Client)?);
+        let missing = members
+            .iter()
+            .find(|member| !self.founders.contains(&member.code));
+        let why = match missing {
+            Some(member) => format!("the codes lack that of this host, {}", member.code),
+            None if members.is_empty() => {
+                format!(
+                    "{} has no join code: run `bts join --new` first",
+                    dir.display()
+                )
+            }
+            None => return Ok(members),
+        };
+        Err(Failure::new(Exit::Usage, why))
+    }
+}
+
+impl Files {
+    fn certificate(&self) -> Result<Option<String>, Failure> {
+        let read = |path: &Path| {
+            let text = if path == Path::new("-") {
+                io::read_to_string(io::stdin())
+            } else {
+                fs::read_to_string(path)
+            };
+            text.map_err(|error| Failure::cannot("read", path, format!("{error}; it must be PEM")))
+        };
+        self.certificate.as_deref().map(read).transpose()
+    }
+}
+
+fn enter(
+    member: &Member,
+    cluster: &Cluster,
+    certificate: Option<&str>,
+    output: &Output,
+) -> Result<(), Failure> {
+    for copy in member.enter(cluster, certificate)? {
+        output.message(&format!("a replaced file is kept as {}", copy.display()));
+    }
+    Ok(())
+}
+
+async fn until_added(member: &Member) -> Result<(), Failure> {
+    loop {
+        match Client::connect(Config::load(member.settings())?).await {
+            Ok(client) => break client.close().await,
+            Err(error) if matches!(error.kind(), ErrorKind::Refused | ErrorKind::NoQuorum) => {}
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+    Ok(())
+}
+
+fn start_command(member: &Member) -> String {
+    if member.settings().parent() == Some(&xdg::settings_dir()) {
+        "bts replica".into()
+    } else {
+        format!("bts replica --config {}", member.settings().display())
+    }
+}
+
+/// Says how to use the settings of a client, unless programs find them by themselves.
+fn use_advice(member: &Member) -> String {
+    if member.settings() == Config::default_path() {
+        String::new()
+    } else {
+        format!(": use BTS_CONFIG={}", member.settings().display())
+    }
+}
+
+impl From<JoinError> for Failure {
+    fn from(error: JoinError) -> Self {
+        match error {
+            JoinError::NeedsCertificate { .. } => Self::new(Exit::Refused, error),
+            _ => Self::new(Exit::Usage, error),
+        }
+    }
+}
+
+impl From<InvitationError> for Failure {
+    fn from(error: InvitationError) -> Self {
+        match error {
+            InvitationError::Unconfirmed(_) => Self::new(Exit::NoQuorum, error),
+            _ => Self::new(Exit::Failed, error),
+        }
+    }
+}

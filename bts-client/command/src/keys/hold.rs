@@ -1,0 +1,143 @@
+//! `bts lock`, `bts semaphore`, `bts elect` and `bts hold`: run a program while the client holds a lease.
+
+use std::ops::RangeInclusive;
+use std::pin::pin;
+
+use std::time::Duration;
+
+use bts_client::{Error, Lease, Space};
+use clap::value_parser;
+use tokio::process::Command;
+
+use crate::exit::{Exit, Failure};
+use crate::interrupted;
+use crate::process::tree::{Placement, ProcessTree};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+const TTL_SECONDS: RangeInclusive<u64> = Lease::TTL_MIN.as_secs()..=Lease::TTL_MAX.as_secs();
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Lock {
+    /// The name of the lock
+    name: String,
+    /// Share the lock with other holders that use this option (a read lock)
+    #[arg(long)]
+    shared: bool,
+    /// Do not wait: if the lock is busy, exit with code 1
+    #[arg(long = "try")]
+    only_if_free: bool,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Semaphore {
+    name: String,
+    /// The number of permits. All processes must pass the same number
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    permits: u32,
+    /// Do not wait: if no permit is free, exit with code 1
+    #[arg(long = "try")]
+    only_if_free: bool,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Program {
+    /// Time after which the lease expires if this process dies, in whole seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
+    lease_ttl: u64,
+    /// The program and its arguments, after `--`. The program is killed if the lease is lost, or if bts dies. With an exclusive
+    /// lock, an election or a key, the program gets the fencing token in BTS_FENCING_TOKEN
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    words: Vec<String>,
+}
+
+impl Lock {
+    pub(crate) async fn run(&self, space: &Space) -> Result<Exit, Failure> {
+        let acquire = async |space: Space| {
+            let lock = space.rw_lock(&self.name);
+            let lease = match (self.shared, self.only_if_free) {
+                (true, false) => Some(lock.read().await?),
+                (true, true) => lock.try_read().await?,
+                (false, false) => Some(lock.write().await?),
+                (false, true) => lock.try_write().await?,
+            };
+            lease.ok_or_else(|| busy("lock", &self.name))
+        };
+        self.program.run(space, acquire).await
+    }
+}
+
+impl Semaphore {
+    pub(crate) async fn run(&self, space: &Space) -> Result<Exit, Failure> {
+        let acquire = async |space: Space| {
+            let semaphore = space.semaphore(&self.name, self.permits);
+            let lease = if self.only_if_free {
+                semaphore.try_acquire().await?
+            } else {
+                Some(semaphore.acquire().await?)
+            };
+            lease.ok_or_else(|| busy("semaphore", &self.name))
+        };
+        self.program.run(space, acquire).await
+    }
+}
+
+fn busy(kind: &str, name: &str) -> Failure {
+    let message = format!("the {kind} {name:?} is busy: `bts locks` shows who holds it");
+    Failure::new(Exit::NotFound, message)
+}
+
+impl Program {
+    /// Acquires a lease, runs the program, and releases the lease.
+    pub(crate) async fn run<E: Into<Failure>>(
+        &self,
+        space: &Space,
+        acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
+    ) -> Result<Exit, Failure> {
+        let space = space.with_lease_ttl(Duration::from_secs(self.lease_ttl));
+        let mut interrupted = pin!(interrupted());
+        let lease = tokio::select! {
+            lease = acquire(space) => lease.map_err(Into::into)?,
+            () = &mut interrupted => return Err(Failure::new(Exit::Interrupted, "interrupted")),
+        };
+        let name = &self.words[0];
+        let mut command = Command::new(name);
+        command
+            .args(&self.words[1..])
+            .env_remove("BTS_FENCING_TOKEN");
+        command.envs(
+            lease
+                .token()
+                .map(|token| ("BTS_FENCING_TOKEN", token.to_string())),
+        );
+        let mut tree = ProcessTree::start(&mut command, Placement::Foreground)
+            .map_err(|error| Failure::new(Exit::Usage, format!("cannot start {name}: {error}")))?;
+        let code = tokio::select! {
+            code = tree.wait(interrupted) => code.map_err(|error| Failure::new(Exit::Failed, error))?,
+            () = until_lost(&lease) => {
+                drop(tree);
+                return Err(Failure::new(Exit::Failed, format!("killed {name}: {}", Error::LeaseLost)));
+            }
+        };
+        // Descendants that have ignored a signal must end before the next holder begins.
+        drop(tree);
+        // A failed release is harmless if the lease was held until the program ended, because the lease expires.
+        let was_held = lease.is_held();
+        lease
+            .release()
+            .await
+            .or_else(|error| if was_held { Ok(()) } else { Err(error) })?;
+        Ok(Exit::Program(code))
+    }
+}
+
+/// Waits until the lease is lost. Polls, because a notification would come from the client's thread, which can block while it logs
+/// to a full stderr.
+async fn until_lost(lease: &Lease) {
+    while lease.is_held() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}

@@ -1,0 +1,134 @@
+//! `bts spaces`, `bts key ls` and `bts locks`. `bts serve` answers with the same JSON.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bts_client::keys::{KeyInfo, LockInfo};
+use bts_client::text::escape;
+use bts_client::{Client, PublicKey, Space, SpaceInfo};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use crate::authors::{self, short_name};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::output::table::table;
+
+/// Maximum number of clients that the table names for one space.
+const CLIENTS_SHOWN: usize = 5;
+
+pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Failure> {
+    let spaces = client.spaces().await?;
+    let row = |space: &SpaceInfo| {
+        [
+            space.name.clone(),
+            space.tuples.to_string(),
+            space.keys.to_string(),
+            HumanBytes(space.bytes).to_string(),
+            charges(client, &space.clients),
+        ]
+    };
+    let titles = ["SPACE", "TUPLES", "KEYS", "SIZE", "CHARGED TO"];
+    let exit = print(output, &spaces, titles, row, |space| {
+        space_json(client, space)
+    })?;
+    let files = client.file_usage().await?;
+    if !files.clients.is_empty() && !output.json {
+        let quota = HumanBytes(files.quota_bytes);
+        let charged = charges(client, &files.clients);
+        output.lines([
+            "",
+            &format!("files on disk: {charged}; each client may use {quota} in each zone"),
+        ])?;
+    }
+    Ok(exit)
+}
+
+/// Names the clients that use the most bytes.
+fn charges(client: &Client, bytes: &BTreeMap<PublicKey, u64>) -> String {
+    let mut all = Vec::from_iter(bytes);
+    all.sort_by_key(|(_, bytes)| Reverse(**bytes));
+    let show = |(key, bytes): &(&PublicKey, &u64)| {
+        format!("{} {}", short_name(client, **key), HumanBytes(**bytes))
+    };
+    let mut shown = Vec::from_iter(all.iter().take(CLIENTS_SHOWN).map(show));
+    if all.len() > CLIENTS_SHOWN {
+        shown.push(format!("and {} more", all.len() - CLIENTS_SHOWN));
+    }
+    shown.join(", ")
+}
+
+pub(crate) async fn keys(
+    client: &Client,
+    space: &Space,
+    prefix: &str,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let keys = space.keys(prefix).await?;
+    if output.json {
+        output.line(&Value::from_iter(keys.iter().map(|key| key_json(client, key))).to_string())?
+    } else {
+        // Only names, so that scripts can pass them on.
+        output.lines(keys.iter().map(|key| escape(&key.name)))?
+    }
+    Ok(Exit::Done)
+}
+
+pub(crate) async fn locks(
+    client: &Client,
+    space: &Space,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let row = |lock: &LockInfo| {
+        [
+            lock.name.clone(),
+            lock.kind.name().into(),
+            short_name(client, lock.holder),
+        ]
+    };
+    print(
+        output,
+        &space.locks().await?,
+        ["LOCK", "KIND", "HOLDER"],
+        row,
+        |lock| lock_json(client, lock),
+    )
+}
+
+fn print<T, const N: usize>(
+    output: &Output,
+    items: &[T],
+    titles: [&str; N],
+    row: impl Fn(&T) -> [String; N],
+    json: impl Fn(&T) -> Value,
+) -> Result<Exit, Failure> {
+    if output.json {
+        output.line(&Value::from_iter(items.iter().map(json)).to_string())?
+    } else {
+        output.lines(table(&titles, items.iter().map(row)))?
+    }
+    Ok(Exit::Done)
+}
+
+pub(crate) fn space_json(client: &Client, space: &SpaceInfo) -> Value {
+    let clients = space
+        .clients
+        .iter()
+        .map(|(key, bytes)| json!({ "client": authors::json(client, *key), "bytes": bytes }));
+    json!({
+        "name": space.name,
+        "tuples": space.tuples,
+        "keys": space.keys,
+        "bytes": space.bytes,
+        "clients": Value::from_iter(clients),
+    })
+}
+
+pub(crate) fn key_json(client: &Client, key: &KeyInfo) -> Value {
+    let author = key.author.map(|author| authors::json(client, author));
+    json!({ "name": key.name, "version": key.version, "author": author })
+}
+
+pub(crate) fn lock_json(client: &Client, lock: &LockInfo) -> Value {
+    json!({ "name": lock.name, "kind": lock.kind.name(), "holder": authors::json(client, lock.holder) })
+}

@@ -1,0 +1,211 @@
+//! `bts key`, `bts counter`, `bts log` and `bts leader`.
+
+pub(crate) mod hold;
+pub(crate) mod lists;
+
+use bts_client::keys::Versioned;
+use bts_client::{Authored, Client, Field, Space};
+use clap::Subcommand;
+
+use crate::authors::ShowAuthors;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::value::{self, Ttl};
+
+const VALUES: &str = r#"Values are written like the fields of tuples: 17, 0.5, true, '"17"', 'x"00ff"'. Anything else is text."#;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyCommand {
+    /// Print the value and a line feed. Text and bytes are written unchanged unless you use a terminal, --author or --json. With
+    /// --json, also print the version
+    Get {
+        name: String,
+        #[command(flatten)]
+        authors: ShowAuthors,
+    },
+    /// Set the value
+    Set {
+        #[command(flatten)]
+        new: NamedValue,
+        /// Set the value only if the key has this version. A key that was never set has version 0
+        #[arg(long, value_name = "VERSION")]
+        if_version: Option<u64>,
+        #[command(flatten)]
+        ttl: Ttl,
+    },
+    /// Set a permanent value unless the key already has a permanent one, and print the permanent value
+    Once(NamedValue),
+    /// Delete the value
+    Delete { name: String },
+    /// List the keys and counters that have a value
+    Ls {
+        /// List only the names that begin with this text
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
+    /// Print the current version and value, and then each change
+    Watch { name: String },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CounterCommand {
+    /// Add a number, and print the new count
+    Add {
+        name: String,
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        amount: i64,
+    },
+    /// Print the count
+    Get { name: String },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum LogCommand {
+    /// Append a value, and print its index
+    Append(NamedValue),
+    /// Print the values with their indexes
+    Read {
+        name: String,
+        /// The first index
+        #[arg(long, value_name = "INDEX", default_value_t = 0)]
+        from: u64,
+        /// Wait for further values
+        #[arg(long, short)]
+        follow: bool,
+        #[command(flatten)]
+        authors: ShowAuthors,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NamedValue {
+    pub(crate) name: String,
+    #[arg(value_parser = value::parse, allow_negative_numbers = true, help = VALUES)]
+    pub(crate) value: Field,
+}
+
+pub(crate) async fn key(
+    client: &Client,
+    space: &Space,
+    command: &KeyCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    match command {
+        KeyCommand::Get { name, authors } => {
+            let Versioned { value, version } = space.key(name).get_with_author::<Field>().await?;
+            let (author, value) = value
+                .map(|authored| (authored.author, authored.value))
+                .unzip();
+            let line = match (output.json, authors.is_wanted() && value.is_some()) {
+                (true, _) => numbered(output, "version", version, value.as_ref()),
+                (false, true) => output.show_value(value.as_ref()),
+                (false, false) => return output.value(value),
+            };
+            output.line(&match author {
+                Some(author) => authors.add(client, output, line, author),
+                None => line,
+            })?;
+            Ok(Exit::found(value.is_some()))
+        }
+        KeyCommand::Set {
+            new: NamedValue { name, value },
+            if_version,
+            ttl,
+        } => {
+            let key = ttl.apply(space).key(name);
+            match *if_version {
+                None => drop(key.set(value).await?),
+                Some(version) if key.compare_and_set(version, value).await?.is_some() => {}
+                Some(version) => {
+                    let message = format!(
+                        "key {name:?} does not have version {version}; `bts key get --json` shows its version"
+                    );
+                    return Err(Failure::new(Exit::NotFound, message));
+                }
+            }
+            Ok(Exit::Done)
+        }
+        KeyCommand::Once(new) => {
+            output.value(Some(space.key(&new.name).once(new.value.clone()).await?))
+        }
+        KeyCommand::Delete { name } => Ok(Exit::found(space.key(name).delete().await?)),
+        KeyCommand::Ls { prefix } => lists::keys(client, space, prefix, output).await,
+        KeyCommand::Watch { name } => {
+            let changes = space.key(name).watch::<Field>().await?;
+            output
+                .stream(changes, |change| {
+                    if change.missed > 0 {
+                        output.message(&format!("missed {} versions", change.missed));
+                    }
+                    numbered(output, "version", change.version, change.value.as_ref())
+                })
+                .await
+        }
+    }
+}
+
+pub(crate) async fn counter(
+    space: &Space,
+    command: &CounterCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let count = match command {
+        CounterCommand::Add { name, amount } => space.counter(name).add(*amount).await?,
+        CounterCommand::Get { name } => space.counter(name).get().await?,
+    };
+    output.value(Some(count.into()))
+}
+
+pub(crate) async fn log(
+    client: &Client,
+    space: &Space,
+    command: &LogCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    match command {
+        LogCommand::Append(new) => {
+            output.value(Some(space.log(&new.name).append(&new.value).await?.into()))
+        }
+        LogCommand::Read {
+            name,
+            from,
+            follow,
+            authors,
+        } => {
+            let values = space.log(name).read_with_authors(*from, *follow);
+            let line = |(index, Authored { author, value })| {
+                authors.add(
+                    client,
+                    output,
+                    numbered(output, "index", index, Some(&value)),
+                    author,
+                )
+            };
+            output.stream(values, line).await
+        }
+    }
+}
+
+pub(crate) async fn leader(
+    space: &Space,
+    name: &str,
+    follow: bool,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let election = space.election(name);
+    if !follow {
+        return output.value(election.leader().await?);
+    }
+    let line = |leader: Option<Field>| output.show_value(leader.as_ref());
+    output.stream(election.watch().await?, line).await
+}
+
+/// Returns the line for a value with its version or index.
+fn numbered(output: &Output, label: &str, number: u64, value: Option<&Field>) -> String {
+    let value = output.show_value(value);
+    if output.json {
+        format!(r#"{{"{label}":{number},"value":{value}}}"#)
+    } else {
+        format!("{number} {value}")
+    }
+}

@@ -1,0 +1,286 @@
+//! The command `bts`: a tuple space for the shell. Results go to stdout, and everything else to stderr. Scripts can use the exit
+//! code.
+
+mod args;
+mod authors;
+mod cluster;
+mod exit;
+mod input;
+mod keys;
+mod output;
+mod process;
+mod seal;
+mod tasks;
+mod tuples;
+mod up;
+mod value;
+mod web;
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::ExitCode;
+
+use bts_bench::BenchError;
+use bts_client::{Client, Config, Error, Space};
+use clap::FromArgMatches;
+use futures_util::FutureExt;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use args::{Args, Command, HeldValue, Hold, TupleCommand};
+use cluster::evidence::{self, Evidence};
+use cluster::{admin, join, status};
+use exit::{Exit, Failure};
+use keys::lists;
+use output::{Output, Stderr};
+use web::console;
+
+pub use process::program::set_command;
+#[cfg(unix)]
+pub use process::tree::watchdog::Descendants;
+
+/// Runs the command. The first of the `arguments` is the name of the program.
+pub fn main(arguments: Vec<OsString>) -> ExitCode {
+    // These commands have options of their own, and none of the global ones.
+    let rest = arguments.iter().skip(1).cloned();
+    match arguments.get(1).and_then(|argument| argument.to_str()) {
+        Some("replica") => return bts_replica::command::main("bts replica", rest),
+        Some("certs") => return bts_certs::command::main("bts certs", rest),
+        #[cfg(unix)]
+        Some(process::tree::watchdog::SUBCOMMAND) => {
+            return process::tree::watchdog::main(rest.skip(1));
+        }
+        _ => {}
+    }
+    let matches = args::help::command().try_get_matches_from(arguments);
+    let args = match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
+        Ok(args) => args,
+        Err(error) if error.use_stderr() => {
+            // Nothing can be done if stderr is closed.
+            let _ = Stderr.write_all(error.to_string().as_bytes());
+            return Exit::Usage.into();
+        }
+        Err(help) => help.exit(),
+    };
+    log_to_stderr(args.log_level());
+    let output = Output::new(args.json);
+    let exit = run(args, &output).unwrap_or_else(|failure| {
+        output.message(&failure.message);
+        failure.exit
+    });
+    exit.into()
+}
+
+fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    args.check_sealed()?;
+    args.check_space()?;
+    match &args.command {
+        Command::Evidence(Evidence {
+            check: Some(check), ..
+        }) => return evidence::check(check, &args.config, output),
+        Command::Verify(command) => return command.run(args.space.clone(), output),
+        Command::Backup(backup) if backup.verify => return backup.verify(output),
+        Command::Rescue(rescue) => return rescue.run(output),
+        Command::Restore(restore) => return restore.run(&args.config, output),
+        Command::Found(command) => return command.run(output),
+        Command::Replica | Command::Certs => {
+            return Err(Failure::new(
+                Exit::Usage,
+                "write `bts replica` or `bts certs` first, and all options after it",
+            ));
+        }
+        Command::DemoLiar => return up::lie(&args.config),
+        Command::Completions { shell } => {
+            return args::manual::completions(*shell, args::help::command());
+        }
+        Command::Man(pages) => return pages.write(args::help::command()),
+        _ => {}
+    }
+    // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main thread.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::Failed, error))?;
+    if let Command::Bench(options) = &args.command {
+        let print = |line: &str| {
+            let printed = output.lines(line.split('\n'));
+            printed.map_err(|failure| BenchError::Failed(failure.message))
+        };
+        let context = args.bench_context()?;
+        runtime.block_on(bts_bench::run(options, context, print, interrupted))?;
+        return Ok(Exit::Done);
+    }
+    if let Command::Up(options) = &args.command {
+        return runtime.block_on(up::run(options, interrupted(), output));
+    }
+    if let Command::Join(options) = &args.command {
+        return runtime.block_on(Box::pin(options.run(args.given_timeout(), output)));
+    }
+    let config = Config::load(&args.config)?;
+    let config = args.apply_timeout()(config);
+    let running = Box::pin(connect_and_execute(&args, config, output));
+    let done = if args.command.is_one_call() {
+        runtime.block_on(bts_client::as_one_call(running))
+    } else {
+        runtime.block_on(running)
+    };
+    // A thread may still wait for a slow reader of stdout.
+    runtime.shutdown_background();
+    done
+}
+
+async fn connect_and_execute(
+    args: &Args,
+    config: Config,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let as_operator = match &args.command {
+        Command::Admin(command) => {
+            Some(admin::run(&config, args.space(), command, output).boxed_local())
+        }
+        Command::Backup(backup) => {
+            let has_timeout = args.given_timeout().is_some();
+            Some(backup.run(&config, has_timeout, output).boxed_local())
+        }
+        Command::Invite => Some(join::invite(&config, output).boxed_local()),
+        _ => None,
+    };
+    if let Some(command) = as_operator {
+        return tokio::select! {
+            done = command => done,
+            () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
+        };
+    }
+    drop(as_operator);
+    let client = match args.command {
+        Command::Status { .. }
+        | Command::Evidence(_)
+        | Command::Console(_)
+        | Command::DemoWorker(_)
+        | Command::Tasks(tasks::Command::Work(_)) => Client::start(config)?,
+        _ => Client::connect(config).await?,
+    };
+    let done = tokio::select! {
+        done = execute(args, &client, output) => done,
+        () = interrupted(), if !args.command.handles_interruption() => {
+            Err(Failure::new(Exit::Interrupted, "interrupted"))
+        }
+    };
+    // Finishes interrupted operations. If one of them has taken a tuple, the client puts it back.
+    client.close().await;
+    done
+}
+
+async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
+    let space = client.space(args.space())?;
+    let space = space.with_size_limit(args.size_limit);
+    let space = if args.raw { space.raw() } else { space };
+    match &args.command {
+        Command::Tuples(command) => on_tuples(args, client, &space, command, output).await,
+        Command::Seal(command) => {
+            seal::run(client, &space, args.sealed.as_deref(), command, output).await
+        }
+        Command::Evidence(options) => {
+            evidence::save(client, options, args.status_timeout(), output).await
+        }
+        Command::Tasks(command) => tasks::run(client, &space, command, output).await,
+        Command::Key(command) => keys::key(client, &space, command, output).await,
+        Command::Counter(command) => keys::counter(&space, command, output).await,
+        Command::Log(command) => keys::log(client, &space, command, output).await,
+        Command::Lock(lock) => lock.run(&space).await,
+        Command::Semaphore(semaphore) => semaphore.run(&space).await,
+        Command::Hold(Hold::Tuple { tuple, program }) => {
+            program
+                .run(&space, async |space| space.hold(tuple).await)
+                .await
+        }
+        Command::Hold(Hold::Key(HeldValue { new, program })) => {
+            let hold = async |space: Space| space.key(&new.name).hold(&new.value).await;
+            program.run(&space, hold).await
+        }
+        Command::Elect(HeldValue { new, program }) => {
+            let campaign =
+                async |space: Space| space.election(&new.name).campaign(&new.value).await;
+            program.run(&space, campaign).await
+        }
+        Command::Leader { name, follow } => keys::leader(&space, name, *follow, output).await,
+        Command::Barrier { name, parties } => {
+            output.value(Some(space.barrier(name, *parties).wait().await?.into()))
+        }
+        Command::Status { ready } => {
+            status::run(client, args.status_timeout(), *ready, output).await
+        }
+        Command::Spaces => lists::spaces(client, output).await,
+        Command::Locks => lists::locks(client, &space, output).await,
+        Command::Console(options) => console::run(client, *options, output).await,
+        Command::Serve(command) => command.run(client, args.size_limit, output).await,
+        Command::DemoWorker(options) => up::demo::work(&space, *options).await,
+        Command::Admin(_)
+        | Command::Invite
+        | Command::Join(_)
+        | Command::Found(_)
+        | Command::Backup(_)
+        | Command::Rescue(_)
+        | Command::Restore(_)
+        | Command::Up(_)
+        | Command::Verify(_)
+        | Command::DemoLiar
+        | Command::Bench(_)
+        | Command::Completions { .. }
+        | Command::Man(_)
+        | Command::Replica
+        | Command::Certs => {
+            unreachable!("`run` handles this command")
+        }
+    }
+}
+
+/// Runs a command on the sealed, raw or plain tuples of a space.
+async fn on_tuples(
+    args: &Args,
+    client: &Client,
+    space: &Space,
+    command: &TupleCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    match &args.sealed {
+        Some(founder) => {
+            let key = space
+                .load_sealing_key(authors::resolve(client, founder)?)
+                .await?;
+            tuples::run(client, &space.sealed(&key), command, output).await
+        }
+        // `load` could not restore such a dump.
+        None if !args.raw
+            && matches!(command, TupleCommand::Dump { .. })
+            && space.is_sealed().await? =>
+        {
+            let space = space.name().into();
+            Err(Error::Sealed { space }.into())
+        }
+        None => tuples::run(client, space, command, output).await,
+    }
+}
+
+/// Waits for SIGTERM or Ctrl-C.
+async fn interrupted() {
+    process::signals::Signals::listen().next().await;
+}
+
+/// Prints the events of the client from this level on, unless `RUST_LOG` chooses others. Only the first call has an effect.
+pub fn log_to_stderr(level: &str) {
+    let set = std::env::var("RUST_LOG")
+        .ok()
+        .and_then(|set| set.parse().ok());
+    let filter: Targets = set.unwrap_or_else(|| {
+        let level = format!("bts_client={level},bts_link={level}");
+        level.parse().expect("these are valid filters")
+    });
+    let format = tracing_subscriber::fmt::layer().with_ansi(false);
+    let _ = tracing_subscriber::registry()
+        .with(format.with_writer(|| Stderr))
+        .with(filter)
+        .try_init();
+}

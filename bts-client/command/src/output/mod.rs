@@ -1,0 +1,179 @@
+//! Output to stdout and stderr. Control characters, and others that could mislead readers of a terminal, are escaped.
+//! On stdout this includes line feeds, so data cannot forge a line. Only a single value or the output of a task goes to a file or
+//! pipe unchanged.
+
+pub(crate) mod pipe;
+pub(crate) mod printer;
+pub(crate) mod table;
+
+use std::io::{self, ErrorKind, IsTerminal, Write};
+
+use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
+use bts_client::{Error, Field, ResultStream, Tuple};
+
+use crate::exit::{Exit, Failure};
+use crate::output::printer::Printer;
+use crate::value;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Output {
+    pub(crate) json: bool,
+    /// Whether it is an error if the reader of stdout has closed the pipe.
+    needs_reader: bool,
+}
+
+impl Output {
+    pub(crate) fn new(json: bool) -> Self {
+        Self {
+            json,
+            needs_reader: false,
+        }
+    }
+
+    /// Returns the output for taken tuples. They exist nowhere else, so a closed pipe is an error. A reader that leaves after
+    /// the write goes unnoticed.
+    pub(crate) fn for_taken_tuples(&self) -> Self {
+        Self {
+            needs_reader: true,
+            ..*self
+        }
+    }
+
+    /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts can use it.
+    pub(crate) fn value(&self, value: Option<Field>) -> Result<Exit, Failure> {
+        let Some(value) = value else {
+            return Ok(Exit::NotFound);
+        };
+        match (self.unchanged(&value), &value) {
+            (Some(bytes), _) => drop(self.write(&[bytes, b"\n"].concat())?),
+            (None, Field::Text(text)) if !self.json && escape(text) == *text => self.line(text)?,
+            (None, other) => self.line(&self.show_value(Some(other)))?,
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Returns the bytes of a text or bytes field, unless the output is JSON or goes to a terminal.
+    pub(crate) fn unchanged<'a>(&self, field: &'a Field) -> Option<&'a [u8]> {
+        match field {
+            _ if self.json || io::stdout().is_terminal() => None,
+            Field::Text(text) => Some(text.as_bytes()),
+            Field::Bytes(bytes) => Some(bytes),
+            Field::Int(_) | Field::Float(_) | Field::Bool(_) => None,
+        }
+    }
+
+    /// Returns the bytes that show the output of a task. Text and bytes stay unchanged, except on a terminal.
+    pub(crate) fn contents(&self, field: &Field) -> Vec<u8> {
+        match (self.unchanged(field), field) {
+            (Some(bytes), _) => bytes.into(),
+            (None, Field::Text(text)) => for_terminal(text).into(),
+            (None, Field::Bytes(bytes)) => for_terminal(&String::from_utf8_lossy(bytes)).into(),
+            (None, other) => self.escaped(&value::show(other)).into(),
+        }
+    }
+
+    /// Prints a line for each item, until the stream ends or the reader closes the pipe.
+    pub(crate) async fn stream<T>(
+        &self,
+        mut items: ResultStream<T>,
+        line: impl Fn(T) -> String,
+    ) -> Result<Exit, Failure> {
+        loop {
+            let item = tokio::select! {
+                biased;
+                item = items.next() => match item {
+                    // One malicious writer must not end the stream.
+                    Some(Err(error @ Error::Unreadable { .. })) => {
+                        self.message(&error.to_string());
+                        continue;
+                    }
+                    item => item.transpose()?,
+                },
+                () = pipe::closed() => None,
+            };
+            if !item.map_or(Ok(false), |item| self.try_line(&line(item)))? {
+                return Ok(Exit::Done);
+            }
+        }
+    }
+
+    pub(crate) fn show_value(&self, value: Option<&Field>) -> String {
+        if self.json {
+            value.map_or_else(|| "null".into(), value::json)
+        } else {
+            value.map_or_else(|| "none".into(), value::show)
+        }
+    }
+
+    pub(crate) fn show(&self, tuple: &Tuple) -> String {
+        if self.json {
+            show_tuple_as_json(tuple)
+        } else {
+            show_tuple(tuple)
+        }
+    }
+
+    pub(crate) fn line(&self, line: &str) -> Result<(), Failure> {
+        self.lines([line])
+    }
+
+    pub(crate) fn lines(&self, lines: impl IntoIterator<Item: AsRef<str>>) -> Result<(), Failure> {
+        let lines = lines.into_iter().map(|line| self.escaped(line.as_ref()));
+        self.write(lines.collect::<String>().as_bytes()).map(drop)
+    }
+
+    /// Prints a line. Returns false if the reader has closed the pipe.
+    pub(crate) fn try_line(&self, line: &str) -> Result<bool, Failure> {
+        self.write(self.escaped(line).as_bytes())
+    }
+
+    fn escaped(&self, line: &str) -> String {
+        if self.json {
+            escape_json(line) + "\n"
+        } else {
+            escape(line) + "\n"
+        }
+    }
+
+    /// Prints bytes without escapes. Returns false if the reader has closed the pipe.
+    pub(crate) fn write(&self, bytes: &[u8]) -> Result<bool, Failure> {
+        let mut stdout = io::stdout().lock();
+        match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+            Err(error) if self.needs_reader || error.kind() != ErrorKind::BrokenPipe => {
+                let text = String::from_utf8_lossy(bytes);
+                let lost = format!("cannot print: {error}\nthe output was: {}", text.trim_end());
+                Err(Failure::new(Exit::Failed, lost))
+            }
+            written => Ok(written.is_ok()),
+        }
+    }
+
+    /// Prints a message to stderr. Ignores errors, because nothing can be done if stderr is closed.
+    pub(crate) fn message(&self, message: &str) {
+        let _ = Stderr.write_all(format!("bts: {message}\n").as_bytes());
+    }
+}
+
+/// Escapes the output of a program, except for line feeds and tabs, and ends its last line.
+pub(crate) fn for_terminal(text: &str) -> String {
+    let escaped = |line: &str| line.split('\t').map(escape).collect::<Vec<_>>().join("\t") + "\n";
+    text.lines().map(escaped).collect()
+}
+
+/// Standard error, with the same escapes as stdout, except for line feeds.
+pub(crate) struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(bytes);
+        let lines: Vec<_> = text.split('\n').map(escape).collect();
+        let escaped = lines.join("\n");
+        let print = move || io::stderr().write_all(escaped.as_bytes());
+        Printer::submit(print)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
+}

@@ -1,0 +1,224 @@
+//! Kills a program with its descendants, also after `bts` has died.
+//!
+//! The watchdog is a shell that keeps a list of the running programs. Its input closes however `bts` ends, and it then runs
+//! `bts kill-programs`. A second process of `bts` would not survive `killall -9 bts`. `PR_SET_PDEATHSIG` would need `unsafe` code,
+//! and would not reach the descendants of a program.
+//!
+//! Each program has a *mark*: an environment variable with a random name. On Linux, the mark identifies descendants that have lost
+//! their parent, and a program whose process id has not reached the watchdog yet.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{ChildStdin, Command, ExitCode, Stdio};
+use std::sync::LazyLock;
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+/// The hidden subcommand that runs [`main`].
+pub(crate) const SUBCOMMAND: &str = "kill-programs";
+const MARK_PREFIX: &str = "BTS_PROGRAM_";
+/// The last line is for the case that `bts` cannot be started any more.
+const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
+    all=
+    while read -r change item; do
+        case $change in
+        +) all="$all $item " ;;
+        -) all="${all%%" $item "*}${all#*" $item "}" ;;
+        esac
+    done
+    [ -z "$all" ] || "$PROGRAM" $ARGUMENTS $all ||
+        for item in $all; do (kill -s KILL -- "-$item" || kill -s KILL "$item"); done"#;
+
+/// The input of the watchdog. `None` on a system without a shell, which must still be able to run programs.
+static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
+    let bts = crate::process::program::command(&[SUBCOMMAND]);
+    let arguments = Vec::from_iter(bts.get_args()).join(" ".as_ref());
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", SCRIPT]).process_group(0);
+    // `pkill -f bts` would find these words in a command line.
+    shell.env("PROGRAM", bts.get_program());
+    shell.env("ARGUMENTS", arguments);
+    shell.stdin(Stdio::piped()).stdout(Stdio::null());
+    shell.stderr(Stdio::null()).spawn().ok()?.stdin
+});
+
+/// Keeps a program in the watchdog's list until it is dropped.
+pub(super) struct Watch {
+    mark: String,
+    root: Option<Pid>,
+}
+
+/// The processes that the leader of a session has started. The Python package ends the children of its workers with this.
+#[derive(Debug)]
+pub struct Descendants {
+    leader: Pid,
+    /// Once their parents have exited, they cannot be found through them.
+    signalled: Vec<Pid>,
+}
+
+/// Kills the programs that have these process ids or marks.
+pub(crate) fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let items = arguments.filter_map(|argument| argument.into_string().ok());
+    let (marks, ids): (Vec<_>, Vec<_>) =
+        items.partition(|argument| argument.starts_with(MARK_PREFIX));
+    let roots: Vec<_> = ids.iter().filter_map(|id| parse_pid(id)).collect();
+    kill(&roots, &marks);
+    ExitCode::SUCCESS
+}
+
+impl Descendants {
+    /// Sends SIGTERM to the leader, its session and their descendants.
+    pub fn terminate(leader: Pid) -> Self {
+        let signalled = terminate_groups(in_session(leader));
+        Self { leader, signalled }
+    }
+
+    /// Kills all that are left. The leader comes last, because it may be this process.
+    pub fn kill(self) {
+        let mut roots = in_session(self.leader);
+        roots.extend(self.signalled);
+        roots.extend(children(self.leader));
+        roots.retain(|root| *root != self.leader);
+        kill(&roots, &[]);
+        let _ = kill_process_group(self.leader, Signal::KILL);
+        let _ = kill_process(self.leader, Signal::KILL);
+    }
+}
+
+impl Watch {
+    /// Marks a program that is about to start.
+    pub(super) fn begin(command: &mut tokio::process::Command) -> Self {
+        let mark = format!("{MARK_PREFIX}{:016X}", rand::random::<u64>());
+        command.env(&mark, "1");
+        tell('+', &mark);
+        Self { mark, root: None }
+    }
+
+    pub(super) fn started(&mut self, root: Pid) {
+        tell('+', root.as_raw_nonzero());
+        self.root = Some(root);
+    }
+
+    /// Kills these processes and those that have the mark, as the watchdog would.
+    pub(super) fn kill(&self, processes: &[Pid]) {
+        kill(processes, std::slice::from_ref(&self.mark));
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        tell('-', &self.mark);
+        if let Some(root) = self.root {
+            tell('-', root.as_raw_nonzero());
+        }
+    }
+}
+
+pub(super) fn children(parent: Pid) -> Vec<Pid> {
+    let parent = parent.as_raw_nonzero().to_string();
+    let of_threads = || {
+        let threads = fs::read_dir(format!("/proc/{parent}/task"))?;
+        let read =
+            |thread: io::Result<fs::DirEntry>| fs::read_to_string(thread?.path().join("children"));
+        threads.map(read).collect::<io::Result<String>>()
+    };
+    let pids = of_threads().or_else(|_| {
+        let mut pgrep = Command::new("pgrep");
+        let found = pgrep.args(["-P", &parent]).output();
+        found.map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+    });
+    let pids = pids.unwrap_or_default();
+    pids.split_whitespace().filter_map(parse_pid).collect()
+}
+
+/// Sends SIGTERM to the groups that these processes and their descendants lead, and returns the leaders. Programs such as `timeout`
+/// start groups of their own.
+pub(super) fn terminate_groups(mut unvisited: Vec<Pid>) -> Vec<Pid> {
+    let mut found = HashSet::new();
+    while let Some(pid) = unvisited.pop() {
+        if found.insert(pid) {
+            unvisited.extend(children(pid));
+        }
+    }
+    let is_signalled = |pid: &Pid| kill_process_group(*pid, Signal::TERM).is_ok();
+    found.into_iter().filter(is_signalled).collect()
+}
+
+/// Adds an item to the watchdog's list with `+`, or removes it with `-`.
+fn tell(change: char, item: impl std::fmt::Display) {
+    if let Some(mut input) = WATCHDOG.as_ref() {
+        // A single write, so that the shell never reads a part of a number.
+        let _ = input.write_all(format!("{change} {item}\n").as_bytes());
+    }
+}
+
+/// Kills the roots and the marked processes, their descendants, and the groups that any of them lead.
+fn kill(roots: &[Pid], marks: &[String]) {
+    let mut found = HashSet::new();
+    let mut unvisited = roots.to_vec();
+    // Terminates because a stopped process starts no further children.
+    loop {
+        unvisited.extend(marked(marks));
+        let mut has_stopped_any = false;
+        while let Some(pid) = unvisited.pop() {
+            if found.insert(pid) {
+                has_stopped_any |= kill_process(pid, Signal::STOP).is_ok();
+                unvisited.extend(children(pid));
+            }
+        }
+        if !has_stopped_any {
+            break;
+        }
+    }
+    // Signals fail if the process has ended, or belongs to another user.
+    for pid in found {
+        let _ = kill_process_group(pid, Signal::KILL);
+        let _ = kill_process(pid, Signal::KILL);
+    }
+}
+
+/// Returns the processes that have one of these marks, except for daemons, which have left the session.
+fn marked(marks: &[String]) -> Vec<Pid> {
+    let session = session_of("self");
+    let is_mark = |variable: &[u8]| {
+        marks
+            .iter()
+            .any(|mark| variable.starts_with(mark.as_bytes()))
+    };
+    let is_marked = |pid: &Pid| {
+        let variables = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero()));
+        variables.is_ok_and(|all| all.split(|byte| *byte == 0).any(is_mark))
+    };
+    members(session).filter(is_marked).collect()
+}
+
+/// Returns a process, and the members of the session that it leads.
+fn in_session(leader: Pid) -> Vec<Pid> {
+    let session = leader.as_raw_nonzero().get().cast_unsigned();
+    members(Some(session)).chain([leader]).collect()
+}
+
+/// Finds nothing on a system without `/proc`.
+fn members(session: Option<u32>) -> impl Iterator<Item = Pid> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(move |entry| {
+        let name = entry.file_name().into_string().ok()?;
+        parse_pid(&name).filter(|_| session_of(&name) == session)
+    })
+}
+
+/// rustix's `getsid` cannot return the session 0, which kernel threads and some processes in containers have.
+fn session_of(process: &str) -> Option<u32> {
+    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    let (_, after_name) = stat.rsplit_once(')')?;
+    after_name.split_whitespace().nth(3)?.parse().ok()
+}
+
+/// Refuses 1, because a signal to that group would reach all processes.
+fn parse_pid(text: &str) -> Option<Pid> {
+    Pid::from_raw(text.parse().ok().filter(|pid| *pid > 1)?)
+}

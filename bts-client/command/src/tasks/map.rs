@@ -1,0 +1,461 @@
+//! `bts tasks map`: runs a task for each line, and prints the outputs in the order of the lines.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::{IsTerminal, stdout};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use bts_client::tasks::{Cause, Failed, FailureReason, Job, Map, MapProgress, Stance, Vote};
+use bts_client::{Client, Field, Space};
+use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
+use futures_util::stream::BoxStream;
+use indicatif::ProgressBar;
+
+use super::args::{MapOptions, WaitOptions};
+use super::holdups::Explainer;
+use super::lines::{self, Reading};
+use super::program::Program;
+use super::terminal::{self, counted};
+use super::{Queue, job, results};
+use crate::authors;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::output::pipe;
+use crate::output::printer::above;
+use crate::process::signals::Signals;
+use crate::value;
+
+const TEMPLATE: &str = "{prefix} {bar:24} {wide_msg}";
+const UPDATE_EVERY: Duration = Duration::from_millis(200);
+/// The first batches are small, so an earlier estimate would be far too high.
+const ESTIMATE_AFTER: Duration = Duration::from_secs(3);
+/// Outputs that have arrived are written together, up to about this size.
+const WRITE_BYTES: usize = 64 << 10;
+
+struct Printer {
+    map: Map<Field>,
+    /// The inputs whose outputs are not printed yet.
+    inputs: mpsc::Receiver<Field>,
+    reading: Arc<Reading>,
+    bar: ProgressBar,
+    output: Output,
+    failed: u64,
+    /// The id of the first task of a job whose program has failed.
+    first_failed: Option<String>,
+    /// Names the command that removes older results, if these wait for their replacement.
+    how_to_discard: Option<String>,
+    /// For each attester, the number of results that were agreed before it had answered.
+    silent: BTreeMap<String, u64>,
+    explainer: Explainer,
+    has_warned_of_command: bool,
+    updated: Instant,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    space: &Space,
+    options: &MapOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen();
+    let interrupted = || interruption(options);
+    let queue = queue_of(client, space, options)?;
+    let (lines, reading) = lines::read(options.null, output);
+    let bar = terminal::progress_bar(queue.name(), TEMPLATE);
+    let program = (!options.program.is_empty())
+        .then(|| Program::new(&options.program, client, space, bar.clone()));
+    let program = program.transpose()?;
+    let (sender, inputs) = mpsc::channel();
+    let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
+    let map = tokio::select! {
+        map = start(&queue, options, (client, program.as_ref()), lines.boxed(), &reading, &bar, output) => map?,
+        () = signals.next() => return Err(interrupted()),
+    };
+    let Some(map) = map else {
+        return Ok(Exit::Done);
+    };
+    let mut worker = queue.worker_for(&map);
+    if let Some(slots) = options.slots {
+        worker = worker.slots(slots);
+    }
+    let stopper = worker.stopper();
+    let program = program.filter(|_| options.slots != Some(0));
+    let has_own_worker = program.is_some();
+    let serve = |program: Program| worker.run_with(move |_| program.clone());
+    let mut serving = pin!(OptionFuture::from(program.map(serve)));
+    let mut printer = Printer::new(map, inputs, reading, bar.clone(), output);
+    printer.how_to_discard = how_to_discard(options, &printer.map);
+    let mut is_serving = has_own_worker;
+    let ended = tokio::select! {
+        ended = printer.run() => ended,
+        Some(Err(error)) = &mut serving, if is_serving => {
+            is_serving = false;
+            Err(error.into())
+        }
+        never = note_absent_attesters(client, space, options, |note| above(&bar, || output.message(note))) => match never {},
+        () = pipe::closed() => Ok(()),
+        () = signals.next() => Err(interrupted()),
+    };
+    // Nobody waits for the running tasks, so they get no grace period.
+    stopper.stop();
+    stopper.stop();
+    let summary = printer.summary(&options.queue, options.saving.results.as_deref());
+    tokio::join!(
+        printer.map.close(),
+        OptionFuture::from(is_serving.then_some(serving))
+    );
+    bar.finish_and_clear();
+    ended?;
+    summary.iter().for_each(|line| output.message(line));
+    Ok(Exit::found(printer.failed == 0))
+}
+
+/// `bts tasks wait --job`: prints what the latest `map` of a job would print.
+pub(super) async fn collect(
+    client: &Client,
+    queue: &Queue,
+    name: &str,
+    options: &WaitOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let job = queue.collect_job(name).await?;
+    let count = job.inputs().len();
+    output.message(&job::summary(name, count, job.plan()));
+    let (sender, inputs) = mpsc::channel();
+    for input in job.inputs() {
+        let _ = sender.send(input.clone());
+    }
+    let reading = Arc::new(Reading::ended_after(count as u64));
+    let bar = terminal::progress_bar(queue.name(), TEMPLATE);
+    let mut printer = Printer::new(job.start().await?, inputs, reading, bar.clone(), output);
+    tokio::select! {
+        ended = printer.run() => ended?,
+        () = pipe::closed() => {}
+    }
+    bar.finish_and_clear();
+    let directory = options.saving.results.as_deref();
+    if let Some(id) = printer.map.task_id()
+        && name
+            .split_once('/')
+            .is_some_and(|(submitter, _)| submitter != job::own_name(client))
+        && options.returns.is_empty()
+        && directory.is_none()
+    {
+        results::name_files(queue, id, output).await;
+    }
+    for line in printer.summary(&options.queue, directory) {
+        output.message(&line);
+    }
+    Ok(Exit::found(printer.failed == 0))
+}
+
+/// Begins the map, unless this is a dry run. A job needs all its inputs first.
+async fn start(
+    queue: &Queue,
+    options: &MapOptions,
+    (client, program): (&Client, Option<&Program>),
+    lines: BoxStream<'static, Field>,
+    reading: &Reading,
+    bar: &ProgressBar,
+    output: &Output,
+) -> Result<Option<Map<Field>>, Failure> {
+    let Some(name) = &options.job else {
+        return Ok(Some(queue.map_stream(lines).await?));
+    };
+    let inputs: Vec<_> = lines.collect().await;
+    reading.check()?;
+    let collecting = job::collecting(options, &job::own_name(client), name);
+    if inputs.is_empty() {
+        let message = format!(
+            "a job needs its inputs, but the standard input has none; {collecting} only collects"
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let say = |message: &str| above(bar, || output.message(message));
+    bar.set_message("comparing with earlier runs");
+    let job: Job<Field> = queue.plan_job(name, inputs, options.reuse()).await?;
+    let plan = job.plan();
+    let summary = job::summary(name, job.inputs().len(), plan);
+    if options.dry_run {
+        bar.finish_and_clear();
+        output.line(&if output.json {
+            job::json(plan)
+        } else {
+            summary
+        })?;
+    } else {
+        say(&summary);
+    }
+    for remark in job::remarks(options, program, plan) {
+        say(&remark);
+    }
+    if options.dry_run {
+        return Ok(None);
+    }
+    bar.set_message(format!("submitting {}", counted(plan.pushed(), "input")));
+    let map = job.start().await?;
+    if plan.pushed() + plan.unfinished > 0 {
+        say(&format!(
+            "submitted; you may stop this command, and repeat it later, or collect with {collecting}"
+        ));
+    }
+    Ok(Some(map))
+}
+
+fn how_to_discard(options: &MapOptions, map: &Map<Field>) -> Option<String> {
+    let (job, plan) = options.job.as_ref().zip(map.plan())?;
+    let queue = &options.queue;
+    (plan.changed_command + plan.changed_files + plan.forced > 0).then(|| {
+        format!("the older results of this job need room until newer ones replace them; `bts tasks rm {queue} --job {job}` discards all its results")
+    })
+}
+
+fn interruption(options: &MapOptions) -> Failure {
+    let message = match &options.job {
+        None => "interrupted".into(),
+        Some(job) => format!(
+            "interrupted; the same command continues the job, and `bts tasks rm {} --job {job}` removes it",
+            options.queue
+        ),
+    };
+    Failure::new(Exit::Interrupted, message)
+}
+
+/// Says which attesters have no worker, after giving them a moment to start one.
+async fn note_absent_attesters(
+    client: &Client,
+    space: &Space,
+    options: &MapOptions,
+    say: impl Fn(&str),
+) -> Infallible {
+    tokio::time::sleep(ESTIMATE_AFTER).await;
+    if !options.checking.attesters.is_empty()
+        && let Ok(workers) = space.workers().await
+    {
+        let keys = authors::resolve_all(client, &options.checking.attesters).unwrap_or_default();
+        let has_worker = |key: &_| {
+            workers
+                .iter()
+                .any(|worker| worker.queue == options.queue && worker.client == Some(*key))
+        };
+        for key in keys.into_iter().filter(|key| !has_worker(key)) {
+            let absent = authors::short_name(client, key);
+            say(&format!(
+                "{absent} has no worker for this queue: each attester must run `bts tasks work` with its own --config"
+            ));
+        }
+    }
+    std::future::pending().await
+}
+
+fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queue, Failure> {
+    let queue = options
+        .limits
+        .queue(space, &options.queue, options.keep_results);
+    let queue = if options.null { queue } else { queue.lines() };
+    let queue = super::with_command(queue, &options.program);
+    let files = options.saving.apply(options.files.files());
+    options.checking.apply(client, queue.with_files(files))
+}
+
+impl Printer {
+    fn new(
+        map: Map<Field>,
+        inputs: mpsc::Receiver<Field>,
+        reading: Arc<Reading>,
+        bar: ProgressBar,
+        output: &Output,
+    ) -> Self {
+        Self {
+            map,
+            inputs,
+            reading,
+            bar,
+            output: *output,
+            failed: 0,
+            first_failed: None,
+            how_to_discard: None,
+            silent: BTreeMap::new(),
+            explainer: Explainer::new(),
+            has_warned_of_command: false,
+            updated: Instant::now(),
+        }
+    }
+
+    /// Returns the last messages of the command.
+    fn summary(&self, queue: &str, results: Option<&Path>) -> Vec<String> {
+        let all = counted(self.reading.count().0, "input");
+        let describe = |(attester, count)| {
+            format!("{attester} had not answered for {count} of {all} when the others agreed")
+        };
+        let mut lines = Vec::from_iter(self.silent.iter().map(describe));
+        if let Some(id) = &self.first_failed {
+            let place = results.map_or(
+                "--results DIR saves all that failed tasks have left".into(),
+                |results| {
+                    format!(
+                        "{} has all that failed tasks have left",
+                        results.join("failed").display()
+                    )
+                },
+            );
+            lines.push(format!(
+                "{place}, and `bts tasks debug {queue} {id} -- PROGRAM` runs the first one here"
+            ));
+        }
+        if self.failed > 0 {
+            lines.push(format!("{} of {all} failed", self.failed));
+        }
+        lines
+    }
+
+    /// Prints all outputs. Ends early if the reader closes the pipe.
+    async fn run(&mut self) -> Result<(), Failure> {
+        loop {
+            if self.updated.elapsed() >= UPDATE_EVERY {
+                self.update().await;
+            }
+            let Ok(next) = tokio::time::timeout(UPDATE_EVERY, self.map.next_outcome()).await else {
+                continue;
+            };
+            let Some(first) = next? else {
+                return self.reading.check();
+            };
+            let (mut bytes, mut next) = (Vec::new(), Some(first));
+            while let Some(result) = next {
+                bytes.extend(self.format(&result));
+                next = (bytes.len() < WRITE_BYTES)
+                    .then(|| self.map.arrived_outcome())
+                    .flatten();
+            }
+            let (output, bar) = (self.output, self.bar.clone());
+            let write = move || {
+                if stdout().is_terminal() {
+                    above(&bar, || output.write(&bytes))
+                } else {
+                    output.write(&bytes)
+                }
+            };
+            // Ctrl-C must also work while a slow reader blocks the write.
+            let written = tokio::task::spawn_blocking(write).await;
+            if !written.map_err(|error| Failure::new(Exit::Failed, error))?? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the bytes for stdout. Reports a failure on stderr.
+    fn format(&mut self, result: &Result<Field, Failed>) -> Vec<u8> {
+        let input = self.inputs.try_recv().expect("each result has an input");
+        self.warn_of_command();
+        let id = self.map.task_id().map(|id| format!(" (task {id})"));
+        if let Err(failed) = result {
+            self.failed += 1;
+            if matches!(
+                failed.reason,
+                FailureReason::Attempts | FailureReason::TimeLimit | FailureReason::GaveUp
+            ) && self.first_failed.is_none()
+            {
+                self.first_failed = self.map.task_id().map(String::from);
+            }
+            let (input, error) = (value::show(&input), terminal::failure(failed));
+            above(&self.bar, || {
+                self.output.message(&format!(
+                    "{input}{} failed: {error}",
+                    id.unwrap_or_default()
+                ))
+            });
+        }
+        let verdict = self.map.verdict();
+        let silent = verdict
+            .filter(|_| result.is_ok())
+            .map(|verdict| verdict.names(Stance::Silent));
+        for attester in silent.unwrap_or_default() {
+            *self.silent.entry(attester.into()).or_default() += 1;
+        }
+        let dissents = |vote: &Vote| matches!(vote.stance, Stance::Differed | Stance::Failed);
+        if let Some(verdict) =
+            verdict.filter(|verdict| result.is_ok() && verdict.votes.iter().any(dissents))
+        {
+            let message = format!("{}: {verdict}", value::show(&input));
+            above(&self.bar, || self.output.message(&message));
+        }
+        results::printed(&self.output, ("task", &input), result, verdict)
+    }
+
+    fn warn_of_command(&mut self) {
+        if !self.has_warned_of_command
+            && let Some(worker) = self.map.unexpected_worker()
+        {
+            let warning = format!(
+                "warning: some results come from worker {worker:?}, which runs another command; give each program a queue of its own"
+            );
+            above(&self.bar, || self.output.message(&warning));
+            self.has_warned_of_command = true;
+        }
+    }
+
+    async fn update(&mut self) {
+        let (progress, (total, is_all)) = (self.map.progress(), self.reading.count());
+        let finished = progress.done + progress.failed;
+        self.bar.set_length(total.max(1));
+        if finished > self.bar.position() || finished == total {
+            self.explainer.note_progress();
+        }
+        self.bar.set_position(finished);
+        self.bar
+            .set_message(describe(progress, total, is_all, self.bar.elapsed()));
+        if self.explainer.pause().is_zero() {
+            let holdups = self.map.holdups().await;
+            let mut causes = holdups.iter().flatten().map(|holdup| &holdup.cause);
+            let is_full = causes.any(|cause| matches!(cause, Cause::QuotaFull { .. }));
+            let advice = self.how_to_discard.take_if(|_| is_full);
+            for message in self.explainer.news(holdups).into_iter().chain(advice) {
+                above(&self.bar, || self.output.message(&message));
+            }
+        }
+        self.updated = Instant::now();
+    }
+}
+
+/// Describes the progress. `is_all` says whether the input has ended.
+fn describe(progress: MapProgress, total: u64, is_all: bool, elapsed: Duration) -> String {
+    let finished = progress.done + progress.failed;
+    let mut text = format!("{finished}/{total}{}", if is_all { "" } else { "+" });
+    if progress.failed > 0 {
+        text += &format!(", {} failed", progress.failed);
+    }
+    if is_all && (1..total).contains(&finished) && elapsed >= ESTIMATE_AFTER {
+        let left = elapsed.as_secs_f64() * (total - finished) as f64 / finished as f64;
+        text += &if left < 100.0 {
+            format!(", about {} s left", left.ceil())
+        } else {
+            format!(", about {:.0} min left", left / 60.0)
+        };
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn map_progress_has_an_estimate_once_the_total_is_known() {
+        let progress = |done, failed| {
+            let mut progress = MapProgress::default();
+            progress.done = done;
+            progress.failed = failed;
+            progress
+        };
+        let minute = Duration::from_secs(60);
+        assert_eq!(describe(progress(0, 0), 50, true, minute), "0/50");
+        assert_eq!(describe(progress(10, 0), 50, false, minute), "10/50+");
+        let expected = "10/50, 1 failed, about 4 min left";
+        assert_eq!(describe(progress(9, 1), 50, true, minute), expected);
+    }
+}

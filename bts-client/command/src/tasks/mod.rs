@@ -1,0 +1,150 @@
+//! `bts tasks`: task queues from the shell.
+
+pub(crate) mod args;
+mod debug;
+mod holdups;
+mod job;
+pub(crate) mod json;
+mod lines;
+mod list;
+mod logs;
+mod manage;
+mod map;
+mod program;
+mod push;
+mod results;
+mod show;
+pub(crate) mod terminal;
+pub(crate) mod verify;
+mod work;
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use bts_client::tasks::{QueueInfo, Tasks};
+use bts_client::{Client, Field, Space};
+
+pub(crate) use args::Command;
+
+use crate::authors;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use manage::Change;
+
+/// A queue of `bts tasks`. The command writes tasks and results as text, or as bytes if they are not UTF-8.
+type Queue = Tasks<Field, Field>;
+
+pub(crate) async fn run(
+    client: &Client,
+    space: &Space,
+    command: &Command,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let named = |name: &str| -> Queue { space.tasks(name) };
+    let reading = |name: &str, is_only_checked| {
+        if is_only_checked {
+            named(name).only_checked()
+        } else {
+            named(name)
+        }
+    };
+    match command {
+        Command::Map(options) => map::run(client, space, options, output).await,
+        Command::Work(options) => work::run(client, space, options, output).await,
+        Command::Push(options) => push::run(client, space, options, output).await,
+        Command::Wait(options) => {
+            let files = options.saving.apply(args::files_of(&[], &options.returns));
+            let queue = reading(&options.queue, options.checked || options.receipt.is_some());
+            let queue = queue.with_files(files.clone());
+            match &options.job {
+                Some(job) => map::collect(client, &queue, job, options, output).await,
+                None => results::wait(&queue, options, &files, output).await,
+            }
+        }
+        Command::Debug(options) => debug::run(client, space, options, output).await,
+        Command::Logs { queue, id, follow } => {
+            logs::run(client, &named(queue).task(id), *follow, output).await
+        }
+        Command::Results {
+            queue,
+            follow,
+            checked,
+        } => results::list(&reading(queue, *checked), *follow, output).await,
+        Command::Show {
+            queue,
+            id,
+            output_of: Some(attester),
+        } => {
+            let (task, attester) = (named(queue).task(id), authors::resolve(client, attester)?);
+            let result = Ok(task.output_of(attester).await?);
+            output.write(&results::printed(
+                output,
+                ("id", &id.as_str().into()),
+                &result,
+                None,
+            ))?;
+            Ok(Exit::Done)
+        }
+        Command::Show { queue, id, .. } => show::run(client, &named(queue), id, output).await,
+        Command::Ls { queue, state } => match (queue, state) {
+            (None, _) => list::queues(space, output).await,
+            (Some(queue), None) => list::queue(client, space, &named(queue), output).await,
+            (Some(queue), Some(state)) => list::tasks(client, &named(queue), *state, output).await,
+        },
+        Command::Cancel { queue, ids } => Change::Cancel.apply(&named(queue), ids, output).await,
+        Command::Retry { queue, ids } if ids.is_empty() => {
+            manage::retry_all(&named(queue), output).await
+        }
+        Command::Retry { queue, ids } => Change::Retry.apply(&named(queue), ids, output).await,
+        Command::Rm {
+            queue,
+            job: Some(job),
+            ..
+        } => manage::remove_job(&named(queue), job, output).await,
+        Command::Rm { queue, ids, .. } => Change::Remove.apply(&named(queue), ids, output).await,
+        Command::Clear { queue } => manage::clear(&named(queue), output).await,
+    }
+}
+
+/// Returns a message if the user has probably mistyped the name of the queue.
+async fn hint(queue: &Queue) -> Option<String> {
+    let (name, hint) = (queue.name(), queue.hint().await?);
+    Some(format!("queue {name:?} has no tasks or no workers; {hint}"))
+}
+
+async fn print_hint(queue: &Queue, output: &Output) {
+    if let Some(hint) = hint(queue).await {
+        output.message(&hint);
+    }
+}
+
+fn print_drops(queue: &QueueInfo, output: &Output) {
+    if queue.dropped > 0 {
+        output.message(&format!(
+            "queue {:?}: workers have dropped about {} early, to make room; they drop none of a job, and none with --keep-results",
+            queue.name,
+            terminal::counted(queue.dropped, "result"),
+        ));
+    }
+}
+
+/// Returns the queue with the command line of a program, unless there is none. A program that is named by a path also counts with its bytes.
+/// Others do not, because `gzip` differs between distributions.
+fn with_command(queue: Queue, words: &[OsString]) -> Queue {
+    let Some(program) = words.first().map(Path::new) else {
+        return queue;
+    };
+    let queue = queue.command(words.join("\0".as_ref()).into_encoded_bytes());
+    if program.components().count() > 1 {
+        return queue.program(program);
+    }
+    queue
+}
+
+/// Converts a line or the output of a program to a field. All bytes stay.
+fn field(bytes: Vec<u8>) -> Field {
+    match String::from_utf8(bytes) {
+        Ok(text) => Field::Text(text),
+        Err(error) => Field::Bytes(error.into_bytes()),
+    }
+}

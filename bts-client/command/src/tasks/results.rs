@@ -1,0 +1,255 @@
+//! `bts tasks wait` and `bts tasks results`: print results, which stay in the queue.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use bts_client::tasks::{Ended, Failed, FailureReason, Files, Finished, Verdict};
+use bts_client::text::escape_json;
+use bts_client::text::json::field_value;
+use bts_client::{Error, Field};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+
+use super::args::WaitOptions;
+use super::holdups::Explainer;
+use super::json::with_result;
+use super::{Queue, print_drops, print_hint, terminal};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::output::pipe;
+
+/// Number of tasks for which `wait` waits at the same time.
+const CONCURRENT: usize = 16;
+/// The paths of files that a process has open.
+const DESCRIPTORS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
+
+pub(super) async fn wait(
+    queue: &Queue,
+    options: &WaitOptions,
+    files: &Files,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let naming = async {
+        if options.returns.is_empty() && options.saving.results.is_none() {
+            name_files(queue, &options.ids[0], output).await;
+        }
+    };
+    let printing = print_ends(
+        queue,
+        &options.ids,
+        files,
+        options.receipt.as_deref(),
+        output,
+    );
+    tokio::join!(biased; naming, printing).1
+}
+
+async fn print_ends(
+    queue: &Queue,
+    ids: &[String],
+    files: &Files,
+    receipt: Option<&Path>,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    if receipt.is_some() && ids.len() > 1 {
+        return Err(Failure::new(
+            Exit::Usage,
+            "a receipt is for one task, so give one id",
+        ));
+    }
+    check_destinations(queue, ids, files, receipt).await?;
+    let wait = |id| async move { (id, queue.task(id).ended().await) };
+    let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
+    let mut exit = Exit::Done;
+    for awaited in ids {
+        let next = tokio::select! {
+            biased;
+            next = results.next() => next,
+            never = explain(queue, awaited, output) => match never {},
+            () = pipe::closed() => None,
+        };
+        let Some((id, ended)) = next else {
+            return Ok(exit);
+        };
+        let Ended {
+            result, verdict, ..
+        } = ended?;
+        let signed = verdict
+            .as_ref()
+            .and_then(|verdict| verdict.receipt.as_ref());
+        if let Some((signed, path)) = signed.zip(receipt).filter(|_| result.is_ok()) {
+            save_receipt(files, path, signed.to_json().as_ref())?;
+        }
+        print_outcome(id, &result, verdict.as_ref(), output);
+        if result.is_err() {
+            exit = Exit::NotFound;
+        }
+        if !output.write(&printed(
+            output,
+            ("id", &id.as_str().into()),
+            &result,
+            verdict.as_ref(),
+        ))? {
+            break;
+        }
+    }
+    Ok(exit)
+}
+
+/// Says why a task does not run, and for a checked task who has answered so far.
+async fn explain(queue: &Queue, id: &str, output: &Output) -> Infallible {
+    let task = queue.task(id);
+    let mut explainer = Explainer::new();
+    tokio::time::sleep(explainer.pause()).await;
+    if let Ok(info) = task.info().await
+        && let Some(verdict) = info.verdict.filter(|_| !info.state.is_finished())
+    {
+        output.message(&format!("waiting for task {id}: {verdict}"));
+    }
+    loop {
+        for message in explainer.news(task.holdups().await) {
+            output.message(&message);
+        }
+        tokio::time::sleep(explainer.pause()).await;
+    }
+}
+
+/// Fails if two of these tasks would return the same file, or one would return the file of the receipt.
+async fn check_destinations(
+    queue: &Queue,
+    ids: &[String],
+    files: &Files,
+    receipt: Option<&Path>,
+) -> Result<(), Failure> {
+    let ids = BTreeSet::from_iter(ids);
+    if !files.may_collide() || (ids.len() < 2 && receipt.is_none()) {
+        return Ok(());
+    }
+    // An input that is too large to be shown can be no part of a name.
+    let input = |id| async move {
+        let info = queue.task(id).info().await?;
+        Ok::<_, Error>(info.input.unwrap_or(info.id.into()))
+    };
+    let inputs = stream::iter(ids).map(input).buffered(CONCURRENT);
+    let inputs: Vec<_> = inputs.try_collect().await?;
+    if let Some(path) = receipt.filter(|path| files.would_return(&inputs[0], path)) {
+        let why = "the task returns a file with this name: choose another one for the receipt";
+        return Err(Failure::cannot("write", path, why));
+    }
+    Ok(files.check_destinations(&inputs)?)
+}
+
+fn save_receipt(files: &Files, path: &Path, json: &[u8]) -> Result<(), Failure> {
+    let is_descriptor = DESCRIPTORS.iter().any(|prefix| path.starts_with(prefix));
+    if !is_descriptor && !path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Ok(files.save(path, json)?);
+    }
+    // Appending to a pipe, a terminal or a file that the shell has opened destroys nothing.
+    let opened = File::options().append(true).open(path);
+    let written = opened.and_then(|mut file| file.write_all(json));
+    written.map_err(|error| Failure::cannot("write", path, error))
+}
+
+/// Says on stderr who agrees, or why a task has no result.
+fn print_outcome(
+    id: &str,
+    result: &Result<Field, Failed>,
+    verdict: Option<&Verdict>,
+    output: &Output,
+) {
+    let message = match (result, verdict) {
+        (Ok(_), None) => return,
+        (Ok(_), Some(verdict)) => format!("task {id}: {verdict}"),
+        (Err(_), Some(verdict)) if verdict.is_disputed => format!(
+            "task {id} is disputed: {verdict}\n`bts tasks show` has the errors, and with --output-of the outputs. Honest attesters differ too if the task is not deterministic"
+        ),
+        (Err(failed), _) => {
+            let error = terminal::failure(failed);
+            match failed.reason {
+                FailureReason::Cancelled => format!("task {id} was cancelled"),
+                FailureReason::FileExists => format!("task {id}: {error}"),
+                _ => format!("task {id} has failed: {error}"),
+            }
+        }
+    };
+    output.message(&message);
+}
+
+/// Tells a user who waits without `--return` that the task has files.
+pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
+    let returns = queue.task(id).info().await.map(|info| info.returns);
+    if let Some(first) = returns.unwrap_or_default().first() {
+        output.message(&format!(
+            "task {id} returns files, which only --results or --return save: for example --return {first:?}"
+        ));
+    }
+}
+
+pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result<Exit, Failure> {
+    let mut results = if follow {
+        queue.follow().await?
+    } else {
+        queue.results()
+    };
+    match queue.info().await {
+        Ok(info) if info.total() == 0 && info.dropped == 0 => print_hint(queue, output).await,
+        Ok(info) => print_drops(&info, output),
+        // A follower waits through outages.
+        Err(_) if follow => {}
+        Err(error) => return Err(error.into()),
+    }
+    let mut exit = Exit::Done;
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = results.next() => next,
+            () = pipe::closed() => None,
+        };
+        let Finished {
+            id,
+            task,
+            result,
+            verdict,
+            ..
+        } = match next {
+            None => return Ok(exit),
+            Some(Ok(finished)) => finished,
+            // One result must not hide the others.
+            Some(Err(error @ (Error::BadValue { .. } | Error::Unreadable { .. }))) => {
+                output.message(&error.to_string());
+                exit = Exit::Failed;
+                continue;
+            }
+            Some(Err(error)) => return Err(error.into()),
+        };
+        let line = json!({ "id": id, "task": field_value(&task) });
+        if !output.write(&json_line(line, &result, verdict.as_ref()))? {
+            return Ok(exit);
+        }
+    }
+}
+
+/// Returns what `wait` and `map` print for a task: its output, or with `--json` an object that begins with `name`.
+pub(super) fn printed(
+    output: &Output,
+    name: (&str, &Field),
+    result: &Result<Field, Failed>,
+    verdict: Option<&Verdict>,
+) -> Vec<u8> {
+    match result {
+        _ if output.json => json_line(json!({ name.0: field_value(name.1) }), result, verdict),
+        Ok(result) => output.contents(result),
+        Err(failed) => match &failed.output {
+            Some(result) if failed.reason == FailureReason::FileExists => output.contents(result),
+            _ => Vec::new(),
+        },
+    }
+}
+
+fn json_line(first: Value, result: &Result<Field, Failed>, verdict: Option<&Verdict>) -> Vec<u8> {
+    let line = with_result(first, result, verdict).to_string();
+    (escape_json(&line) + "\n").into_bytes()
+}

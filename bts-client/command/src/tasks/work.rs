@@ -1,0 +1,209 @@
+//! `bts tasks work`: runs a program for each task.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bts_client::Error;
+use bts_client::tasks::{Attempt, Outcome, Runner, Worked, Worker};
+use bts_client::{Client, Field, Space};
+use serde_json::json;
+
+use super::Queue;
+use super::args::WorkOptions;
+use super::program::Program;
+use super::terminal::{self, counted};
+use crate::authors;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::output::printer::Printer;
+use crate::process::signals::Signals;
+
+/// How long the worker waits for the cluster before it says so.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+
+/// Runs the program, and tells the user about it.
+#[derive(Clone)]
+struct Reporting {
+    program: Program,
+    output: Output,
+    counts: Arc<Mutex<Counts>>,
+}
+
+#[derive(Default)]
+struct Counts {
+    running: usize,
+    done: usize,
+    failed: usize,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    space: &Space,
+    options: &WorkOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen_as_worker();
+    let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
+    queue = super::with_command(queue, &options.program);
+    let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
+    let runner = Reporting {
+        program: Program::new(&options.program, client, space, bar.clone())?,
+        output: *output,
+        counts: Arc::default(),
+    };
+    let printer = Printer::start(bar.clone()).map_err(|error| Failure::new(Exit::Failed, error))?;
+    let say = |message: &str| output.message(message);
+    bar.set_message("connecting");
+    let ready = async {
+        wait_for_cluster(client, say).await?;
+        if let Some(hint) = super::hint(&queue).await {
+            say(&hint);
+        }
+        Ok::<_, Failure>(())
+    };
+    tokio::select! {
+        ready = ready => ready?,
+        () = signals.next() => return Ok(Exit::Done),
+    }
+    // Only now does the client know the current names.
+    if !options.from.is_empty() {
+        queue = queue.trusting(authors::resolve_all(client, &options.from)?);
+    }
+    bar.set_message("waiting for tasks");
+    let worker = worker(&queue, options);
+    let stopper = worker.stopper();
+    let mut serving = pin!(worker.run_with(move |_| runner.clone()));
+    let mut watching = pin!(watch_cluster(client, say));
+    let worked = loop {
+        tokio::select! {
+            never = &mut watching => match never {},
+            worked = &mut serving => break worked,
+            () = signals.next() => {}
+        }
+        let is_first = !stopper.is_stopping();
+        stopper.stop();
+        say(&if is_first {
+            format!(
+                "stopping: running tasks may finish within {} s; another Ctrl-C or SIGTERM returns them to the queue",
+                options.grace.as_secs_f64()
+            )
+        } else {
+            "stopping now: running tasks return to the queue".into()
+        });
+    };
+    drop(printer);
+    bar.finish_and_clear();
+    output.line(&summary(queue.name(), worked?, output.json))?;
+    Ok(Exit::Done)
+}
+
+/// Waits until a quorum accepts the client. Fails only if the replicas refuse it.
+async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), Error> {
+    let mut has_waited = false;
+    loop {
+        match client.connected(QUIET_TIME).await {
+            Err(Error::NoQuorum { .. }) if has_waited => {}
+            Err(error @ Error::NoQuorum { .. }) => {
+                say(&format!("waiting for the cluster: {error}"));
+                has_waited = true;
+            }
+            Ok(()) if has_waited => {
+                say("the cluster is up");
+                break Ok(());
+            }
+            ended => break ended,
+        }
+    }
+}
+
+/// Says when the cluster goes down and comes back.
+async fn watch_cluster(client: &Client, say: impl Fn(&str)) -> Infallible {
+    loop {
+        tokio::time::sleep(QUIET_TIME).await;
+        if let Err(error) = wait_for_cluster(client, &say).await {
+            say(&error.to_string());
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
+    let claim_ttl = Duration::from_secs(options.claim_ttl);
+    let mut worker = queue.worker().grace(options.grace).claim_ttl(claim_ttl);
+    if let Some(slots) = options.slots {
+        worker = worker.slots(slots.get());
+    }
+    if let Some(results) = options.results_max {
+        worker = worker.results_max(results);
+    }
+    if let Some(timeout) = options.idle_timeout {
+        worker = worker.idle_timeout(timeout);
+    }
+    if options.files_from_anybody {
+        worker = worker.files_from_anybody();
+    }
+    if options.until_empty {
+        worker = worker.until_empty();
+    }
+    worker
+}
+
+fn summary(queue: &str, worked: Worked, as_json: bool) -> String {
+    let Worked {
+        finished,
+        failed,
+        lost,
+        ..
+    } = worked;
+    if as_json {
+        return json!({ "finished": finished, "failed": failed, "lost": lost }).to_string();
+    }
+    let (finished, failed) = (counted(finished, "task"), counted(failed, "attempt"));
+    let lost = match lost {
+        0 => String::new(),
+        lost => format!(", {lost} cancelled or given to other workers"),
+    };
+    format!("{queue}: {finished} finished, {failed} failed{lost}")
+}
+
+impl Runner<Field, Field> for Reporting {
+    async fn run(&mut self, input: Field, attempt: &Attempt) -> Outcome<Field> {
+        let task = terminal::task(&input);
+        self.count(|counts| counts.running += 1);
+        let outcome = self.program.run(input, attempt).await;
+        self.count(|counts| counts.running -= 1);
+        let problem = match &outcome {
+            _ if attempt.is_stopped() => Some("stopped".into()),
+            Outcome::Done(_) => {
+                self.count(|counts| counts.done += 1);
+                None
+            }
+            other => other.error().map(|error| {
+                self.count(|counts| counts.failed += 1);
+                terminal::gist(error)
+            }),
+        };
+        if let Some(problem) = problem {
+            let (id, number) = (attempt.id(), attempt.number());
+            self.output
+                .message(&format!("task {id} ({task}), attempt {number}: {problem}"));
+        }
+        outcome
+    }
+}
+
+impl Reporting {
+    fn count(&self, change: impl FnOnce(&mut Counts)) {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut counts);
+        let Counts {
+            running,
+            done,
+            failed,
+        } = *counts;
+        let message = format!("{running} running, {done} done, {failed} failed");
+        self.program.bar.set_message(message);
+    }
+}

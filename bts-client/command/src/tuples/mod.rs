@@ -1,0 +1,239 @@
+//! The commands that write, read and take tuples.
+
+pub(crate) mod dump;
+pub(crate) mod load;
+pub(crate) mod watch;
+
+use std::io::{Write, stdin, stdout};
+use std::path::Path;
+use std::sync::OnceLock;
+
+use bts_client::{Authored, Client, Field, Mode, Query, Space, Tuple};
+
+use crate::args::{Read, Swap, TupleCommand};
+use crate::authors::ShowAuthors;
+use crate::exit::{Exit, Failure, after_writes};
+use crate::output::Output;
+use crate::tasks::terminal::progress_bar;
+
+pub(crate) async fn run<M: Mode>(
+    client: &Client,
+    space: &Space<M>,
+    command: &TupleCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let printer = Printer { client, output };
+    let taker = Printer {
+        client,
+        output: &output.for_taken_tuples(),
+    };
+    match command {
+        TupleCommand::Out { tuples, file, ttl } => {
+            out(&ttl.apply(space), tuples, file.as_deref()).await
+        }
+        TupleCommand::Rd(read) | TupleCommand::In(read) if is_streamed(read, output) => {
+            let is_take = matches!(command, TupleCommand::In(_));
+            stream_field(space, read, (is_take, true), output).await
+        }
+        TupleCommand::Rdp { read, .. } | TupleCommand::Inp { read, .. }
+            if is_streamed(read, output) =>
+        {
+            let is_take = matches!(command, TupleCommand::Inp { .. });
+            stream_field(space, read, (is_take, false), output).await
+        }
+        TupleCommand::Rd(read) => printer.found(read, &[space.rd(query(read)?).await?]),
+        TupleCommand::Rdp { read, all: false } => {
+            printer.found(read, space.rdp(query(read)?).await?.as_slice())
+        }
+        TupleCommand::Rdp { read, all: true } => {
+            let is_found = std::cell::Cell::new(false);
+            let line = |found| {
+                is_found.set(true);
+                printer.line(read.authors, &found)
+            };
+            output
+                .stream(space.rd_all_stream(query(read)?), line)
+                .await?;
+            Ok(Exit::found(is_found.get()))
+        }
+        TupleCommand::In(read) => taker.take(space, read, true).await,
+        TupleCommand::Inp { read, up_to } if up_to.get() == 1 => {
+            taker.take(space, read, false).await
+        }
+        // If printing fails, the error message contains the tuples.
+        TupleCommand::Inp { read, up_to } => {
+            taker.found(read, &space.take_up_to(up_to.get(), query(read)?).await?)
+        }
+        TupleCommand::Swap(swap) | TupleCommand::Swapp(swap) => {
+            let (space, query) = (swap.ttl.apply(space), (&swap.template).with_author());
+            let old = match command {
+                TupleCommand::Swap(_) => Some(space.swap(query, replacement(swap)?).await?),
+                _ => space.swapp(query, replacement(swap)?).await?,
+            };
+            taker.lines(swap.authors, old.as_slice())
+        }
+        TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
+        TupleCommand::Purge { template, .. } => {
+            let removed = match template {
+                Some(template) => space.purge(template).await?,
+                None => space.raw().purge_own().await?,
+            };
+            output.value(Some(removed.into()))
+        }
+        TupleCommand::Load { file } => load::run(space, file, output).await,
+        TupleCommand::Dump { template } => dump::run(space, template.as_ref(), output).await,
+        TupleCommand::Watch(options) => watch::run(client, space, options, output).await,
+    }
+}
+
+async fn out<M: Mode>(
+    space: &Space<M>,
+    tuples: &[Tuple],
+    file: Option<&Path>,
+) -> Result<Exit, Failure> {
+    let is_pipe = |path: &Path| {
+        path == Path::new("-") || path.metadata().is_ok_and(|metadata| !metadata.is_file())
+    };
+    if tuples.len() > 1 && file.is_some_and(is_pipe) {
+        let message = "a pipe can be read only once: give one tuple, or a regular file";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    for (written, tuple) in tuples.iter().enumerate() {
+        let wrote = match file {
+            Some(file) if file == Path::new("-") => {
+                with_bar(space, "writing").out_stream(tuple, stdin()).await
+            }
+            Some(file) => with_bar(space, "writing").out_file(tuple, file).await,
+            None => space.out(tuple).await,
+        };
+        wrote.map_err(|error| after_writes(written, error))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Returns whether the command is to write the bytes of one field unchanged, as they arrive.
+fn is_streamed(read: &Read, output: &Output) -> bool {
+    read.field.is_some() && output.unchanged(&"".into()).is_some()
+}
+
+/// Reads or takes a tuple, and prints one field. If that fails, a taken tuple goes back.
+async fn stream_field<M: Mode>(
+    space: &Space<M>,
+    read: &Read,
+    (is_take, wait): (bool, bool),
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let position = read.field.unwrap_or_default();
+    let space = with_bar(space, "reading");
+    let found = if is_take {
+        space.take_stream(query(read)?, position, wait).await?
+    } else {
+        space.read_stream(query(read)?, position, wait).await?
+    };
+    let Some(mut found) = found else {
+        return Ok(Exit::NotFound);
+    };
+    let printing = async {
+        if let field @ (Field::Int(_) | Field::Float(_) | Field::Bool(_)) = &found.tuple.0[position]
+        {
+            write_field(format!("{}\n", output.show_value(Some(field))).as_bytes())?;
+        }
+        while let Some(bytes) = found.next().await? {
+            write_field(&bytes)?;
+        }
+        Ok(Exit::Done)
+    };
+    let printed = printing.await;
+    found.put_back().await?;
+    printed
+}
+
+fn write_field(bytes: &[u8]) -> Result<(), Failure> {
+    let written = stdout().write_all(bytes).and_then(|()| stdout().flush());
+    written.map_err(|error| Failure::new(Exit::Failed, format!("cannot print the field: {error}")))
+}
+
+/// Returns a handle that shows the progress of its transfers on a terminal, until it is dropped.
+fn with_bar<M: Mode>(space: &Space<M>, title: &'static str) -> Space<M> {
+    const TEMPLATE: &str =
+        "{prefix} {bar:24} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left";
+    let bar = OnceLock::new();
+    space.with_progress(move |done, all| {
+        let bar = bar.get_or_init(|| progress_bar(title, TEMPLATE));
+        bar.set_length(all);
+        bar.set_position(done);
+        if done == all {
+            bar.finish_and_clear();
+        }
+    })
+}
+
+struct Printer<'a> {
+    client: &'a Client,
+    output: &'a Output,
+}
+
+impl Printer<'_> {
+    /// Takes a tuple and prints it.
+    async fn take<M: Mode>(
+        &self,
+        space: &Space<M>,
+        read: &Read,
+        wait: bool,
+    ) -> Result<Exit, Failure> {
+        let print = |found| match self.found(read, &[found]) {
+            // If printing a field fails, the client puts the tuple back. A whole tuple appears in the error message instead.
+            Err(failure) if read.field.is_some() => Err(failure),
+            printed => Ok(printed),
+        };
+        let printed = space.take_and_consume(query(read)?, wait, print).await?;
+        printed.map_or(Ok(Exit::NotFound), |printed| printed?)
+    }
+
+    fn found(&self, read: &Read, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
+        match read.field.zip(found.first()) {
+            Some((position, found)) => self.output.value(Some(found.value.0[position].clone())),
+            None => self.lines(read.authors, found),
+        }
+    }
+
+    fn lines(&self, authors: ShowAuthors, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
+        self.output
+            .lines(found.iter().map(|tuple| self.line(authors, tuple)))?;
+        Ok(Exit::found(!found.is_empty()))
+    }
+
+    fn line(&self, authors: ShowAuthors, found: &Authored<Tuple>) -> String {
+        let line = match self.output.show(&found.value) {
+            tuple if self.output.json && authors.is_wanted() => format!(r#"{{"tuple":{tuple}}}"#),
+            tuple => tuple,
+        };
+        authors.add(self.client, self.output, line, found.author)
+    }
+}
+
+/// Returns the query of a read. Matching tuples are as long as the template, so this can check `--field` before anything is taken.
+fn query(read: &Read) -> Result<impl Query<Found = Authored<Tuple>> + use<>, Failure> {
+    let arity = read.template.arity();
+    if let Some(position) = read.field.filter(|position| *position >= arity) {
+        let message = format!(
+            "there is no field {position}: the template has {arity} fields, counted from 0"
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    Ok(read.template.clone().with_author())
+}
+
+/// Returns the function that computes the new tuple from the old one. Fails if a `$N` names a field that the template lacks.
+fn replacement(
+    swap: &Swap,
+) -> Result<impl FnMut(Authored<Tuple>) -> Tuple + Send + use<>, Failure> {
+    let checked = swap.replacement.check(swap.template.arity());
+    checked.map_err(|error| Failure::new(Exit::Usage, error))?;
+    let replacement = swap.replacement.clone();
+    Ok(move |old: Authored<Tuple>| {
+        replacement
+            .fill(&old.value)
+            .expect("the fields were checked")
+    })
+}

@@ -1,0 +1,191 @@
+//! `bts serve`: offers the client as HTTP and JSON on loopback. `openapi.yaml` describes the interface.
+//!
+//! If a caller disconnects, the HTTP server drops the future of its request. This cancels the operation. If a cancelled take wins,
+//! the client puts the tuple back.
+
+mod claims;
+mod data;
+mod json;
+mod tasks;
+
+use std::env::{self, VarError};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bts_client::{Client, Space};
+use serde_json::json;
+
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::process::signals::Signals;
+use crate::value;
+use crate::web::loopback;
+use json::{JSON, Kind, Problem, Seconds};
+
+const OPENAPI: &str = include_str!("openapi.yaml");
+const TOKEN_LENGTH_MIN: usize = 16;
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[command(
+    after_help = "Requests need the header `Authorization: Bearer TOKEN`. The token is the value of BTS_TOKEN, or else \
+a random one that is printed. /openapi.yaml describes the interface, and needs no token."
+)]
+pub(crate) struct Serve {
+    /// TCP port on 127.0.0.1 [default: a free one]
+    #[arg(long)]
+    port: Option<u16>,
+    /// After the first Ctrl-C or SIGTERM, workers may finish their tasks for this time. Then the tasks return to their queues
+    #[arg(long, value_name = "SECONDS", value_parser = value::seconds_or_zero, default_value = "25")]
+    grace: Duration,
+}
+
+/// The state that all requests share.
+struct Server {
+    client: Client,
+    token: String,
+    size_limit: u64,
+    claims: claims::Claims,
+}
+
+type Shared = State<Arc<Server>>;
+
+impl Serve {
+    pub(crate) async fn run(
+        self,
+        client: &Client,
+        size_limit: u64,
+        output: &Output,
+    ) -> Result<Exit, Failure> {
+        let (given, mut signals) = (given_token()?, Signals::listen());
+        let new = given.is_none().then(loopback::random_text);
+        let (listener, url) = loopback::listen("the server", self.port).await?;
+        output.line(&match (output.json, &new) {
+            (true, _) => json!({ "url": url, "token": new }).to_string(),
+            (false, Some(token)) => format!("export BTS_URL={url} BTS_TOKEN={token}"),
+            (false, None) => format!("export BTS_URL={url}"),
+        })?;
+        let server = Arc::new(Server {
+            client: client.clone(),
+            token: given.or(new).expect("one of them exists"),
+            size_limit,
+            claims: claims::Claims::default(),
+        });
+        let routes = data::routes()
+            .merge(tasks::routes())
+            .merge(claims::routes())
+            .layer(DefaultBodyLimit::max(
+                size_limit.try_into().unwrap_or(usize::MAX),
+            ))
+            .layer(middleware::from_fn(refuse_query))
+            .layer(middleware::from_fn_with_state(server.clone(), guard))
+            .route(
+                "/openapi.yaml",
+                get(async || ([(header::CONTENT_TYPE, "application/yaml")], OPENAPI)),
+            )
+            .layer(middleware::map_response(errors_as_json))
+            .with_state(server.clone());
+        let stopped = async {
+            signals.next().await;
+            let grace = async {
+                output.message("waiting for claimed tasks; Ctrl-C returns them to their queues");
+                let _ = tokio::time::timeout(self.grace, signals.next()).await;
+            };
+            server.claims.stop(grace).await;
+        };
+        tokio::select! {
+            () = stopped => Err(Failure::new(Exit::Interrupted, "interrupted")),
+            never = server.claims.expire() => match never {},
+            Err(error) = axum::serve(listener, routes) => Err(Failure::new(Exit::Failed, error)),
+        }
+    }
+}
+
+impl Server {
+    fn space(
+        &self,
+        name: &str,
+        timeout: Option<Seconds>,
+        ttl: Option<Seconds>,
+    ) -> Result<Space, Problem> {
+        let space = self.client.space(name)?;
+        let mut space = space.with_size_limit(self.size_limit);
+        if let Some(timeout) = timeout {
+            space = space.with_timeout(timeout.0);
+        }
+        Ok(ttl.map_or_else(|| space.clone(), |ttl| space.with_ttl(ttl.0)))
+    }
+}
+
+fn given_token() -> Result<Option<String>, Failure> {
+    let is_good = |token: &str| {
+        token.len() >= TOKEN_LENGTH_MIN && token.bytes().all(|byte| byte.is_ascii_graphic())
+    };
+    match env::var("BTS_TOKEN") {
+        Err(VarError::NotPresent) => Ok(None),
+        Ok(token) if is_good(&token) => Ok(Some(token)),
+        _ => {
+            let message = format!(
+                "BTS_TOKEN needs at least {TOKEN_LENGTH_MIN} ASCII characters without spaces; unset it to get a random token"
+            );
+            Err(Failure::new(Exit::Usage, message))
+        }
+    }
+}
+
+/// Refuses requests without the token, before their bodies are read.
+async fn guard(State(server): Shared, request: Request, next: Next) -> Response {
+    let given = request.headers().get(header::AUTHORIZATION);
+    match given.and_then(|header| header.to_str().ok()?.split_once(' ')) {
+        Some((scheme, token))
+            if scheme.eq_ignore_ascii_case("bearer")
+                && loopback::is_token(token, &server.token) =>
+        {
+            next.run(request).await
+        }
+        _ => {
+            let why =
+                "the token is wrong or missing: send the header `Authorization: Bearer TOKEN`";
+            (
+                [(header::WWW_AUTHENTICATE, "Bearer")],
+                Kind::Unauthorized.because(why),
+            )
+                .into_response()
+        }
+    }
+}
+
+/// Refuses query parameters, because no request has any. Ignoring `?ttl=1` or `?if_version=1` would change what the caller asked for.
+async fn refuse_query(request: Request, next: Next) -> Response {
+    if request.uri().query().is_none() {
+        return next.run(request).await;
+    }
+    let why = "no request has query parameters: put them into the JSON body, and write `?` in a name as %3F";
+    Kind::Invalid.because(why).into_response()
+}
+
+/// Gives the errors of axum, such as unknown paths, the same form as all others.
+async fn errors_as_json(response: Response) -> Response {
+    let is_json = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|content_type| content_type == JSON);
+    let problem = match response.status() {
+        status if is_json || status.is_success() => return response,
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            Kind::TooLarge.because("the body is too large: raise --size-limit")
+        }
+        StatusCode::NOT_FOUND => {
+            Kind::NoSuchPath.because("there is no such path: see /openapi.yaml")
+        }
+        StatusCode::METHOD_NOT_ALLOWED => {
+            Kind::WrongMethod.because("this path needs another method: see /openapi.yaml")
+        }
+        _ => Kind::Invalid.because("the path is not UTF-8, or the body is incomplete"),
+    };
+    problem.into_response()
+}
