@@ -29,6 +29,11 @@ def connect(config: str | os.PathLike[str] | None = None) -> Client:
     or else those that ``bts join`` has made.
 
     Use the client in ``with``, or close it. Threads and tasks can share it, but each process needs its own.
+
+    Raises:
+        ConfigError: the settings, or a file that they name, cannot be used.
+        NoQuorumError: too few replicas answered within `connect_ms` of the settings, by default 10 seconds.
+        RefusedError: the cluster does not admit this client.
     """
     return Client(config)._begin()
 
@@ -58,22 +63,35 @@ class Client:
     ) -> Space:
         """Return the space with this name. You need not create it.
 
-        timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
-            It also applies to `Handle.result`, but not to workers and maps.
+        timeout: the seconds that each operation may take. By default, the wait for a match is unlimited, and the rest of an
+            operation may take `operation_ms` of the settings, or else 30 seconds. The timeout also applies to `Handle.result`, but
+            not to workers and maps.
         ttl: the seconds after which the tuples and values of keys that this handle writes expire. `Key.once`, logs,
-            barriers and leases ignore it.
+            barriers and leases ignore it. By default, nothing expires.
         readers, takers: the only clients that may read or take the tuples that this handle writes, as names or public keys.
             This client is always among them, unless `takers` is empty, which makes tuples permanent.
         size_limit: the most bytes of a tuple, task or result that this handle reads. The default is 1 GiB.
+
+        Raises:
+            ValueError: `name` is invalid, a time is out of range, or the cluster file lacks a name in `readers` or `takers`.
+            ClosedError: the client has not connected yet.
         """
         return Space(self._connected().space(name, timeout, ttl, readers, takers, size_limit))
 
     def spaces(self) -> list[SpaceInfo]:
-        """Return all spaces that this client may read and that use any storage, sorted by name. Operators see all spaces."""
+        """Return all spaces that this client may read and that use any storage, sorted by name. Operators see all spaces.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return [SpaceInfo(*it) for it in wait(self._connected().spaces())]
 
     def close(self) -> None:
-        """Put back the tuples of cancelled takes, and disconnect."""
+        """Put back the tuples of cancelled takes, and disconnect.
+
+        Raises:
+            ForkedError: the client belongs to the parent process.
+        """
         if self._native:
             wait(self._native.close())
         _calls.open_clients.pop(self, None)
@@ -111,11 +129,19 @@ class Space:
         self._native = native
 
     def out(self, *fields: Field) -> None:
-        """Write a tuple. Once this returns, every client that may read it finds it, until it is taken or expires."""
+        """Write a tuple. Once this returns, every client that may read it finds it, until it is taken or expires.
+
+        Raises:
+            bts.Error: as for any write. A second call may then write a second tuple.
+        """
         self.out_all([fields])
 
     def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
-        """Write many tuples, several at a time. After an error, some of them may be in the space."""
+        """Write many tuples, several at a time.
+
+        Raises:
+            bts.Error: as for any write. Some of the tuples may be in the space.
+        """
         batch = [items(it) for it in tuples]
         wait(self._native.out_all(batch))
 
@@ -123,6 +149,10 @@ class Space:
         """Write a tuple, with the bytes of a file of any size as a further last field. This needs little memory.
 
         file: a path, or an object whose method ``read`` returns bytes. An interrupted transfer resumes, also in a second call soon after.
+
+        Raises:
+            TimeoutError: the upload has stalled, or the replicas have no room for the file.
+            bts.Error: as for any write. If the client cannot read `file`, it raises this class itself, not `OSError`.
         """
         if isinstance(file, (str, os.PathLike)):
             wait(self._native.out_file(fields, file))
@@ -130,56 +160,112 @@ class Space:
             wait(self._native.out_stream(fields, file))
 
     def rd_stream(self, *template: Pattern) -> tuple[list[Field], Stream[bytes]]:
-        """Wait for a matching tuple. Return its fields but the last, and that one as a stream, whatever its size. It must be text or bytes."""
+        """Wait for a matching tuple. Return its fields but the last, and that one as a stream, whatever its size. It must be text or bytes.
+
+        Raises:
+            TimeoutError: nothing matched within the `timeout` of the space.
+            MalformedError: from the stream, if another client removes the tuple long before the end.
+            bts.Error: as for any read.
+        """
         fields, call = wait(self._native.stream(template, False))
         return fields, Stream(lambda: call, bytes)._begin()
 
     def take_stream(self, *template: Pattern) -> tuple[list[Field], Stream[bytes]]:
-        """Remove a tuple, and return it like `rd_stream`. If you close the stream before its end, the client puts the tuple back."""
+        """Remove a tuple, and return it like `rd_stream`. If you close the stream before its end, the client puts the tuple back.
+
+        Raises:
+            TimeoutError: nothing matched within the `timeout` of the space.
+            bts.Error: as for `inp`.
+        """
         fields, call = wait(self._native.stream(template, True))
         return fields, Stream(lambda: call, bytes)._begin()
 
     def rd(self, *template: Pattern) -> Tuple:
-        """Wait for a matching tuple, and return it. It stays in the space."""
+        """Wait for a matching tuple, and return it. It stays in the space.
+
+        Raises:
+            TimeoutError: nothing matched within the `timeout` of the space.
+            bts.Error: as for any read.
+        """
         return found(wait(self._native.read(template, True)))
 
     def rdp(self, *template: Pattern) -> Tuple | None:
-        """Return a matching tuple, or None if nothing matched at some instant during the call."""
+        """Return a matching tuple, or None if nothing matched at some instant during the call.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return _maybe(wait(self._native.read(template, False)))
 
     def take(self, *template: Pattern) -> Tuple:
-        """Wait for a matching tuple, and remove and return it. No other take gets it. Linda calls this ``in``."""
+        """Wait for a matching tuple, and remove and return it. No other take gets it. Linda calls this ``in``.
+
+        Raises:
+            TimeoutError: nothing matched within the `timeout` of the space.
+            bts.Error: as for `inp`.
+        """
         return found(wait(self._native.take(template, True)))
 
     def inp(self, *template: Pattern) -> Tuple | None:
-        """Remove and return a matching tuple, or return None like `rdp`."""
+        """Remove and return a matching tuple, or return None like `rdp`.
+
+        Raises:
+            bts.Error: as for any write. If the take still removes a tuple, the client tries to put it back.
+        """
         return _maybe(wait(self._native.take(template, False)))
 
     def swap(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple:
         """Wait for a matching tuple, replace it by ``replace(old)`` in one atomic step, and return the old one.
 
-        If another client is faster, `replace` is called again with another match. If it raises, the tuple stays.
+        If another client is faster, `replace` is called again with another match.
+
+        Raises:
+            TimeoutError: nothing matched within the `timeout` of the space.
+            bts.Error: as for `swapp`.
+            Exception: any that `replace` raises. The tuple stays.
         """
         return found(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), True)))
 
     def swapp(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple | None:
-        """Replace a matching tuple like `swap`, or return None like `rdp`."""
+        """Replace a matching tuple like `swap`, or return None like `rdp`.
+
+        Raises:
+            bts.Error: as for any write. A second call may then replace a second tuple.
+            Exception: any that `replace` raises. The tuple stays.
+        """
         return _maybe(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), False)))
 
     def take_up_to(self, limit: int, *template: Pattern) -> list[Tuple]:
-        """Remove and return up to `limit` matching tuples, without waiting for matches."""
+        """Remove and return up to `limit` matching tuples, without waiting for matches.
+
+        Raises:
+            bts.Error: as for `inp`. Once the call has taken a tuple, it returns fewer tuples instead of raising.
+        """
         return [found(it) for it in wait(self._native.take_up_to(limit, template))]
 
     def count(self, *template: Pattern) -> int:
-        """Return the number of matching tuples. The time grows with this number."""
+        """Return the number of matching tuples. The time grows with this number.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return cast(int, wait(self._native.count(template)))
 
     def purge(self, *template: Pattern) -> int:
-        """Remove the matching tuples that are damaged, and return their number. Tuples that are only too large stay."""
+        """Remove the matching tuples that are damaged, and return their number. Tuples that are only too large stay.
+
+        Raises:
+            bts.Error: as for any write. Some of the tuples may be removed. It is safe to repeat the call.
+        """
         return cast(int, wait(self._native.purge(template)))
 
     def rd_all(self, *template: Pattern) -> Stream[Tuple]:
-        """Iterate over all matching tuples. Those that are written, taken or swapped meanwhile may be missing."""
+        """Iterate over all matching tuples. Those that are written, taken or swapped meanwhile may be missing.
+
+        Raises:
+            UnreadableError: from the stream, for each match that is damaged or too large. You can read on.
+            bts.Error: from the stream, see `Stream`.
+        """
         return Stream(lambda: self._native.rd_all(template), found)._begin()
 
     def watch(self, *template: Pattern, existing: bool = False, taken: bool = False) -> Stream[Tuple]:
@@ -188,7 +274,10 @@ class Space:
         existing: first yield the tuples that already exist.
         taken: also yield tuples that are taken, are replaced, or expire, with `Tuple.is_taken` set.
 
-        The stream raises `MissedEventsError` if it may have skipped tuples.
+        Raises:
+            MissedEventsError: from the stream, if it may have skipped tuples. You can read on.
+            UnreadableError: as for `rd_all`.
+            bts.Error: from the stream, see `Stream`.
         """
         return Stream(lambda: self._native.watch(template, existing, taken), _event)._begin()
 
@@ -228,7 +317,7 @@ class Space:
         files: the files and directories that each task brings into its `Attempt.directory`. Each is a relative path, in which the task
             replaces ``{}``, or a part of it replaces ``{.}``, ``{/}``, ``{//}`` or ``{/.}``, as in GNU parallel.
         returns: those that each task must create there, perhaps with wildcards. Reading the result saves them under the same names. A
-            push or a map first reads all its inputs, and raises `MalformedError` if two tasks would return the same file.
+            push or a map first reads all its inputs.
         directory: where these names begin on this machine.
         results: give each task a directory in this one instead, like ``bts tasks map --results``.
         overwrite: let returned files replace any file. Otherwise they replace only those that BTS has saved or their task has brought,
@@ -236,6 +325,11 @@ class Space:
         command: names the code of the workers, for example by a version. A job reuses only the results of this code, and only workers
             with the same setting run its tasks.
         program: a file whose bytes count as a part of `command`.
+
+        Raises:
+            ValueError: a setting is out of range, or the cluster file lacks a name in `trust` or `attesters`.
+            MalformedError: `attesters` and `agree` do not fit together.
+            TypeError: this handle is `sealed`.
         """
         at_least(1, attempts=attempts, agree=agree)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
@@ -245,79 +339,162 @@ class Space:
         return Queue(native.with_command(command, program).with_files(file_names(files, returns, directory), results, overwrite))
 
     def queues(self) -> list[QueueInfo]:
-        """Return the queues that have tasks or workers, sorted by name."""
+        """Return the queues that have tasks or workers, sorted by name.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return [queue_info(it) for it in wait(self._native.queues())]
 
     def workers(self) -> list[WorkerInfo]:
-        """Return the workers of all queues."""
+        """Return the workers of all queues.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return [WorkerInfo(*it) for it in wait(self._native.workers())]
 
     def key(self, name: str) -> Key:
-        """Return the key with this name. No template matches keys."""
+        """Return the key with this name. No template matches keys.
+
+        Raises:
+            TypeError: this handle is `sealed`.
+        """
         return Key(self._native.keys(), name)
 
     def keys(self, prefix: str = "") -> list[KeyInfo]:
-        """Return the keys that have a value and whose names begin with `prefix`, sorted by name."""
+        """Return the keys that have a value and whose names begin with `prefix`, sorted by name.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return [KeyInfo(*it) for it in wait(self._native.keys().names(prefix))]
 
     def locks(self) -> list[LockInfo]:
-        """Return the holders of all locks, semaphores and elections, sorted by name."""
+        """Return the holders of all locks, semaphores and elections, sorted by name.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return [LockInfo(*it) for it in wait(self._native.keys().locks())]
 
     def log(self, name: str) -> Log:
-        """Return the append-only log with this name."""
+        """Return the append-only log with this name.
+
+        Raises:
+            TypeError: this handle is `sealed`.
+        """
         return Log(self._native.keys().log(name))
 
     def lock(self, name: str, *, shared: bool = False, lease: float = 15) -> Lease:
-        """Return a lock to enter with ``with``. Several processes can hold a `shared` lock at once."""
+        """Return a lock to enter with ``with``. Several processes can hold a `shared` lock at once.
+
+        Raises:
+            bts.Error: when you enter or leave the block, see `Lease`.
+        """
         return Lease(lambda: self._native.keys().lock(name, shared, lease))
 
     def semaphore(self, name: str, permits: int, *, lease: float = 15) -> Lease:
-        """Return one of several permits, to enter with ``with``. All processes must pass the same number."""
+        """Return one of several permits, to enter with ``with``. All processes must pass the same number.
+
+        Raises:
+            bts.Error: when you enter or leave the block, see `Lease`.
+        """
         return Lease(lambda: self._native.keys().semaphore(name, permits, lease))
 
     def try_lock(self, name: str, *, shared: bool = False, lease: float = 15) -> Lease | None:
-        """Acquire a lock if it is free, and otherwise return None. Release it with ``with``."""
+        """Acquire a lock if it is free, and otherwise return None. Release it with ``with``.
+
+        Raises:
+            ValueError: `lease` is not between 1 and 600 seconds.
+            LeaseLostError: the cluster is too slow for such a short `lease`.
+            bts.Error: as for any write. The lock may then stay taken until its lease expires.
+        """
         held = wait(self._native.keys().try_lock(name, shared, lease))
         return self.lock(name, shared=shared, lease=lease)._holding(held) if held else None
 
     def try_semaphore(self, name: str, permits: int, *, lease: float = 15) -> Lease | None:
-        """Acquire a permit if one is free, and otherwise return None. Release it with ``with``."""
+        """Acquire a permit if one is free, and otherwise return None. Release it with ``with``.
+
+        Raises:
+            ValueError: `lease` is not between 1 and 600 seconds.
+            bts.Error: as for `try_lock`.
+        """
         held = wait(self._native.keys().try_semaphore(name, permits, lease))
         return self.semaphore(name, permits, lease=lease)._holding(held) if held else None
 
     def hold(self, *fields: Field, lease: float = 15) -> Lease:
-        """Keep a tuple in the space during ``with``."""
+        """Keep a tuple in the space during ``with``.
+
+        Raises:
+            MalformedError: when you enter the block, if the tuple exceeds 64 KiB.
+            bts.Error: when you enter or leave the block, see `Lease`.
+        """
         return Lease(lambda: self._native.keys().hold_tuple(fields, lease))
 
     def elect(self, name: str, value: Field, *, lease: float = 15) -> Lease:
-        """Be the leader during ``with``, and publish a value such as an address."""
+        """Be the leader during ``with``, and publish a value such as an address.
+
+        Raises:
+            bts.Error: when you enter or leave the block, see `Lease`.
+        """
         return Lease(lambda: self._native.keys().campaign(name, value, lease))
 
     def leader(self, name: str) -> Any:
-        """Return the value that the leader has published, or None if there is no leader."""
+        """Return the value that the leader has published, or None if there is no leader.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return wait(self._native.keys().leader(name))
 
     def watch_leader(self, name: str) -> Stream[Any]:
-        """Iterate over the current `leader` and each change. A slow reader may miss leaders, but gets the latest one."""
+        """Iterate over the current `leader` and each change. A slow reader may miss leaders, but gets the latest one.
+
+        Raises:
+            bts.Error: from the stream, see `Stream`.
+        """
         return Stream(lambda: self._native.keys().watch_leader(name), lambda it: it[0] if it else None)._begin()
 
     def barrier(self, name: str, parties: int) -> int:
-        """Wait until this many processes have arrived, and return the number of the round."""
+        """Wait until this many processes have arrived, and return the number of the round.
+
+        Raises:
+            ValueError: `parties` is less than 1.
+            TimeoutError: too few processes arrived within the `timeout` of the space.
+            bts.Error: as for any write. The client withdraws its arrival. With `may_take_effect`, or if you cancel the call, the arrival
+                may still count.
+        """
         if parties < 1:
             raise ValueError(f"parties must be at least 1, not {parties}")
         return cast(int, wait(self._native.keys().barrier(name, parties)))
 
     def create_sealing_key(self, layout: Sequence[Literal["open", "matchable", "secret"]], members: Sequence[str] = ()) -> SealingKey:
-        """Create a sealing key, and share it with the `members`. `layout` protects the first fields; others are secret."""
+        """Create a sealing key, and share it with the `members`. `layout` protects the first fields; others are secret.
+
+        Raises:
+            ValueError: `layout` has an unknown word, or a member is unknown or invalid.
+            RefusedError: this client has already created a sealing key here. Use `load_sealing_key`.
+            bts.Error: as for any write.
+        """
         return SealingKey(wait(self._native.create_sealing_key(layout, members)))
 
     def load_sealing_key(self, founder: str) -> SealingKey:
-        """Return the sealing key that the client `founder` has created for this space."""
+        """Return the sealing key that the client `founder` has created for this space.
+
+        Raises:
+            ValueError: the cluster file has no client named `founder`.
+            RefusedError: `founder` has created no sealing key here, or this client is not a member.
+            bts.Error: as for any read.
+        """
         return SealingKey(wait(self._native.load_sealing_key(founder)))
 
     def is_sealed(self) -> bool:
-        """Return whether the policy seals the space, or this client has used a sealing key here. Plain writes then fail."""
+        """Return whether the policy seals the space, or this client has used a sealing key here. Plain writes then fail.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return cast(bool, wait(self._native.is_sealed()))
 
     def sealed(self, key: SealingKey) -> Space:
@@ -326,7 +503,12 @@ class Space:
 
 
 class Stream(Iterator[_T]):
-    """An iterator over results from the cluster. `close` or the garbage collector ends it."""
+    """An iterator over results from the cluster. `close` or the garbage collector ends it.
+
+    Raises:
+        bts.Error: as for any read, when the stream starts or while you read it. After `UnreadableError` and `MissedEventsError`, you can
+            read on. After a timeout, an outage or a refusal, create a new stream.
+    """
 
     def __init__(self, start: Callable[[], _native.Call], convert: Callable[[Any], _T]) -> None:
         self._call: Callable[[], _native.Call] | None = start
@@ -378,13 +560,26 @@ class Queue:
         delay: the seconds before the task may start.
         priority: workers take tasks by priority, and then roughly the oldest first.
         after: the tasks of this queue that must be done first, as handles or ids. If one fails, this task fails too.
+
+        Raises:
+            ValueError: `delay` or `priority` is invalid.
+            MalformedError: the name of the queue, the id, a file name or a dependency is invalid. With `trust` or `attesters`, also if a
+                different task has the id.
+            TaskGoneError: the queue lacks a task in `after`.
+            LeaseLostError: the queue is `ephemeral`, and its tasks have expired.
+            bts.Error: as for any write. Only with an `id` is it always safe to repeat the push.
         """
         return (self.push_all([task], id=id, delay=delay, priority=priority, after=after))[0]
 
     def push_all(
         self, tasks: Iterable[Field], *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
     ) -> list[Handle]:
-        """Add many tasks like `push`, and return their handles. An id can name only one task."""
+        """Add many tasks like `push`, and return their handles. An id can name only one task.
+
+        Raises:
+            MalformedError: there are several tasks for one `id`, or two tasks would return the same file.
+            bts.Error: as for `push`. Some of the tasks may be in the queue.
+        """
         batch = items(tasks, is_ordered=False)
         dependencies = [getattr(it, "_native", None) or self._native.task(cast(str, getattr(it, "id", it))) for it in items(after, is_ordered=False)]
         pushed = wait(self._native.push_all(batch, id, delay, priority, dependencies))
@@ -393,14 +588,18 @@ class Queue:
     def map(self, inputs: Iterable[Field], *, job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> Map:
         """Run a task for each input, and iterate over the results in the order of the inputs.
 
-        For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
-
         job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
             A later call with this name runs only the inputs that are new, have failed, or have other files or another `command`.
             Without that setting, it cannot notice that the workers' function has changed. Results stay for a week after their latest
             use, unless `keep_results` says otherwise.
         keep_done: reuse all results of the job, whatever has changed.
         force: run all inputs of the job again.
+
+        Raises:
+            ValueError: `keep_done` or `force` is set without a `job`, or both are set.
+            MalformedError: the name of the queue or job is invalid, or two tasks would return the same file.
+            TaskError: from the map, for an input that has failed. You can read on. With `return_exceptions`, the map yields the error.
+            bts.Error: see `Map`.
         """
         inputs = _iterator(inputs)
         if job is None and (keep_done or force):
@@ -409,18 +608,32 @@ class Queue:
         return Map(self, inputs, plan, return_exceptions)._begin()
 
     def plan(self, inputs: Iterable[Field], *, job: str, keep_done: bool = False, force: bool = False) -> JobPlan:
-        """Return how many inputs `map` would reuse and run. Change nothing."""
+        """Return how many inputs `map` would reuse and run. Change nothing.
+
+        Raises:
+            ValueError: both `keep_done` and `force` are set.
+            MalformedError: the name of the job is invalid, or this queue cannot run it, for example because the queue is `ephemeral`.
+            bts.Error: as for any read.
+        """
         return plan_of((wait(self._native.plan_job(job, list(_iterator(inputs)), keep_done, force))).plan)
 
     def collect(self, job: str, *, return_exceptions: bool = False) -> Map:
         """Iterate over the results of the latest run of this client's job, or of ``CLIENT/NAME``, without its inputs. Change nothing.
 
-        Raise `MalformedError` if there is no such job, or if its latest run was interrupted before it had pushed all its inputs.
+        Raises:
+            MalformedError: there is no such job, or its latest run was interrupted before it had pushed all its inputs.
+            TaskError: as for `map`.
+            bts.Error: see `Map`.
         """
         return Map(self, iter(()), lambda: self._native.plan_job(job, None, False, False), return_exceptions)._begin()
 
     def remove_job(self, job: str) -> int:
-        """Remove the tasks and results of this client's job, or of ``CLIENT/NAME``, and return their number. Workers stop the running tasks."""
+        """Remove the tasks and results of this client's job, or of ``CLIENT/NAME``, and return their number. Workers stop the running tasks.
+
+        Raises:
+            MalformedError: ``CLIENT`` is unknown.
+            bts.Error: as for any write. Some of the tasks may be removed. It is safe to repeat the call.
+        """
         return cast(int, wait(self._native.remove_job(job)))
 
     def task(self, id: str) -> Handle:
@@ -431,36 +644,68 @@ class Queue:
         """Return a queue whose tasks belong to this process. `results` omits them.
 
         They disappear when that queue and its handles are deleted, when the client closes, or 75 minutes after it has died.
+
+        Raises:
+            bts.Error: as for any write. It is safe to repeat the call.
         """
         return Queue(wait(self._native.ephemeral()), self._codec)
 
     def results(self, *, follow: bool = False) -> Stream[Finished]:
-        """Iterate over the finished tasks, roughly from the oldest. They stay in the queue. With `follow`, wait for further ones."""
+        """Iterate over the finished tasks, roughly from the oldest. They stay in the queue. With `follow`, wait for further ones.
+
+        Raises:
+            bts.Error: from the stream, see `Stream`. A failed task raises only in `Finished.result`.
+        """
         codec = self._codec
         return Stream(lambda: self._native.results(follow), lambda it: codec.finished(it[0], codec.task(it[1]), *it[2:]))._begin()
 
     def tasks(self, state: State | None = None) -> Stream[TaskInfo]:
-        """Iterate over the tasks in a state, or in one state after the other. Waiting ones come in the order in which they will run."""
+        """Iterate over the tasks in a state, or in one state after the other. Waiting ones come in the order in which they will run.
+
+        Raises:
+            ValueError: when the stream starts, if `state` is unknown.
+            bts.Error: from the stream, see `Stream`.
+        """
         return Stream(lambda: self._native.list(state), self._codec.info)._begin()
 
     def info(self) -> QueueInfo:
-        """Count the tasks and workers. The time does not depend on their number."""
+        """Count the tasks and workers. The time does not depend on their number.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return queue_info(wait(self._native.counts()))
 
     def holdups(self) -> list[str]:
-        """Return why tasks do not run, as one sentence for each cause: no worker, a decline, a full quota, a dependency or a delay."""
+        """Return why tasks do not run, as one sentence for each cause: no worker, a decline, a full quota, a dependency or a delay.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return cast("list[str]", wait(self._native.holdups()))
 
     def hint(self) -> str | None:
-        """Return a question such as ``did you mean "hashes"?``, if a queue with a similar name has the tasks or workers that this one lacks."""
+        """Return a question such as ``did you mean "hashes"?``, if a queue with a similar name has the tasks or workers that this one lacks.
+
+        Raises:
+            ForkedError: the client belongs to the parent process. After any other error, the call returns None.
+        """
         return cast("str | None", wait(self._native.hint()))
 
     def retry_failed(self) -> int:
-        """Return all failed tasks to the queue, but no cancelled ones, and return their number."""
+        """Return all failed tasks to the queue, but no cancelled ones, and return their number.
+
+        Raises:
+            bts.Error: as for any write. Some of the tasks may be back in the queue.
+        """
         return cast(int, wait(self._native.retry_failed()))
 
     def clear(self) -> int:
-        """Remove all tasks and results, and return their number. Workers stop the running tasks."""
+        """Remove all tasks and results that this client may take, and return their number. Workers stop the running tasks.
+
+        Raises:
+            bts.Error: as for any write. Some of the tasks may be removed. It is safe to repeat the call.
+        """
         return cast(int, wait(self._native.clear()))
 
     def work(
@@ -480,7 +725,7 @@ class Queue:
 
         slots: how many tasks run at a time. The default is the number of processors that this process may use.
         until_empty: return when all tasks of the queue have finished.
-        idle_timeout: return when this worker has run no task for these seconds.
+        idle_timeout: return when this worker has run no task for these seconds. By default, there is no limit.
         grace: the seconds for which running tasks may continue after the first stop. The default is 25.
         claim_ttl: the seconds of silence after which this worker loses its tasks, from 1 to 600. The default is 15.
             Tasks may take longer. The worker notices a cancellation within a quarter of this time.
@@ -492,6 +737,11 @@ class Queue:
         Another function keeps its slot until it returns.
 
         In the main thread, SIGTERM and Ctrl-C act like `Stopper.stop`. After Ctrl-C, the call raises `KeyboardInterrupt`.
+
+        Raises:
+            ValueError: a setting is out of range.
+            RefusedError: the client lacks a right that a worker needs.
+            ClosedError: the client is closed. An outage of the cluster only delays the worker.
         """
         at_least(1, slots=slots, results_max=results_max)
         if not callable(function):
@@ -502,7 +752,7 @@ class Queue:
 
 
 class Handle:
-    """A task in a queue. `result`, `info`, `cancel` and `retry` raise `TaskGoneError` if the queue does not have the task.
+    """A task in a queue.
 
     The handle of a new task belongs to its push. If another push has taken over the id, the task counts as gone.
     """
@@ -523,33 +773,74 @@ class Handle:
     def result(self, timeout: float | None = None) -> Any:
         """Wait until the task has finished, and return its result, which stays in the queue.
 
-        Raise `TaskError` if the task has failed or is disputed, and `UnfinishedError` after `timeout` seconds. For a checked task,
-        `info` then has the verdict and the receipt.
+        timeout: the seconds to wait. The default is the `timeout` of the space, or else no limit.
+
+        Once a checked task has finished, `info` has the verdict and the receipt.
+
+        Raises:
+            TaskError: the task has failed, was cancelled, or is disputed.
+            UnfinishedError: the task has not finished in time. It stays in the queue.
+            TaskGoneError: the queue does not have the task.
+            RefusedError: the task is a checked task of another client.
+            bts.Error: as for any read. Without a timeout, the call waits through outages.
         """
         return self._codec.finished(self.id, None, *wait(self._native.result(timeout))).result()
 
     def info(self) -> TaskInfo:
-        """Return the state of the task, its attempts, its worker and its errors."""
+        """Return the state of the task, its attempts, its worker and its errors.
+
+        Raises:
+            TaskGoneError: the queue does not have the task.
+            bts.Error: as for any read.
+        """
         return self._codec.info(wait(self._native.info()))
 
     def holdups(self) -> list[str]:
-        """Return why this task does not run, like `Queue.holdups`."""
+        """Return why this task does not run, like `Queue.holdups`.
+
+        Raises:
+            TaskGoneError: the queue does not have the task.
+            bts.Error: as for any read.
+        """
         return cast("list[str]", wait(self._native.holdups()))
 
     def logs(self, *, follow: bool = False) -> Stream[LogPart]:
-        """Iterate over the first 32 KiB and the last 96 KiB that the latest attempt has logged. With `follow`, go on until the task has finished."""
+        """Iterate over the first 32 KiB and the last 96 KiB that the latest attempt has logged. With `follow`, go on until the task has finished.
+
+        Raises:
+            TaskGoneError: when the stream starts, if the queue does not have the task.
+            RefusedError: the task is a checked task of another client.
+            bts.Error: from the stream, see `Stream`.
+        """
         return Stream(lambda: self._native.logs(follow), lambda it: LogPart(*it))._begin()
 
     def cancel(self) -> bool:
-        """Cancel the task, unless it has finished. Return whether it did. Its worker stops it within a few seconds."""
+        """Cancel the task, unless it has finished. Return whether it did. Its worker stops it within a few seconds.
+
+        Raises:
+            TaskGoneError: the queue does not have the task.
+            RefusedError: the task is a checked task of another client.
+            bts.Error: as for any write.
+        """
         return cast(bool, wait(self._native.cancel()))
 
     def retry(self) -> bool:
-        """Return the task to the queue with all its attempts, if it has failed or was cancelled. Return whether it did."""
+        """Return the task to the queue with all its attempts, if it has failed or was cancelled. Return whether it did.
+
+        Raises:
+            TaskGoneError: the queue does not have the task.
+            RefusedError: the task is a checked task of another client.
+            bts.Error: as for any write.
+        """
         return cast(bool, wait(self._native.retry()))
 
     def remove(self) -> bool:
-        """Remove the task if it has finished, which frees its id. Return whether it did."""
+        """Remove the task if it has finished, which frees its id. Return whether it did: False also if the task is gone.
+
+        Raises:
+            RefusedError: the task is a checked task of another client.
+            bts.Error: as for any write.
+        """
         return cast(bool, wait(self._native.remove()))
 
     def __repr__(self) -> str:
@@ -566,7 +857,10 @@ class Map(Iterator[Any]):
     """The results of `Queue.map`. While you read them, the map reads inputs, as fast as the workers need them, and packs short ones into batches.
 
     `close`, an interrupted read and the garbage collector each end the map, and remove its tasks, unless they belong to a job.
-    If the inputs raise an exception, the map raises it after the results of the earlier inputs; a job raises it at once.
+
+    Raises:
+        Exception: any that the inputs raise, after the results of the earlier inputs. A job raises it at once.
+        bts.Error: as for any write. Any error but `TaskError` ends the map. Once the map has started, an outage only delays the results.
     """
 
     progress = Progress(0, 0)
@@ -587,7 +881,11 @@ class Map(Iterator[Any]):
         self._error_of_inputs: Exception | None = None
 
     def close(self) -> None:
-        """End the map, and remove its tasks. Those of a job stay."""
+        """End the map, and remove its tasks. Those of a job stay.
+
+        Raises:
+            ForkedError: the client belongs to the parent process.
+        """
         native, self._native, self._queue = self._native, None, None
         self._results.clear()
         if native:
@@ -665,38 +963,77 @@ class Key:
         self._keys, self._name = keys, name
 
     def get(self) -> Versioned:
-        """Return the value and the version, with the author."""
+        """Return the value and the version, with the author.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         value, *author = wait(self._keys.get(self._name))
         versioned = Versioned(*value)
         versioned.author, versioned.author_key = author
         return versioned
 
     def set(self, value: Field) -> int:
-        """Set the value, and return the new version."""
+        """Set the value, and return the new version.
+
+        Raises:
+            MalformedError: the value is too large.
+            RefusedError: the key is permanent, or only other clients may change it.
+            bts.Error: as for any write.
+        """
         return cast(int, wait(self._keys.set(self._name, value)))
 
     def compare_and_set(self, version: int, value: Field) -> bool:
-        """Set the value only if the key has this version. Return whether the value was set."""
+        """Set the value only if the key has this version. Return whether the value was set.
+
+        Raises:
+            bts.Error: as for `set`. If the first call takes effect, a second one returns False.
+        """
         return cast(bool, wait(self._keys.compare_and_set(self._name, version, value)))
 
     def once(self, value: Field) -> Any:
-        """Set a permanent value, unless the key already has a permanent one. Return the permanent value."""
+        """Set a permanent value, unless the key already has a permanent one. Return the permanent value.
+
+        Raises:
+            MalformedError: the value is too large.
+            RefusedError: only other clients may change the current value.
+            bts.Error: as for any write. It is safe to repeat the call.
+        """
         return wait(self._keys.once(self._name, value))
 
     def add(self, amount: int = 1) -> int:
-        """Use the key as a counter: add a number atomically, and return the new count."""
+        """Use the key as a counter: add a number atomically, and return the new count.
+
+        Raises:
+            MalformedError: the value is not an integer, or the sum does not fit into a signed 64-bit integer. The count stays.
+            RefusedError: the key is permanent, or only other clients may change it.
+            bts.Error: as for any write. A second call may then add the amount twice.
+        """
         return cast(int, wait(self._keys.add(self._name, amount)))
 
     def delete(self) -> bool:
-        """Delete the value, and return whether there was one."""
+        """Delete the value, and return whether there was one.
+
+        Raises:
+            RefusedError: the key is permanent, or only other clients may change it.
+            bts.Error: as for any write.
+        """
         return cast(bool, wait(self._keys.delete(self._name)))
 
     def watch(self) -> Stream[Versioned]:
-        """Iterate over the versions, from the current one. A slow reader sees gaps in their numbers."""
+        """Iterate over the versions, from the current one. A slow reader sees gaps in their numbers.
+
+        Raises:
+            bts.Error: from the stream, see `Stream`.
+        """
         return Stream(lambda: self._keys.watch(self._name), lambda it: Versioned(*it))._begin()
 
     def hold(self, value: Field, *, lease: float = 15) -> Lease:
-        """Wait until the key has no value, and keep it set to `value` during ``with``."""
+        """Wait until the key has no value, and keep it set to `value` during ``with``.
+
+        Raises:
+            bts.Error: when you enter or leave the block, see `Lease`.
+        """
         return Lease(lambda: self._keys.hold_key(self._name, value, lease))
 
 
@@ -707,15 +1044,28 @@ class Log:
         self._native = native
 
     def append(self, value: Field) -> int:
-        """Append a value, and return its index."""
+        """Append a value, and return its index.
+
+        Raises:
+            MalformedError: the value is too large.
+            bts.Error: as for any write. A second call may then append the value twice.
+        """
         return cast(int, wait(self._native.append(value)))
 
     def next_index(self) -> int:
-        """Return the index of the next value, which is the length of the log."""
+        """Return the index of the next value, which is the length of the log.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return cast(int, wait(self._native.next_index()))
 
     def read(self, start: int = 0, *, follow: bool = False) -> Stream[Tuple]:
-        """Iterate over pairs of index and value, each with its `Tuple.author`. With `follow`, wait for further values."""
+        """Iterate over pairs of index and value, each with its `Tuple.author`. With `follow`, wait for further values.
+
+        Raises:
+            bts.Error: from the stream, see `Stream`.
+        """
         return Stream(lambda: self._native.read(start, follow), found)._begin()
 
 
@@ -723,7 +1073,12 @@ class Lease:
     """A lock, permit, leadership, key or tuple that this process holds during ``with``. Use it in one block at a time.
 
     A background thread renews the lease. If the process dies, the lease expires after `lease` seconds, which must be between 1 and 600.
-    Leaving the block raises `LeaseLostError` if the lease may have expired meanwhile.
+
+    Raises:
+        ValueError: on entering, if `lease` is out of range.
+        TimeoutError: on entering, if others have held the lease throughout the `timeout` of the space.
+        LeaseLostError: on leaving, if the lease may have expired meanwhile. On entering, if the cluster is too slow for `lease`.
+        bts.Error: as for any write. The lease may then stay taken until it expires.
     """
 
     def __init__(self, acquire: Callable[[], _native.Call]) -> None:
@@ -747,7 +1102,11 @@ class Lease:
         return bool(self._native and self._native.is_held())
 
     def lost(self) -> None:
-        """Wait until the lease is lost or released. Unless the process is suspended, this returns before another one gets the lease."""
+        """Wait until the lease is lost or released. Unless the process is suspended, this returns before another one gets the lease.
+
+        Raises:
+            ForkedError: the client belongs to the parent process. The loss of the lease raises nothing here.
+        """
         if self._native:
             wait(self._native.lost())
 
@@ -769,11 +1128,21 @@ class SealingKey:
         self._native = native
 
     def replace(self, *, add: Sequence[str] = (), remove: Sequence[str] = ()) -> None:
-        """Replace the sealing key, and change the members. Removed members cannot read later tuples."""
+        """Replace the sealing key, and change the members. Removed members cannot read later tuples.
+
+        Raises:
+            ValueError: a client is unknown or invalid, or one in `remove` is not a member.
+            RefusedError: this client is not a member, or is in `remove`.
+            bts.Error: as for any write.
+        """
         wait(self._native.replace(add, remove))
 
     def members(self) -> list[str]:
-        """Return the names or public keys of the members."""
+        """Return the names or public keys of the members.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         return cast("list[str]", wait(self._native.members()))
 
 

@@ -35,7 +35,11 @@ def verify(
     files, returns, directory: the files that the task has brought and returned, as for `Space.queue`.
     scope: the `queue`, `id`, `submitter`, `space` or `cluster` from which the receipt must come. Attesters may run other programs for other queues.
 
-    The types count too: 7, "7" and b"7" differ. Raise `ReceiptError` if the receipt does not prove the output.
+    The types count too: 7, "7" and b"7" differ.
+
+    Raises:
+        ReceiptError: the receipt does not prove the output.
+        ValueError: a key in `attesters` is not a public key in hexadecimal, or `scope` is invalid.
     """
     receipt = receipt.encode() if isinstance(receipt, str) else receipt
     signers = _native.verify(receipt, list(attesters.values()), agree, task, output, file_names(files, returns, directory), json.dumps(scope))

@@ -45,7 +45,11 @@ class GiveUp(Exception):
 
 
 class RetryAfter(Exception):
-    """Raise this in a task to fail the attempt, and to have the next one after these seconds instead of the back-off."""
+    """Raise this in a task to fail the attempt, and to have the next one after these seconds instead of the back-off.
+
+    Raises:
+        ValueError: `seconds` is negative or NaN.
+    """
 
     def __init__(self, seconds: float, reason: str = "") -> None:
         if not seconds >= 0:
@@ -117,7 +121,11 @@ _attempt: contextvars.ContextVar[Attempt] = contextvars.ContextVar("attempt")
 
 
 def current_attempt() -> Attempt:
-    """Return the attempt that runs in this thread or coroutine. Raise `LookupError` outside a task."""
+    """Return the attempt that runs in this thread or coroutine.
+
+    Raises:
+        LookupError: no task runs here.
+    """
     if not (attempt := _attempt.get(None)):
         raise LookupError("no task of BTS runs in this thread or coroutine")
     return attempt

@@ -39,6 +39,10 @@ class Executor(concurrent.futures.Executor):
 
     A call runs again if its process dies, so it may run more than once. Its future raises `BrokenProcessPool` after three deaths,
     if it cannot be unpickled, or if no worker accepts it. The executor continues with other calls.
+
+    Raises:
+        ValueError: a setting is out of range or contradicts another one, or the cluster file lacks a name in `trust`.
+        bts.Error: as for `connect`.
     """
 
     def __init__(
@@ -79,7 +83,12 @@ class Executor(concurrent.futures.Executor):
         weakref.finalize(self, self._dispatcher.finish).atexit = False
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
-        """Schedule ``fn(*args, **kwargs)``, and return its future. The future can be cancelled until a worker has the call."""
+        """Schedule ``fn(*args, **kwargs)``, and return its future. The future can be cancelled until a worker has the call.
+
+        Raises:
+            RuntimeError: the executor is shut down.
+            BrokenProcessPool: the executor has stopped because of an error. The future raises the errors of the call itself.
+        """
         return self._dispatcher.submit((fn, args, kwargs))
 
     def map(self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = None, buffersize: int | None = None) -> Iterator[_T]:
@@ -89,6 +98,13 @@ class Executor(concurrent.futures.Executor):
         its arguments as they are when the iterables yield them. With `chunksize`, each task has that many calls, which share one copy.
         With `max_tasks_per_child`, the default is one call for each task. With `buffersize`, it submits only that many
         calls or chunks ahead of the results that you have read.
+
+        Raises:
+            ValueError: `chunksize` or `buffersize` is less than 1.
+            RuntimeError, BrokenProcessPool: as for `submit`.
+            concurrent.futures.TimeoutError: from the iterator, if a result is missing `timeout` seconds after this call. By default, there
+                is no limit. Calls that have begun continue.
+            Exception: from the iterator, any that a call raises. The iterator then ends.
         """
         if buffersize is not None and operator.index(buffersize) < 1:
             raise ValueError("buffersize must be None or > 0")

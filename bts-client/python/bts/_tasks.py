@@ -66,8 +66,11 @@ class Tasks:
     def register(self, function: Any = None, *, name: str | None = None) -> Any:
         """Let tasks call this function, under `name` or its own name. It may be ``async def``. Workers run no other functions.
 
-        Raise `ValueError` if another function has this name. Running a notebook's cell again, or reloading a module,
-        replaces the earlier definition.
+        Running a notebook's cell again, or reloading a module, replaces the earlier definition.
+
+        Raises:
+            ValueError: another function has this name.
+            TypeError: `function` is not callable, or has no name.
         """
         if function is None:
             return functools.partial(self.register, name=name)
@@ -105,7 +108,13 @@ class Tasks:
     @overload
     def push(self, client: aio.Client, function: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> Awaitable[aio.Handle]: ...
     def push(self, client: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Add the task ``function(*args, **kwargs)``, and return its handle. All keywords go to the function; see `options`."""
+        """Add the task ``function(*args, **kwargs)``, and return its handle. All keywords go to the function; see `options`.
+
+        Raises:
+            LookupError: the function is not registered.
+            TypeError, ValueError: an argument is not plain data. The call adds nothing.
+            bts.Error: as for `Queue.push`.
+        """
         return self.queue(client).push(_functions.task_of(self._registry.name_of(function), args, kwargs), **self._options)
 
     @overload
@@ -113,7 +122,13 @@ class Tasks:
     @overload
     def push_all(self, client: aio.Client, function: Callable[..., Any], arguments: Iterable[Sequence[Any]]) -> Awaitable[list[aio.Handle]]: ...
     def push_all(self, client: Any, function: Any, arguments: Any) -> Any:
-        """Add the task ``function(*args)`` for each list or tuple in `arguments`, and return their handles."""
+        """Add the task ``function(*args)`` for each list or tuple in `arguments`, and return their handles.
+
+        Raises:
+            LookupError: the function is not registered.
+            TypeError, ValueError: an argument is not plain data. The call adds nothing.
+            bts.Error: as for `Queue.push_all`.
+        """
         name = self._registry.name_of(function)
         return self.queue(client).push_all([_functions.task_of(name, items(args), {}) for args in arguments], **self._options)
 
@@ -122,7 +137,13 @@ class Tasks:
     @overload
     def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> aio.Map: ...
     def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> Any:
-        """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`."""
+        """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`.
+
+        Raises:
+            LookupError: the function is not registered.
+            TypeError: there is no iterable, or `options` has set `id`, `delay`, `priority` or `after`.
+            bts.Error: as for `Queue.map`.
+        """
         if not iterables or self._options:
             raise TypeError(f"map cannot use {', '.join(self._options)}: use push_all" if iterables else "map needs an iterable")
         calls = map(_functions.tasks_of(self._registry.name_of(function)), zip(*iterables))
@@ -133,7 +154,11 @@ class Tasks:
     @overload
     def task(self, client: aio.Client, id: str) -> aio.Handle: ...
     def task(self, client: Any, id: str) -> Any:
-        """Return the handle of the task with this id, which any process may have pushed."""
+        """Return the handle of the task with this id, which any process may have pushed.
+
+        Raises:
+            ValueError: as for `queue`.
+        """
         return self.queue(client).task(id)
 
     @overload
@@ -141,7 +166,11 @@ class Tasks:
     @overload
     def results(self, client: aio.Client, *, follow: bool = False) -> aio.Stream[Finished]: ...
     def results(self, client: Any, *, follow: bool = False) -> Any:
-        """Iterate over the finished tasks like `Queue.results`."""
+        """Iterate over the finished tasks like `Queue.results`.
+
+        Raises:
+            bts.Error: as for `Queue.results`.
+        """
         return self.queue(client).results(follow=follow)
 
     @overload
@@ -149,7 +178,12 @@ class Tasks:
     @overload
     def queue(self, client: aio.Client) -> aio.Queue: ...
     def queue(self, client: Any) -> Any:
-        """Return the underlying queue, for example to count or list its tasks. It decodes the tasks and results that it reads."""
+        """Return the underlying queue, for example to count or list its tasks. It decodes the tasks and results that it reads.
+
+        Raises:
+            ValueError: a setting is invalid, as for `Client.space` and `Space.queue`. The constructor and `options` do not check their
+                ranges.
+        """
         queue = client.space(self.space).queue(self.name, **self._settings)
         queue._codec = _CALLS
         return queue
@@ -171,13 +205,18 @@ class Tasks:
         """Run tasks in child processes. Wait for a cluster that is not up yet. `Queue.work` explains the signals and most settings.
 
         processes: by default, one for each processor that this process may use. With 0, tasks run in one thread of this process.
-        max_tasks_per_child: the number of calls after which a process is replaced.
+        max_tasks_per_child: the number of calls after which a process is replaced. By default, there is no limit.
 
         When a task is cancelled, reaches its time limit or returns to the queue, it gets `SystemExit`. Within three seconds, its
         process is killed with all its children. A process that dies during a task fails the attempt. A task whose function is not
         registered here is left to other workers.
 
         As with `multiprocessing`, a script must call this below ``if __name__ == "__main__":``.
+
+        Raises:
+            ValueError: a setting is invalid, or `max_tasks_per_child` is set with ``processes=0``.
+            ConfigError: as for `connect`.
+            bts.Error: as for `Queue.work`.
         """
         at_least(0, processes=processes)
         at_least(1, max_tasks_per_child=max_tasks_per_child, results_max=results_max)
@@ -203,7 +242,12 @@ class Tasks:
         results_max: int | None = None,
         stopper: Stopper | None = None,
     ) -> Worked:
-        """Run tasks in this process like `aio.Queue.work`: coroutines in the current event loop, and other functions in threads."""
+        """Run tasks in this process like `aio.Queue.work`: coroutines in the current event loop, and other functions in threads.
+
+        Raises:
+            ValueError: a setting is invalid.
+            bts.Error: as for `aio.Queue.work`.
+        """
         runner = _functions.Runner(self._registry.find)
         queue = self.queue(client)
         return await queue.work(

@@ -268,7 +268,11 @@ class Finished:
     """Why it has failed, as in `TaskError.reason`."""
 
     def result(self) -> Any:
-        """Return the result, or raise `TaskError`."""
+        """Return the result.
+
+        Raises:
+            TaskError: the task has failed or was cancelled.
+        """
         if self.reason:
             raise failure(f"task {self.id}", self.reason, self.errors, self.value)
         return self.value

@@ -5,7 +5,21 @@ from collections.abc import Sequence
 
 
 class Error(Exception):
-    """The base class of all exceptions of BTS."""
+    """The base class of all exceptions of BTS.
+
+    Any read or write can raise these, so the ``Raises:`` section of a function names them only if it has more to say:
+
+    - `NoQuorumError` or `TimeoutError`, after the `timeout` of `Client.space`.
+    - `RefusedError`, if the client lacks a right, or writes plain data to a sealed space.
+    - `MalformedError`, if a name, tuple or template breaks a limit.
+    - `ClosedError` or `ForkedError`, if this process cannot use the client.
+    - `Error` itself, for other causes, such as a local file that the client cannot read or write.
+
+    It is safe to repeat a failed read. A failed write, which here includes a take, may have taken effect or may still do so: check
+    `may_take_effect` before you repeat it. A write that you cancel may also take effect.
+
+    An argument of the wrong type raises the built-in `TypeError`, and an integer that does not fit raises `OverflowError`.
+    """
 
     may_take_effect: bool
     """Whether the operation may have taken effect, or may still do so. If not, it is safe to repeat it."""
@@ -33,7 +47,10 @@ class NoQuorumError(Error, ConnectionError):
 
 
 class TimeoutError(Error, builtins.TimeoutError):
-    """The replicas answered, but the operation did not end in time. Usually nothing matched."""
+    """The replicas answered, but the operation did not end in time.
+
+    Usually nothing matched. Other causes are a lock that stays taken, a key that other clients keep changing, and a full quota.
+    """
 
     _advice = "To wait longer, raise the timeout in `client.space(name, timeout=...)`."
 
@@ -53,7 +70,10 @@ class MalformedError(Error, ValueError):
 
 
 class UnreadableError(Error):
-    """A matching tuple is damaged or too large. It stays in the space; `Space.purge` removes damaged tuples."""
+    """A matching tuple is damaged or too large. It stays in the space; `Space.purge` removes damaged tuples.
+
+    `Space.rd_all` and `Space.watch` raise this. Reads, takes and swaps of one tuple skip such tuples, and log a warning.
+    """
 
 
 class LeaseLostError(Error):
@@ -61,7 +81,7 @@ class LeaseLostError(Error):
 
 
 class ClosedError(Error):
-    """The client is closed."""
+    """The client is closed, or has not connected yet."""
 
     _advice = "If the client was closed, create a new one with `bts.connect`."
 

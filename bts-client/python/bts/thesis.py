@@ -24,32 +24,59 @@ _FIELDS_MAX = 64
 
 
 class Client:
-    """A client of one space. ``in`` is a keyword of Python, so write ``client.in_`` or ``getattr(client, "in")``."""
+    """A client of one space. ``in`` is a keyword of Python, so write ``client.in_`` or ``getattr(client, "in")``.
+
+    Raises:
+        bts.Error: as for `bts.connect`.
+    """
 
     def __init__(self, config: str | os.PathLike[str] | None = None, space: str = "thesis") -> None:
         self._client = connect(config)
         self._space = self._client.space(space)
 
     def out(self, values: Sequence[Field]) -> None:
-        """Write a tuple."""
+        """Write a tuple.
+
+        Raises:
+            bts.Error: as for `bts.Space.out`.
+        """
         self._space.out(*items(values))
 
     def rd(self, template: Sequence[Field | None]) -> list[Any] | None:
-        """Return a matching tuple, or None."""
+        """Return a matching tuple, or None.
+
+        Raises:
+            bts.Error: as for any read.
+        """
         found = self._space.rdp(*_patterns(template))
         return list(found) if found else None
 
     def in_(self, template: Sequence[Field | None]) -> list[Any] | None:
-        """Remove and return a matching tuple, or return None."""
+        """Remove and return a matching tuple, or return None.
+
+        Raises:
+            bts.Error: as for `bts.Space.inp`.
+        """
         found = self._space.inp(*_patterns(template))
         return list(found) if found else None
 
     def load(self, path: str | os.PathLike[str]) -> None:
-        """Write the tuples of a tuple-space file, which is a JSON list of lists."""
+        """Write the tuples of a tuple-space file, which is a JSON list of lists.
+
+        Raises:
+            OSError, ValueError: the file cannot be read, or is not valid JSON. The call writes nothing.
+            bts.Error: as for `bts.Space.out_all`.
+        """
         self._space.out_all(_data.loads(Path(path).read_text("utf-8")))
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Save all tuples in a tuple-space file. JSON has no bytes, so a tuple with bytes raises `TypeError`."""
+        """Save all tuples in a tuple-space file.
+
+        Raises:
+            TypeError: a tuple has bytes, which JSON lacks. The file stays as it was.
+            OSError: the file cannot be written.
+            bts.Error: as for `bts.Space.rd_all`.
+        """
         tuples = [it for length in range(_FIELDS_MAX + 1) for it in self._space.rd_all(*_patterns([None] * length))]
         Path(path).write_text(json.dumps(tuples))
 

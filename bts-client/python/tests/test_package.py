@@ -1,5 +1,6 @@
 """Types, documentation and notebooks."""
 
+import ast
 import inspect
 import pydoc
 import re
@@ -30,6 +31,20 @@ def test_help_describes_everything():
             methods = [it for name, it in vars(item).items() if not name.startswith("_") and inspect.isfunction(it)]
             assert all(it.__doc__ for it in [item, *methods]), item
     assert not re.search("async|await", pydoc.render_doc(bts.Space))
+
+
+def test_public_coroutines_say_what_they_raise():
+    module = ast.parse((ROOT / "bts-client/python/bts/aio.py").read_text())
+    scopes = {"": module} | {f"{it.name}.": it for it in module.body if isinstance(it, ast.ClassDef) and not it.name.startswith("_")}
+    lacking = [
+        prefix + it.name
+        for prefix, scope in scopes.items()
+        for it in scope.body
+        if isinstance(it, ast.AsyncFunctionDef) and not it.name.startswith("_")
+        if not re.search(r"^Raises:\n    \S", ast.get_docstring(it) or "", re.MULTILINE)
+    ]
+    # `Stream.close` cannot fail.
+    assert lacking == ["Stream.close"], "add a `Raises:` section to the docstring"
 
 
 def test_programs_of_the_guide_run(script):
