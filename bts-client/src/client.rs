@@ -125,11 +125,15 @@ impl Client {
     /// Starts a client, and waits until a quorum of the replicas has accepted it. The client connects to the other replicas in
     /// the background.
     ///
-    /// Fails after the connect timeout of the settings, which is 10 seconds by default. Fails earlier if so many replicas refuse
-    /// the client that no quorum is left. The error contains the reason for each replica.
-    ///
     /// If the cluster pauses for a change or a checkpoint, the client logs a warning and waits for the end. Only
     /// [`Config::with_timeout`] limits this wait.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::NoQuorum`] after the connect timeout of the settings, which is 10 seconds by default.
+    /// - [`Error::NotAdmitted`] if so many replicas refuse the client that no quorum is left. Both errors contain the reason for each
+    ///   replica.
+    /// - [`Error::Start`] as for [`start`](Self::start).
     pub async fn connect(config: Config) -> Result<Self, Error> {
         let within = config.connect_timeout;
         let in_a_pause = match config.timeout {
@@ -141,8 +145,12 @@ impl Client {
         Ok(client)
     }
 
-    /// Waits until a quorum of the replicas has accepted the client. Fails like [`connect`](Self::connect), but the client keeps
-    /// trying.
+    /// Waits until a quorum of the replicas has accepted the client.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoQuorum`] after the time `within`, or [`Error::NotAdmitted`] as for [`connect`](Self::connect). The client keeps
+    /// trying in both cases.
     pub async fn connected(&self, within: Duration) -> Result<(), Error> {
         self.wait_for_quorum(within, within).await
     }
@@ -167,6 +175,10 @@ impl Client {
 
     /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.
     /// Use this to examine a cluster that may be broken.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Start`] if the operating system refuses a thread or a socket, or if TLS cannot be set up.
     pub fn start(config: Config) -> Result<Self, Error> {
         if host::simulated().is_some() {
             let (client, driving) = Self::start_here(config)?;

@@ -64,8 +64,12 @@ impl Config {
     /// Creates settings from the contents of the files, for example from a store of secrets. `cluster` is TOML, and the others are
     /// PEM. The timeouts have their defaults.
     ///
-    /// Such a client touches no file. So each start asks the replicas for the changes since `cluster`, and a renewed certificate
-    /// needs a new client. Fails with [`Error::Config`].
+    /// Such a client touches no file. So each start asks the replicas for the changes since `cluster`, and a renewed certificate needs
+    /// a new client.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if the cluster file, the certificate or the key cannot be used.
     pub fn from_bytes(cluster: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, Error> {
         let text =
             str::from_utf8(cluster).map_err(|_| unusable("the cluster file is not UTF-8"))?;
@@ -105,7 +109,11 @@ impl Config {
         set.map(PathBuf::from).or_else(here).unwrap_or_else(joined)
     }
 
-    /// Reads a settings file, and the files that it names. Fails with [`Error::Config`].
+    /// Reads a settings file, and the files that it names.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if one of the files cannot be read or used. The text names the file.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, Error> {
         Self::parse(&TomlFile::read(path.as_ref()).map_err(unusable)?)
     }

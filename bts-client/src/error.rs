@@ -14,6 +14,54 @@ use crate::failed::Failed;
 use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 
 /// Why a call failed. Match on its [`kind`](Self::kind), and check its [`effect`](Self::effect) before you repeat the call.
+///
+/// # Errors of every call
+///
+/// Each call that contacts the replicas can fail with these errors. The documentation of a method lists only further ones.
+///
+/// - [`NoQuorum`](Self::NoQuorum) or [`Timeout`](Self::Timeout) after the timeout. The default of 30 seconds does not limit a wait for
+///   a match or for other clients. [`Space::with_timeout`](crate::Space::with_timeout) limits the whole call.
+/// - [`Refused`](Self::Refused) if the client lacks a right, and [`Excluded`](Self::Excluded) if the operators have removed its key.
+/// - [`Malformed`](Self::Malformed) if a tuple or a template breaks a rule of the protocol.
+/// - [`Closed`](Self::Closed) or [`ClosedDuringOperation`](Self::ClosedDuringOperation) after [`Client::close`](crate::Client::close),
+///   and [`Error::Forked`] in a forked process. Create another client.
+///
+/// # Reads
+///
+/// A read fails with the [errors of every call](#errors-of-every-call). It is always safe to repeat.
+///
+/// # Matches
+///
+/// A search for one matching tuple fails like a [read](#reads), or with one of these errors. The tuple stays in the space.
+///
+/// - [`WrongType`](Self::WrongType) if the match does not have the type of the query.
+/// - [`BadValue`](Self::BadValue) if the template names the value of a large or hidden field, and the candidates differ only in that
+///   field. Use a wildcard there.
+/// - [`Contended`](Self::Contended) if skipping unreadable tuples uses up the timeout.
+/// - [`SealingKey`](Self::SealingKey) if this client is no longer a member of the sealed space.
+///
+/// # Writes
+///
+/// A write is a call that adds, changes or removes data. It fails with the [errors of every call](#errors-of-every-call), or with one
+/// of these:
+///
+/// - [`Sealed`](Self::Sealed) if it would write plain data to a sealed space.
+/// - [`NoRoomForFile`](Self::NoRoomForFile) or [`UploadStalled`](Self::UploadStalled) if a large value cannot be uploaded.
+/// - [`Forgotten`](Self::Forgotten) if the client was cut off for so long that the outcome is unknown.
+///
+/// A failed write may still take effect. If [`effect`](Self::effect) returns [`Effect::None`], the call is safe to repeat. After
+/// [`Effect::Possible`], repeat the call only if doing it twice is harmless. Once a call has sent a write, it may wrap its error in
+/// [`Incomplete`](Self::Incomplete). So match on [`reason`](Self::reason) or [`kind`](Self::kind).
+///
+/// # Keys and locks
+///
+/// A change of a key fails like a [write](#writes). It also fails with [`Permanent`](Self::Permanent) or
+/// [`WriteProtected`](Self::WriteProtected) if this client may not change the key, and with [`Contended`](Self::Contended) if other
+/// clients keep changing the key until the timeout.
+///
+/// A wait for other clients, such as the holder of a lock, fails like a write too. If the replicas answer, but the other clients do
+/// not finish within the timeout, the error is [`WaitedTooLong`](Self::WaitedTooLong). If a failed call still wins a lease, the client
+/// releases the lease.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
@@ -77,7 +125,8 @@ pub enum Error {
     },
     /// A tuple in a stream lacks the file of a large value, exceeds the size limit, or was not sealed by a member of the sealed space.
     /// The stream continues. Other operations skip such tuples, and log a warning. [`Space::purge`](crate::Space::purge) removes
-    /// them, except those that exceed the size limit.
+    /// them, except those that exceed the size limit. [`Space::rd_all`](crate::Space::rd_all) fails with this error if its large
+    /// tuples together exceed the limit.
     #[error(
         "cannot read a tuple that the client {signer} has stored: {reason}; the tuple stays in the space"
     )]
@@ -517,6 +566,48 @@ impl fmt::Display for ReplicaAnswers {
         self.refused.iter().try_for_each(|(reason, by)| {
             write!(f, "; refused for now by {}: {reason}", by.join(", "))
         })
+    }
+}
+
+/// Why an operation has no usable data: either the data has a defect, or the call has failed.
+///
+/// A defect concerns only this data, which another client may have written. So most callers handle a defect, and pass a failure on.
+#[derive(Debug)]
+pub(crate) enum Unusable<D = String> {
+    Defect(D),
+    Failed(Error),
+}
+
+impl<D> Unusable<D> {
+    /// Returns the defect, or fails if the call has failed.
+    pub(crate) fn into_defect(self) -> Result<D, Error> {
+        match self {
+            Self::Defect(defect) => Ok(defect),
+            Self::Failed(error) => Err(error),
+        }
+    }
+
+    /// Returns the error of the call, or the error that `describe` makes of the defect.
+    pub(crate) fn into_error(self, describe: impl FnOnce(D) -> Error) -> Error {
+        match self {
+            Self::Defect(defect) => describe(defect),
+            Self::Failed(error) => error,
+        }
+    }
+}
+
+impl<D> From<Error> for Unusable<D> {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Returns the data, or `None` if it has a defect.
+pub(crate) fn if_usable<T>(result: Result<T, Unusable>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(data) => Ok(Some(data)),
+        Err(Unusable::Defect(_)) => Ok(None),
+        Err(Unusable::Failed(error)) => Err(error),
     }
 }
 

@@ -78,8 +78,12 @@ impl Lease {
         async move { while held_until.changed().await.is_ok() {} }
     }
 
-    /// Releases the lease. Success proves that the lease was held without interruption. Returns [`Error::LeaseLost`] if the lease
-    /// may have expired. Waits for the timeout of the space, but at most for the TTL. The release then continues in the background.
+    /// Releases the lease. Success proves that the lease was held without interruption.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::LeaseLost`] if the lease may have expired, so another client may have held it meanwhile. [`Error::NoQuorum`] or
+    /// [`Error::Timeout`] after the timeout of the space, but at most after the TTL. The release then continues in the background.
     pub async fn release(self) -> Result<(), Error> {
         let timeout = Timeout::Total(self.timeout);
         CallState::begin().scope(self.end(None, timeout)).await

@@ -46,6 +46,7 @@
 // `calls`, `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
 
 #![warn(missing_docs, unnameable_types)]
+#![warn(clippy::missing_errors_doc)]
 // The features share many private helpers. The build with all of them shows what is really unused.
 #![cfg_attr(
     not(all(feature = "admin", feature = "checked", feature = "seal")),

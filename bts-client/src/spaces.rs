@@ -30,6 +30,10 @@ pub struct SpaceInfo {
 
 impl Client {
     /// Returns how much of the quota for files is used. Each number lies between those of two correct replicas.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn file_usage(&self) -> Result<FileUsage, Error> {
         let entries = self.space("default")?.entries;
         calls::run(transfer::usage(&entries)).await
@@ -39,6 +43,10 @@ impl Client {
     ///
     /// Each number lies between those of two correct replicas. So faulty replicas cannot invent a space, and can hide one only until
     /// all correct replicas have stored its data. The timeout applies to each page of about 1000 spaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn spaces(&self) -> Result<Vec<SpaceInfo>, Error> {
         let mut spaces = BTreeMap::<String, SpaceInfo>::new();
         for usage in self

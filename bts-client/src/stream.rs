@@ -22,6 +22,10 @@ impl<T> ResultStream<T> {
     }
 
     /// Waits for the next item. Returns `None` after the end. Dropping the future loses no item.
+    ///
+    /// # Errors
+    ///
+    /// The method that has returned the stream lists its errors. [`ResultStream`] says which of them end the stream.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
         StreamExt::next(self).await
     }

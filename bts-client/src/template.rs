@@ -43,6 +43,10 @@ pub trait Query {
     fn template(&self) -> Template;
 
     /// Converts a matching tuple to this type.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tuple does not fit the type. Operations report this as [`WrongType`](crate::Error::WrongType).
     fn read(tuple: Tuple, author: Option<PublicKey>) -> Result<Self::Found, FromTupleError>;
 
     /// Returns the same query, with the author of each match.

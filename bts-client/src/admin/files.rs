@@ -26,7 +26,10 @@ impl Operator {
     /// The call waits for a quorum, and for each new replica. After a repair, it waits for each replica that answers. It returns the other replicas that have
     /// not copied all files. `show` gets the bytes that each replica has left, by its name, several times a second.
     ///
-    /// Fails with [`AdminError::FilesNotCopied`] if no replica makes progress within the timeout.
+    /// # Errors
+    ///
+    /// [`AdminError::FilesNotCopied`] if no replica makes progress within the timeout. The change stays in force, and the caller can
+    /// wait again.
     pub async fn wait_for_files(
         &self,
         mut show: impl FnMut(&BTreeMap<String, u64>),

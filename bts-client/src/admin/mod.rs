@@ -214,6 +214,11 @@ enum Polled {
 
 impl Operator {
     /// Asks the replicas for the current configuration, which may be newer than the cluster file. Any client may do this.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::NoQuorum`] if too few replicas answer within the connect timeout, and [`AdminError::Link`] if no socket can be
+    /// opened.
     pub async fn connect(config: &Config) -> Result<Self, AdminError> {
         let mut operator = Self {
             cluster: config.cluster.clone(),
@@ -266,8 +271,11 @@ impl Operator {
         Change(self.cluster.unchanged())
     }
 
-    /// Begins a change to the replicas, clients and rights of an edited [cluster file](Self::cluster_file). Fails if the text is
-    /// invalid, or if the cluster has changed since it was read.
+    /// Begins a change to the replicas, clients and rights of an edited [cluster file](Self::cluster_file).
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Invalid`] if the text is invalid, or if the cluster has changed since the text was read.
     pub fn change_to(&self, cluster_file: &str) -> Result<Change, AdminError> {
         let edited = Cluster::parse(&TomlFile::given("cluster.toml", cluster_file))?;
         let change = self.cluster.change_to(&edited);
@@ -285,6 +293,13 @@ impl Operator {
     /// Approves a change. If this approval is the last one that is needed, waits until the cluster runs in the new configuration.
     ///
     /// An approval cannot be withdrawn. It stays valid until the configuration changes, but a replica that restarts loses it.
+    ///
+    /// # Errors
+    ///
+    /// After [`AdminError::Incomplete`], the approval may have arrived, and the change may still happen. After
+    /// [`AdminError::Superseded`], another change has come first: review the new configuration before you repeat yours.
+    /// [`AdminError::Invalid`], [`AdminError::NotAnOperator`], [`AdminError::NotStarted`] and [`AdminError::LackOfResources`] come
+    /// from checks before the approval is sent.
     pub async fn approve(
         &mut self,
         change: impl Into<Change>,
@@ -296,6 +311,11 @@ impl Operator {
     /// Approves a change that gives the replicas with these names a new copy of the data, because their disks are empty, old or
     /// damaged. They must be running. Works like [`approve`](Self::approve) otherwise. Touch no further replica before
     /// [`wait_for_files`](Self::wait_for_files) has returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`approve`](Self::approve). Also fails, without approving anything, with [`AdminError::Invalid`] for an unknown
+    /// name, and with [`AdminError::NotRunning`] if a named replica does not answer within the connect timeout.
     pub async fn repair(&mut self, names: &[&str]) -> Result<ApprovalOutcome, AdminError> {
         self.check_is_operator()?;
         let repaired = self.replicas_named(names)?;

@@ -163,6 +163,11 @@ pub struct Backup {
 
 impl Backup {
     /// Opens a backup, and reads its header. Damage in other parts shows during the restore.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::File`] if the file cannot be read, [`BackupError::NotABackup`] if it is truncated or has no valid header, and
+    /// [`BackupError::OtherVersion`] if it has another data version.
     pub fn open(path: &Path) -> Result<Self, BackupError> {
         let file = File::open(path).map_err(failed(path))?;
         let invalid = || BackupError::NotABackup(path.into());

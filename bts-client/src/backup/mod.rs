@@ -39,10 +39,19 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 const RETRIES_MAX: usize = 8;
 
 /// Saves the cluster in a new file. The backup has the effects of all operations that ended before the call, with all their files.
-/// Clients keep working. The directory of the file needs about twice its length meanwhile. An error leaves no file.
+/// Clients keep working. The directory of the file needs about twice its length meanwhile.
 ///
-/// If a change, a checkpoint or restarts make the replicas drop what the call still needs, it begins again. It fails if nothing arrives
-/// within the operator's timeout.
+/// If a change, a checkpoint or restarts make the replicas drop what the call still needs, it begins again.
+///
+/// # Errors
+///
+/// An error leaves no file.
+///
+/// - [`BackupError::Exists`] or [`BackupError::File`] if the file exists or cannot be written.
+/// - [`BackupError::Unavailable`] or [`BackupError::FilesUnavailable`] if nothing arrives within the operator's timeout, and
+///   [`BackupError::Interrupted`] if the replicas have dropped each attempt. Try again later.
+/// - [`BackupError::FilesLost`] if files of large values are lost, unless `if_lost` allows that.
+/// - [`BackupError::Admin`] if the caller is not an operator, or if the replicas do not agree on a backup in time.
 pub async fn save(
     operator: &mut Operator,
     path: &Path,
@@ -100,6 +109,10 @@ pub async fn lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Backup
 
 impl Backup {
     /// Counts what each space has.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Restore`] if the saved state is damaged.
     pub fn census(&self) -> Result<BTreeMap<String, Census>, BackupError> {
         let state = SavedState::read(self.cluster.configuration(), self);
         Ok(state
@@ -108,6 +121,10 @@ impl Backup {
     }
 
     /// Reads all that a restore reads, and checks its hashes. Returns what each space has.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Restore`] if the saved state or a large value is damaged.
     pub fn verify(&self) -> Result<BTreeMap<String, Census>, BackupError> {
         let files = stored_files(&self.cluster, self).map_err(RestoreError::from)?;
         for file in files.keys().filter(|file| !self.omits(file)) {
@@ -117,12 +134,21 @@ impl Backup {
     }
 
     /// Returns the lost files without which the operator has made the backup.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Restore`] if the saved state is damaged.
     pub fn omitted_files(&self) -> Result<Vec<LostFile>, BackupError> {
         let described = describe(&self.cluster, self, |file| self.omits(file));
         Ok(described.map_err(RestoreError::from)?)
     }
 
     /// Passes each large value to `target`, with the bytes that a replica stores. `bts_replica::restore_file` is such a target.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Restore`] if the backup is damaged. The inner error is the first one of `target`. In both cases, `target` may
+    /// have received some of the values.
     pub fn restore_files<E>(
         &self,
         mut target: impl FnMut(&FileRef, &mut dyn Read) -> Result<(), E>,
@@ -139,6 +165,12 @@ impl Backup {
 
     /// Writes the initial state of the restored cluster to `target`, and returns its cluster file. `new` says which replicas and which
     /// policy it has. `bts_replica::RestoredDir` provides a target.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Restore`] if the backup is damaged, if `target` cannot be written, or if the clock of this machine is behind the
+    /// time of the backup. [`BackupError::Admin`] if `new` gives no valid cluster. After an error, `target` may hold a part of the
+    /// state.
     pub fn restore(&self, new: &Cluster, target: &dyn Files) -> Result<Cluster, BackupError> {
         if now_ms().saturating_add(CLOCK_SKEW_MS) < self.made_at_ms {
             return Err(RestoreError::Clock.into());

@@ -19,11 +19,20 @@ impl Counter {
     }
 
     /// Returns the count, which is 0 if the key has no value.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value of the key is not an `i64`.
     pub async fn get(&self) -> Result<i64, Error> {
         Ok(self.0.get().await?.value.unwrap_or(0))
     }
 
     /// Adds a number, which may be negative. Returns the new count. Concurrent additions of one client share a version of the key.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value of the key or the sum is
+    /// not an `i64`. After an error with a [possible effect](crate::Error::effect), a second call may add the number twice.
     pub async fn add(&self, amount: i64) -> Result<i64, Error> {
         let Self(Key(keys)) = self;
         let combine = |queue| self.without_timeout().combine(queue);

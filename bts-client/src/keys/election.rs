@@ -24,17 +24,30 @@ impl Election {
     }
 
     /// Waits until this process is the leader, and publishes a value, such as its address. Release the lease to resign.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
     pub async fn campaign(&self, value: impl Serialize) -> Result<Lease, Error> {
         self.0.hold(value).await
     }
 
     /// Returns the value of the leader, if there is a leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the leader's value is not a `T`.
     pub async fn leader<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         Ok(self.0.get().await?.value)
     }
 
     /// Returns a stream of the current [`leader`](Self::leader) and of each change. A slow reader may miss leaders, but always
     /// gets the latest one.
+    ///
+    /// # Errors
+    ///
+    /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
+    /// that a leader's value is not a `T`.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
         let (Key(keys), mut last) = (self.0.clone(), None);
         let values = self.0.watch::<Field>().await?.map_ok(|change| change.value);

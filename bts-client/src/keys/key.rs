@@ -63,6 +63,10 @@ impl Key {
     }
 
     /// Returns the value and the version.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value is not a `T`.
     pub async fn get<T: DeserializeOwned>(&self) -> Result<Versioned<T>, Error> {
         let Versioned { value, version } = self.get_with_author().await?;
         let value = value.map(|authored| authored.value);
@@ -70,6 +74,10 @@ impl Key {
     }
 
     /// Returns the value with the client that set it, and the version.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`get`](Self::get).
     pub async fn get_with_author<T: DeserializeOwned>(
         &self,
     ) -> Result<Versioned<Authored<T>>, Error> {
@@ -82,6 +90,10 @@ impl Key {
 
     /// Sets the value, and returns the new version. The value expires if the handle of the space has a
     /// [TTL](crate::Space::with_ttl).
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
     pub async fn set(&self, value: impl Serialize) -> Result<u64, Error> {
         let value = self.0.encode(&value)?;
         self.update(|current| Ok((Some(self.content(value.clone())), current.id.version() + 1)))
@@ -91,6 +103,11 @@ impl Key {
     /// Sets the value only if the key has this version. Returns the new version if the value was set.
     ///
     /// Version 0 also stands for a key of which the replicas know nothing: it was never set, or was deleted and then forgotten.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`set`](Self::set). Another version is no error. After an error with a [possible effect](crate::Error::effect), a
+    /// second call may return `None` because the first one has set the value.
     pub async fn compare_and_set(
         &self,
         version: u64,
@@ -121,6 +138,11 @@ impl Key {
 
     /// Sets a permanent value, unless the key already has a permanent one. Returns the permanent value, which is the same for
     /// all clients. Nobody can change or delete it, and it does not expire.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [change of a key](crate::Error#keys-and-locks), but never with [`Error::Permanent`]. [`Error::BadValue`] means
+    /// that the value cannot be stored, or that the permanent value is not a `T`. The call is safe to repeat.
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
         let first = self.update(|current| {
@@ -137,6 +159,10 @@ impl Key {
     }
 
     /// Deletes the value. Returns whether there was one. The replicas forget the key some time later.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [change of a key](crate::Error#keys-and-locks).
     pub async fn delete(&self) -> Result<bool, Error> {
         self.update(|current| {
             let has_value = current.value().is_some();
@@ -147,6 +173,10 @@ impl Key {
 
     /// Waits until the key has no value. Then sets a value that stays while the returned [`Lease`] is held. Waiting clients
     /// are served in the order of their arrival.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
     pub async fn hold(&self, value: impl Serialize) -> Result<Lease, Error> {
         let value = self.0.encode(&value)?;
         calls::run(self.0.hold(1, &value)).await
@@ -167,6 +197,11 @@ impl Key {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
+    /// that one value is not a `T`.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
         calls::run(async {
             let watch = self.0.watch().await?;

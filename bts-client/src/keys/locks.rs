@@ -46,11 +46,19 @@ impl Mutex {
     }
 
     /// Waits for the lock, behind those who already wait. [`Space::with_timeout`](crate::Space::with_timeout) limits the wait.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
     pub async fn lock(&self) -> Result<Lease, Error> {
         self.0.write().await
     }
 
     /// Acquires the lock if it is free, and otherwise returns `None`. It waits only for the replicas, and may overtake waiting clients.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). If the call still wins the lock afterwards, the client releases it.
     pub async fn try_lock(&self) -> Result<Option<Lease>, Error> {
         self.0.try_write().await
     }
@@ -66,6 +74,10 @@ impl RwLock {
     }
 
     /// Waits until no writer holds the lock, and shares it with other readers.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
     pub async fn read(&self) -> Result<Lease, Error> {
         calls::run(async {
             loop {
@@ -80,6 +92,10 @@ impl RwLock {
 
     /// Works like [`read`](Self::read), but returns `None` if a writer holds the lock, or is next. It waits only for the replicas,
     /// and for readers that are just entering.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Mutex::try_lock`].
     pub async fn try_read(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let mut changes = self.writer.changes();
@@ -102,6 +118,10 @@ impl RwLock {
     }
 
     /// Acquires the lock exclusively if no reader or writer holds it, like [`Mutex::try_lock`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Mutex::try_lock`].
     pub async fn try_write(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let holder = holder(&self.writer);
@@ -120,6 +140,10 @@ impl RwLock {
     }
 
     /// Waits until no reader or writer holds the lock, and acquires it exclusively.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
     pub async fn write(&self) -> Result<Lease, Error> {
         calls::run(async {
             let (holder, place) = (holder(&self.writer), Place::last());
@@ -205,6 +229,10 @@ impl Semaphore {
     }
 
     /// Waits for a permit, behind those who already wait.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
     pub async fn acquire(&self) -> Result<Lease, Error> {
         let (permits, holder) = (self.permits.into(), holder(&self.keys));
         Ok(calls::run(self.keys.hold(permits, &holder))
@@ -213,6 +241,10 @@ impl Semaphore {
     }
 
     /// Acquires a permit if one is free, like [`Mutex::try_lock`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Mutex::try_lock`].
     pub async fn try_acquire(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let holder = holder(&self.keys);

@@ -56,6 +56,12 @@ impl Log {
 
     /// Appends a value, and returns its index. Any number of clients may append at the same time. The appends of one
     /// client happen in the order in which they begin.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes), with [`Error::Contended`] if other clients keep appending first, or with
+    /// [`Error::BadValue`] if the value cannot be stored. After an error with a [possible effect](crate::Error::effect), a second call
+    /// may append the value twice.
     pub async fn append(&self, value: impl Serialize) -> Result<u64, Error> {
         let tuple = self.keys.tuple(Some(self.keys.encode(&value)?));
         let new = NewTuple {
@@ -185,6 +191,10 @@ impl Log {
     }
 
     /// Returns the index of the next value, which is the length of the log.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn next_index(&self) -> Result<u64, Error> {
         calls::run(async {
             let mut len = self.known_len.load(Ordering::Relaxed);
@@ -207,17 +217,30 @@ impl Log {
     }
 
     /// Returns a stream of the values from this index to the current end of the log, each with its index.
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::BadValue`], which means that one value is not a
+    /// `T`.
     pub fn read_from<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
         without_authors(self.read_with_authors(index, false))
     }
 
     /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. The stream skips only dropped values.
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like that of [`read_from`](Self::read_from).
     pub fn follow<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
         without_authors(self.read_with_authors(index, true))
     }
 
     /// Returns a stream like [`read_from`](Self::read_from), or like [`follow`](Self::follow), with the client that appended
     /// each value.
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like that of [`read_from`](Self::read_from).
     pub fn read_with_authors<T: DeserializeOwned>(
         &self,
         index: u64,

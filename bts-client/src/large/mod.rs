@@ -23,7 +23,7 @@ use crate::access::{Access, WriteOptions};
 use crate::calls::{self, CallState};
 use crate::clock::uptime;
 use crate::entries::{Entries, placeholder};
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::host;
 use crate::lease::Lease;
 use crate::tuple::{Field, Tuple, TupleError};
@@ -74,6 +74,21 @@ pub(crate) enum Defect {
     Missing,
     #[error("{0}")]
     Invalid(String),
+}
+
+impl From<Defect> for Unusable<Defect> {
+    fn from(defect: Defect) -> Self {
+        Self::Defect(defect)
+    }
+}
+
+impl From<Unread> for Unusable<Defect> {
+    fn from(unread: Unread) -> Self {
+        match unread {
+            Unread::Absent => Self::Defect(Defect::Missing),
+            Unread::Failed(error) => Self::Failed(error),
+        }
+    }
 }
 
 /// Stores a text or bytes field as a file that these clients may read. Replaces the field by a reference.
@@ -175,30 +190,23 @@ pub(crate) async fn download(
     entries: &Entries,
     fields: &mut [Field],
     limit: u64,
-) -> Result<Result<(), Defect>, Error> {
+) -> Result<(), Unusable<Defect>> {
     let size = referenced_bytes(fields);
     if size > limit {
-        return Ok(Err(Defect::TooLarge { size, limit }));
+        return Err(Defect::TooLarge { size, limit }.into());
     }
     for field in fields.iter_mut().filter(|field| is_reference(field)) {
-        let reference = match Reference::expect(field) {
-            Ok(reference) => reference,
-            Err(defect) => return Ok(Err(defect)),
-        };
-        let value = match read_whole(entries, reference).await {
-            Ok(value) => value,
-            Err(Unread::Absent) => return Ok(Err(Defect::Missing)),
-            Err(Unread::Failed(error)) => return Err(error),
-        };
+        let reference = Reference::expect(field)?;
+        let value = read_whole(entries, reference).await?;
         *field = match field {
             Field::Text(_) => match String::from_utf8(value) {
                 Ok(text) => Field::Text(text),
-                Err(_) => return Ok(Err(Defect::Invalid("a large text is not UTF-8".into()))),
+                Err(_) => return Err(Defect::Invalid("a large text is not UTF-8".into()).into()),
             },
             _ => Field::Bytes(value),
         };
     }
-    Ok(Ok(()))
+    Ok(())
 }
 
 /// The value grows block by block, because its size may be a lie.

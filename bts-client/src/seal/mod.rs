@@ -123,6 +123,11 @@ impl SealingKey {
 
     /// Replaces the sealing key by a new one, and adds and removes members. Every member may do this. All writes that begin
     /// afterwards use the new sealing key. New members can also read the existing tuples.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes), or without effect with [`Error::SealingKey`]: this client is not a member, `add` has
+    /// an invalid public key, or `remove` has this client or a client that is not a member.
     pub async fn replace(&self, add: &[PublicKey], remove: &[PublicKey]) -> Result<(), Error> {
         calls::run(async {
             let members = self.members().await?;
@@ -136,6 +141,10 @@ impl SealingKey {
     }
 
     /// Returns the current members.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn members(&self) -> Result<BTreeSet<PublicKey>, Error> {
         calls::run(async {
             update_keyring(&self.entries, &self.keyring).await?;

@@ -26,7 +26,7 @@ const CONCURRENT_TAKES: usize = 16;
 impl<M: Mode> Space<M> {
     /// Writes many tuples, much faster than one after the other. Returns their ids, in the same order.
     ///
-    /// The tuples appear one by one, in any order. After an error, some of them may be in the space.
+    /// The tuples appear one by one, in any order.
     ///
     /// ```
     /// use bts_client::template;
@@ -38,6 +38,10 @@ impl<M: Mode> Space<M> {
     /// assert_eq!(space.count(template!["job", _]).await?, 70);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`out`](Self::out), at the first error. Any subset of the tuples may then be in the space.
     pub async fn out_all<T: Serialize>(
         &self,
         tuples: impl IntoIterator<Item = T>,
@@ -61,11 +65,14 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant,
-    /// if a take failed, or if the tuples exceed the [size limit](Self::with_size_limit). The call fails only if it has taken
-    /// nothing, so an error never loses a tuple.
+    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant, if a
+    /// take failed, or if the tuples exceed the [size limit](Self::with_size_limit).
     ///
     /// Each tuple is taken on its own. If the process crashes during the call, up to `limit` tuples may be lost.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`inp`](Self::inp), but only if the call has taken nothing. So an error never loses a tuple.
     pub async fn take_up_to<Q: Query>(
         &self,
         limit: usize,
@@ -104,6 +111,12 @@ impl<M: Mode> Space<M> {
 
     /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
     /// taken during the call. If a match is swapped for another match meanwhile, the result contains at least one of the two.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), with [`Error::WrongType`] if any match has another type, or with [`Error::Unreadable`]
+    /// if the large tuples together exceed the [size limit](Self::with_size_limit). [`rd_all_stream`](Self::rd_all_stream) can read
+    /// the other matches in both cases.
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         calls::run(async {
             let (template, mut found, mut size) = (query.template(), Vec::new(), 0);
@@ -156,6 +169,11 @@ impl<M: Mode> Space<M> {
     /// assert_eq!(sum, 45_150);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::WrongType`] and [`Error::Unreadable`], which
+    /// concern only one tuple.
     pub fn rd_all_stream<Q: Query + 'static>(&self, query: Q) -> ResultStream<Q::Found> {
         ResultStream::new(
             self.list_and_decode(query.template())
@@ -166,6 +184,10 @@ impl<M: Mode> Space<M> {
     /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this client cannot convert or
     /// decode. The client checks each tuple, so faulty replicas can neither invent tuples nor hide those that are present
     /// throughout the call. The call therefore takes time in proportion to the count.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
             let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
@@ -180,6 +202,10 @@ impl<M: Mode> Space<M> {
 
     /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their number. Tuples that exceed the size limit
     /// stay. This reads all matching tuples.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some tuples may be removed by then. The call is safe to repeat.
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
             let (template, mut removed) = (query.template(), 0);

@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use super::{Mode, Space};
 use crate::client::Suspect;
 use crate::config::Timeout;
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::large::reference::{Reference, has_foreign_reference, is_reference};
 use crate::large::source::{Bytes, FileKey, Source};
-use crate::large::transfer::{Reader, Unread};
+use crate::large::transfer::Reader;
 use crate::large::{self, Defect, Upload, next_field_to_move};
 #[cfg(feature = "seal")]
 use crate::seal::keyring::Keyring;
@@ -294,7 +294,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Replaces the references among these fields by their values.
-    pub(crate) async fn download(&self, fields: &mut [Field]) -> Result<Result<(), Defect>, Error> {
+    pub(crate) async fn download(&self, fields: &mut [Field]) -> Result<(), Unusable<Defect>> {
         large::download(&self.entries, fields, self.size_limit).await
     }
 
@@ -312,21 +312,17 @@ impl<M: Mode> Space<M> {
         tuple: &mut Tuple,
         (id, signer): (&VersionId, PublicKey),
         kept: Option<usize>,
-    ) -> Result<Result<(), Defect>, Error> {
+    ) -> Result<(), Unusable<Defect>> {
         if has_foreign_reference(tuple, id, signer) {
             let reason = "it refers to a large value of another client";
-            return Ok(Err(Defect::Invalid(reason.into())));
+            return Err(Defect::Invalid(reason.into()).into());
         }
         let Some((position, reference)) = kept.and_then(|_| self.streamed_reference(tuple)) else {
             return self.download(&mut tuple.0).await;
         };
         let mut quiet = self.entries.clone();
         quiet.progress = None;
-        match Reader::start(&quiet, reference)?.next().await {
-            Ok(_) => {}
-            Err(Unread::Absent) => return Ok(Err(Defect::Missing)),
-            Err(Unread::Failed(error)) => return Err(error),
-        }
+        Reader::start(&quiet, reference)?.next().await?;
         let field = std::mem::replace(&mut tuple.0[position], false.into());
         let downloaded = self.download(&mut tuple.0).await;
         tuple.0[position] = field;
@@ -398,7 +394,7 @@ impl<M: Mode> Space<M> {
         let mut tuple = stored.clone();
         let kept = self.streamed.filter(|_| !self.encoding.is_sealed());
         #[cfg_attr(not(feature = "seal"), expect(unused_mut))]
-        let mut resolved = Box::pin(self.resolve(&mut tuple, (id, signer), kept)).await?;
+        let mut resolved = Box::pin(self.resolve(&mut tuple, (id, signer), kept)).await;
         #[cfg(feature = "seal")]
         if let (Encoding::Sealed(keyring), Ok(())) = (&self.encoding, &resolved) {
             if keyring.lacks_key_of(&tuple) {
@@ -408,9 +404,10 @@ impl<M: Mode> Space<M> {
                 Ok(opened) => opened,
                 Err(reason) => return Ok(Decoded::Unreadable(Defect::Invalid(reason))),
             };
-            resolved = Box::pin(self.resolve(&mut tuple, (id, signer), self.streamed)).await?;
+            resolved = Box::pin(self.resolve(&mut tuple, (id, signer), self.streamed)).await;
         }
-        if let Err(defect) = resolved {
+        if let Err(unusable) = resolved {
+            let defect = unusable.into_defect()?;
             // Another tuple may have the same fields.
             let is_removed = defect == Defect::Missing
                 && self

@@ -21,12 +21,20 @@ impl Space {
 
     /// Lists the keys and counters that have a value and whose names begin with `prefix`, sorted by name. The result has all those
     /// that have a value throughout the call. The call reads all keys, logs and locks of the space.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn keys(&self, prefix: &str) -> Result<Vec<KeyInfo>, Error> {
         calls::run(list::keys(&self.entries, prefix)).await
     }
 
     /// Lists the holders of all mutexes, read-write locks, semaphores and elections, sorted by name. It costs as much as
     /// [`keys`](Self::keys), and has the same guarantee.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn locks(&self) -> Result<Vec<LockInfo>, Error> {
         calls::run(list::locks(&self.entries)).await
     }
@@ -119,6 +127,11 @@ impl Space {
     /// assert!(space.rdp(template!["worker", _]).await?.is_none());
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`out`](Self::out), with [`Error::Malformed`] if the tuple has large values, or with [`Error::LeaseLost`] if the
+    /// tuple expires before its first renewal. If the call still writes the tuple after an error, the client removes it.
     pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
         let tuple = to_tuple(&tuple)?;
         if !self.encoding.leaves_unchanged(&tuple) {

@@ -111,6 +111,10 @@ impl Mode for Sealed {}
 
 impl Client {
     /// Returns the space with this name. You need not create it: a space exists as soon as a program uses it.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] unless the name has 1 to 64 bytes, without control characters.
     pub fn space(&self, name: &str) -> Result<Space, Error> {
         let name = SpaceName::new(name).map_err(|error| Error::Invalid {
             what: "name",
@@ -141,6 +145,10 @@ impl Space {
     ///
     /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to write tuples, tasks,
     /// keys and logs, with [`Error::Sealed`]. A client checks its own mark only before its first write, and in this call.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn is_sealed(&self) -> Result<bool, Error> {
         let known = &self.entries.shared.sealed;
         let space = self.entries.name.keys();
@@ -261,6 +269,11 @@ impl<M: Mode> Space<M> {
     /// jobs.out(("task", 17u64, b"payload")).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes), or with [`Error::NotATuple`] if the value cannot be converted. After an error with a
+    /// [possible effect](crate::Error::effect), a second call may write the tuple twice.
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<TupleId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
         calls::run(self.encode_and_write(new, None))
@@ -279,12 +292,21 @@ impl<M: Mode> Space<M> {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [search for a match](crate::Error#matches).
     pub async fn rdp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let found = calls::run(self.find_and_decode(query.template(), false)).await?;
         found.map(read::<Q>).transpose()
     }
 
     /// Reads a matching tuple, waiting for one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [search for a match](crate::Error#matches). If nothing matches within the time of
+    /// [`with_timeout`](Self::with_timeout), the error is [`Error::Timeout`].
     pub async fn rd<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(
             calls::run(self.find_and_decode(query.template(), true)).await?,
@@ -292,6 +314,11 @@ impl<M: Mode> Space<M> {
     }
 
     /// Takes a matching tuple, if there is one. No other take gets this tuple. `None` means the same as for [`rdp`](Self::rdp).
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [search for a match](crate::Error#matches), and like a [write](crate::Error#writes). If the call still takes a
+    /// tuple after an error, the client puts the tuple back.
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let taken = calls::run(self.take_one::<Q>(query.template(), false)).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
@@ -307,6 +334,11 @@ impl<M: Mode> Space<M> {
     /// let (_, number, payload) = jobs.take(template!["task", ?u64, ?Vec<u8>]).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`inp`](Self::inp). If nothing matches within the time of [`with_timeout`](Self::with_timeout), the error is
+    /// [`Error::Timeout`].
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(calls::run(self.take_one::<Q>(query.template(), true)).await?).keep())
     }
@@ -330,6 +362,11 @@ impl<M: Mode> Space<M> {
     /// println!("I do task {number}");
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`rd`](Self::rd) for the old tuple, and like [`out`](Self::out) for the new one. After an error with a
+    /// [possible effect](crate::Error::effect), the swap may have happened, or may still happen.
     pub async fn swap<Q, P, F>(&self, query: Q, with: F) -> Result<Q::Found, Error>
     where
         Q: Query,
@@ -342,6 +379,10 @@ impl<M: Mode> Space<M> {
     }
 
     /// Replaces a matching tuple like [`swap`](Self::swap), if there is one. `None` means the same as for [`rdp`](Self::rdp).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`swap`](Self::swap), except that a missing match is no error.
     pub async fn swapp<Q, P, F>(&self, query: Q, with: F) -> Result<Option<Q::Found>, Error>
     where
         Q: Query,

@@ -31,6 +31,10 @@ impl Space {
     ///
     /// Use this if [`Client::spaces`](crate::Client::spaces) shows that the space fills the client's quota. The call needs the rights
     /// to read and to take, and reads the whole space.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some items may be removed by then. The call is safe to repeat.
     pub async fn purge_own(&self) -> Result<u64, Error> {
         calls::run(async {
             let of = |name| self.entries.unrestricted(name).even_if_sealed();

@@ -67,6 +67,11 @@ impl<M: Mode> Space<M> {
     /// }
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`out`](Self::out), with [`Error::File`] if the file cannot be read, or with [`Error::Invalid`] if it is too large
+    /// or changes during the call.
     pub async fn out_file(
         &self,
         tuple: impl Serialize,
@@ -84,6 +89,11 @@ impl<M: Mode> Space<M> {
     }
 
     /// Works like [`out_file`](Self::out_file), with all bytes of a reader. The client first copies them to a temporary file.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`out_file`](Self::out_file). [`Error::File`] means that the reader has failed, or that the temporary file cannot be
+    /// written.
     pub async fn out_stream(
         &self,
         tuple: impl Serialize,
@@ -95,6 +105,10 @@ impl<M: Mode> Space<M> {
 
     /// Reads a matching tuple, and returns its field at `position` as a stream, whatever the size limit. Waits for a match if `wait`
     /// is set. Returns `None` if nothing matches. The stream fails if another client removes the tuple long before the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`rd`](Self::rd), or with [`Error::Invalid`] if the template has no field at `position`, which counts from 0.
     pub async fn read_stream(
         &self,
         query: impl Query,
@@ -117,6 +131,11 @@ impl<M: Mode> Space<M> {
 
     /// Takes a matching tuple like [`read_stream`](Self::read_stream) reads one. The client first copies a large field to a temporary
     /// file. If you drop the result before the end of its stream, the client puts the tuple back.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`take`](Self::take), with [`Error::Invalid`] if the template has no field at `position`, which counts from 0, or
+    /// with [`Error::File`] if the temporary file cannot be written.
     pub async fn take_stream(
         &self,
         query: impl Query,
@@ -215,6 +234,11 @@ fn spooled(mut reader: impl Read, name: &Path) -> Result<Bytes, Error> {
 
 impl Streamed {
     /// Returns the next bytes, or `None` at the end. Only verified bytes arrive. Dropping the future loses none.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), with [`Error::BadValue`] if the tuple was removed before the end or its file is lost,
+    /// or with [`Error::File`] if the temporary file of a take cannot be read.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let bytes = match &mut self.rest {
             Rest::Stored(reader) => reader.next().await.map_err(|unread| match unread {
@@ -248,6 +272,11 @@ impl Streamed {
 
     /// Puts a taken tuple back, with its access lists and TTL, but without an author. This needs the right to insert. Does nothing
     /// after the end of the stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). The tuple may still return after a timeout, because the write continues in the
+    /// background.
     pub async fn put_back(mut self) -> Result<(), Error> {
         match self.taken.take() {
             Some(taken) => {

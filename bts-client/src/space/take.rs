@@ -94,6 +94,10 @@ impl<M: Mode> Space<M> {
     /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore
     /// block or fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a
     /// match if `wait` is set. Returns the old tuple or the function's error, or `None` if nothing matches.
+    ///
+    /// # Errors
+    ///
+    /// The outer error is as for [`swap`](Self::swap). The inner error is that of the function.
     pub async fn try_swap<Q: Query, P: Serialize, E>(
         &self,
         query: Q,

@@ -23,10 +23,13 @@ pub enum Event<T> {
 impl<M: Mode> Space<M> {
     /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
     ///
-    /// With rare exceptions, the stream delivers each tuple only once, even across lost connections and restarts of replicas. If
-    /// the stream may have skipped events, it delivers [`Event::Missed`]. While the program does not read the stream, the client
-    /// stops fetching events. The stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the
-    /// exact guarantees.
+    /// With rare exceptions, the stream delivers each tuple only once, even across lost connections and restarts of replicas. If the
+    /// stream may have skipped events, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops
+    /// fetching events. `docs/guide/watches.md` has the exact guarantees.
+    ///
+    /// # Errors
+    ///
+    /// The call and the stream fail like [`rd`](Self::rd). The stream continues after [errors that concern one tuple](ResultStream).
     pub async fn watch<Q: Query + 'static>(
         &self,
         query: Q,
@@ -35,6 +38,10 @@ impl<M: Mode> Space<M> {
     }
 
     /// Returns a stream like [`watch`](Self::watch) that also reports existing or taken tuples.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`watch`](Self::watch).
     pub async fn watch_with<Q: Query + 'static>(
         &self,
         query: Q,

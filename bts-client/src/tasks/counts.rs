@@ -71,11 +71,20 @@ impl QueueInfo {
 impl Space {
     /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on the number of tasks, except for the
     /// undecided [checked](super::Tasks::checked) tasks of this client, whose new answers it records.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or like a [write](crate::Error#writes) while it records answers. The call is safe to
+    /// repeat.
     pub async fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
         calls::run(settled_queues(self, None)).await
     }
 
     /// Returns the workers of all queues, sorted by queue and name. A worker that was killed stays for the TTL of its claims.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>, Error> {
         presence::list(self, None).await
     }

@@ -39,8 +39,8 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
         }
         Form::Files | Form::Value => {}
     }
-    let parcel = queue.input_of(entry, (terms.form, input)).await?;
-    let parcel = parcel.map_err(&invalid)?;
+    let parcel = queue.input_of(entry, (terms.form, input)).await;
+    let parcel = parcel.map_err(|unusable| unusable.into_error(&invalid))?;
     let mut fetched = Fetched {
         input: expanded(&parcel.value).into_owned(),
         is_line: terms.is_line,
@@ -61,7 +61,8 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
     };
     let directory = queue.on_disk(create).await?;
     let saving = queue.with_files(Files::all_in(directory.path().into()));
-    saving.unpack_input(parcel).await?.map_err(invalid)?;
+    let saved = saving.unpack_input(parcel).await;
+    saved.map_err(|unusable| unusable.into_error(&invalid))?;
     fetched.directory = Some(directory.keep());
     Ok(fetched)
 }

@@ -5,7 +5,6 @@ use bts_core::ids::VersionId;
 use super::checked::{self, DISPUTED, Decision, Tally, Verdict, entry};
 use super::record::tuple::Position;
 use super::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
-use super::store::unpack::Unpacked;
 use super::store::{Queue, Stored};
 use super::submit;
 use crate::access::now_ms;
@@ -160,12 +159,13 @@ impl Found {
         let verdict = tally.verdict(queue);
         let unreadable = |why| format!("cannot read the agreed result: {why}");
         let result = match tally.entry.task.failure_reason() {
-            None => {
-                let output = Box::pin(tally.agreed_output(queue)).await?;
-                let output =
-                    output.map_err(|why| Failed::new(FailureReason::Invalid, unreadable(why)));
-                output.and_then(Unpacked::into_result)
-            }
+            None => match Box::pin(tally.agreed_output(queue)).await {
+                Ok(output) => output.into_result(),
+                Err(unusable) => {
+                    let why = unusable.into_defect()?;
+                    Err(Failed::new(FailureReason::Invalid, unreadable(why)))
+                }
+            },
             Some(reason @ FailureReason::Cancelled) => Err(Failed::new(reason, CANCELLED.into())),
             Some(reason) => Err(Failed::new(reason, format!("{DISPUTED}: {verdict}"))),
         };

@@ -21,7 +21,7 @@ use super::store::Queue;
 use super::submit::{self, Heartbeat};
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::mutex::lock;
 use crate::stream::ResultStream;
 use crate::tuple::Field;
@@ -87,9 +87,15 @@ impl<R> Handle<R> {
 
     /// Waits until the task has finished, and returns its result. The result stays in the queue.
     ///
-    /// Fails with [`Error::TaskFailed`] if the task has failed or was cancelled, with [`Error::TaskGone`] if its result was dropped,
-    /// and with [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. Without that, it
-    /// also waits through outages. For the checked task of another client, it fails with [`Error::NotSubmitter`].
+    /// # Errors
+    ///
+    /// - [`Error::TaskFailed`] if the task has failed or was cancelled.
+    /// - [`Error::TaskGone`] if the task was removed, or its result was dropped.
+    /// - [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. The task stays in the queue.
+    ///   Without that timeout, the call also waits through outages.
+    /// - [`Error::BadValue`] if the result is not an `R`.
+    /// - [`Error::NotSubmitter`] for the checked task of another client.
+    /// - The errors of a [read](crate::Error#reads).
     pub async fn wait(&self) -> Result<R, Error>
     where
         R: DeserializeOwned,
@@ -100,6 +106,10 @@ impl<R> Handle<R> {
     }
 
     /// Works like [`wait`](Self::wait), but also returns the verdict of a checked task, and a failed task is no error.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`wait`](Self::wait), but never with [`Error::TaskFailed`].
     pub async fn ended(&self) -> Result<Ended<R>, Error>
     where
         R: DeserializeOwned,
@@ -109,12 +119,21 @@ impl<R> Handle<R> {
     }
 
     /// Removes the task if it has finished. Returns whether it did. Its id is then free again.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`remove_if`](Self::remove_if).
     pub async fn remove(&self) -> Result<bool, Error> {
         self.remove_if(TaskState::is_finished).await
     }
 
     /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A worker stops a running task when it
     /// next renews its claim.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes), or with [`Error::NotSubmitter`] for the checked task of another client. A missing
+    /// task is no error.
     pub async fn remove_if(&self, qualifies: impl Fn(TaskState) -> bool) -> Result<bool, Error> {
         calls::run(async {
             let seen = lock(&self.finished).take();
@@ -203,9 +222,12 @@ impl<R> Handle<R> {
     }
 }
 
-/// These methods fail with [`Error::TaskGone`] if the queue has no such task.
 impl<R> Handle<R> {
     /// Returns what is known about the task.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or with [`Error::TaskGone`] if the queue has no such task.
     pub async fn info(&self) -> Result<TaskInfo, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -215,6 +237,10 @@ impl<R> Handle<R> {
     }
 
     /// Returns why the task does not run. The list is empty if it runs or has finished, or if it only waits for a free slot.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`info`](Self::info).
     pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -223,9 +249,13 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what the latest attempt has [logged](super::Attempt::log): up to 32 KiB from its beginning, and 96 KiB from its end. With
-    /// `follow`, the stream continues until the task has finished, a few seconds behind it. For the checked task of another client, this
-    /// fails with [`Error::NotSubmitter`].
+    /// Returns what the latest attempt has [logged](super::Attempt::log): up to 32 KiB from its beginning, and 96 KiB from its end.
+    /// With `follow`, the stream continues until the task has finished, a few seconds behind it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`info`](Self::info), or with [`Error::NotSubmitter`] for the checked task of another client. The stream fails like
+    /// a [read](crate::Error#reads).
     pub async fn logs(&self, follow: bool) -> Result<ResultStream<LogPart>, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -244,8 +274,10 @@ impl<R> Handle<R> {
     /// Returns the input of the task, so that you can run it by hand. If the task has [files](super::Tasks::with_files), this creates a
     /// directory below `parent` as a worker would, and leaves it to you.
     ///
-    /// Fails with [`Error::Invalid`] for a batch of `map`, and for the files of a client that this handle does not
-    /// [trust](super::Tasks::trusting).
+    /// # Errors
+    ///
+    /// Fails like [`info`](Self::info), or with [`Error::File`] if the files cannot be written. Fails with [`Error::Invalid`] for a
+    /// batch of `map`, and for the files of a client that this handle does not [trust](super::Tasks::trusting).
     pub async fn fetch(&self, parent: impl AsRef<Path>) -> Result<Fetched, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -256,6 +288,11 @@ impl<R> Handle<R> {
     }
 
     /// Cancels the task, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its claim.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes), with [`Error::TaskGone`] if the queue has no such task, or with
+    /// [`Error::NotSubmitter`] for the checked task of another client.
     pub async fn cancel(&self) -> Result<bool, Error> {
         calls::run(async {
             let changed = self
@@ -268,6 +305,10 @@ impl<R> Handle<R> {
 
     /// Returns the task to the queue with all its attempts, if it has failed or was cancelled. Returns whether it did. All attesters run
     /// a checked task again, with a new deadline. The delay and the dependencies of the push still apply.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`cancel`](Self::cancel).
     pub async fn retry(&self) -> Result<bool, Error> {
         calls::run(async {
             let has_no_result = |state| matches!(state, TaskState::Failed | TaskState::Cancelled);
@@ -278,19 +319,25 @@ impl<R> Handle<R> {
     }
 
     /// Returns what one attester has delivered for a [checked](super::Tasks::checked) task, so that you can compare differing results.
-    /// Fails with [`Error::Invalid`] if there is no such answer.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`info`](Self::info), with [`Error::Invalid`] if there is no such answer, or with [`Error::NotSubmitter`] for the
+    /// checked task of another client.
     pub async fn output_of(&self, attester: PublicKey) -> Result<Field, Error> {
         calls::run(async {
             let found = self.find().await?;
             let found = self.or_gone(found).await?;
             found.check_submitter(&self.queue)?;
             let output = match found {
-                Found::Checked(tally) => tally.output_of(&self.queue, attester).await?,
-                Found::Ordinary(_) => Err("the task is not checked".into()),
+                Found::Checked(tally) => tally.output_of(&self.queue, attester).await,
+                Found::Ordinary(_) => Err(Unusable::Defect("the task is not checked".into())),
             };
             let name = self.queue.name_of(attester);
-            let output = output.map_err(|why| format!("cannot read the result of {name}: {why}"));
-            let output = output.map_err(Error::invalid("attester"))?;
+            let invalid = |why: String| {
+                Error::invalid("attester")(format!("cannot read the result of {name}: {why}"))
+            };
+            let output = output.map_err(|unusable| unusable.into_error(invalid))?;
             Ok(expanded(&output).into_owned())
         })
         .await

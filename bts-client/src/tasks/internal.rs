@@ -67,6 +67,10 @@ pub fn is_internal_template(template: &Template) -> bool {
 impl Space {
     /// Returns templates that together match the tuples with this number of fields, but no tasks. Also returns the number of tuples
     /// that they leave out. The time does not depend on the number of tasks. A few matches may still be [internal](is_internal).
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn templates_without_tasks(
         &self,
         fields: usize,

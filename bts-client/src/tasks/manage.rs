@@ -27,6 +27,10 @@ const CHECKED_AT_ONCE: usize = 8;
 
 impl<T, R> Tasks<T, R> {
     /// Returns the numbers of this queue's tasks and workers, like [`Space::queues`](crate::Space::queues).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Space::queues`](crate::Space::queues).
     pub async fn info(&self) -> Result<QueueInfo, Error> {
         let counting = counts::settled_queues(&self.queue.space, Some(self.name()));
         let mut info = calls::run(counting).await?.pop().unwrap_or_default();
@@ -35,6 +39,10 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns why tasks of this queue do not run, with one example of each cause. Tasks that only wait for a free slot have none.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
         calls::run(holdup::of_scope(&self.queue, &Scope::All)).await
     }
@@ -47,6 +55,10 @@ impl<T, R> Tasks<T, R> {
 
     /// Lists the tasks in a state: waiting and scheduled ones in the order in which they will run, and finished ones from the
     /// oldest. [Checked](Self::checked) tasks come last. The client reads a few hundred at a time, while the program reads the stream.
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like a [read](crate::Error#reads).
     pub fn list(&self, state: TaskState) -> ResultStream<TaskInfo> {
         let ordinary = self
             .queue
@@ -61,6 +73,10 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not. Unlike [`list`](Self::list), this reads no ordinary task.
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like a [read](crate::Error#reads).
     pub fn first_checked(&self, limit: usize) -> ResultStream<TaskInfo> {
         let first = |phase: Phase| {
             let template = entry::in_queue(&self.queue, [(Position::Phase, phase.into())]);
@@ -70,6 +86,10 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// [Retries](super::Handle::retry) all failed tasks, but no cancelled ones. Returns their number.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some tasks may be back in the queue by then.
     pub async fn retry_failed(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
@@ -89,6 +109,10 @@ impl<T, R> Tasks<T, R> {
 
     /// Removes all tasks that this client may take, whatever their state, and returns their number. Workers stop the running ones.
     /// The runs that this client executes for the checked tasks of others count as tasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some tasks may be removed by then. Repeat the call to remove the others.
     pub async fn clear(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
@@ -110,6 +134,10 @@ impl<T, R> Tasks<T, R> {
 
     /// Removes the tasks of a [job](Self::map_job), whatever their state, and returns their number. Workers stop the running ones.
     /// These are the tasks of this client key, or with `CLIENT/NAME` those of that client.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`clear`](Self::clear), or with [`Error::Invalid`] if `CLIENT` is neither the name nor the public key of a client.
     pub async fn remove_job(&self, name: &str) -> Result<u64, Error> {
         let (submitter, name) = self.queue.job_named(name)?;
         let job = Group::Job(name.into());

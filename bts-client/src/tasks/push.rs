@@ -16,7 +16,7 @@ use super::settings::Tasks;
 use super::store::files::Scanned;
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
-use super::submit::{self, Heartbeat, Prerequisites, Rivals};
+use super::submit::{self, Comparison, Heartbeat, Prerequisites, Rivals};
 use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::Field;
@@ -97,20 +97,34 @@ impl Push {
 impl<T: Serialize, R> Tasks<T, R> {
     /// Adds a task, given by value or by reference. Once this returns, workers can claim it.
     ///
-    /// After an error whose [`effect`](Error::effect) is `Possible`, the task may be in the queue. A push with an
-    /// [id](Push::id) can be repeated safely.
+    /// # Errors
+    ///
+    /// - [`Error::Invalid`] if the name of the queue is invalid, or if the task cannot be stored.
+    /// - [`Error::File`] if one of the task's [files](Self::with_files) cannot be read.
+    /// - [`Error::LeaseLost`] if this handle is [ephemeral](Self::ephemeral), and its tasks have expired.
+    /// - The errors of a [write](crate::Error#writes). After one with a [possible effect](crate::Error::effect), the task may be in
+    ///   the queue. A push with an [id](Push::id) is safe to repeat.
     pub async fn push(&self, task: impl Borrow<T>) -> Result<Handle<R>, Error> {
         self.push_with(task, Push::default()).await
     }
 
     /// Adds a task with options.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a [dependency](Push::after). Fails with
+    /// [`Error::Invalid`] if the [id](Push::id) cannot be used, if there are more than 40,000 dependencies, or if a checked task has
+    /// or is a dependency.
     pub async fn push_with(&self, task: impl Borrow<T>, options: Push) -> Result<Handle<R>, Error> {
         let mut handles = self.push_all_with([task], options).await?;
         Ok(handles.swap_remove(0))
     }
 
-    /// Adds many tasks, several at the same time. Returns their handles, in the same order. After an error, some of the tasks may
-    /// be in the queue.
+    /// Adds many tasks, several at the same time. Returns their handles, in the same order.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`push`](Self::push). Some of the tasks may then be in the queue.
     pub async fn push_all(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
@@ -119,6 +133,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     }
 
     /// Adds many tasks like [`push_all`](Self::push_all), all with the same options. With an id, there must be at most one task.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`push_with`](Self::push_with). Some of the tasks may then be in the queue.
     pub async fn push_all_with(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
@@ -153,6 +171,10 @@ impl<T, R> Tasks<T, R> {
     /// is dropped, or when the process has been dead, asleep or cut off for 75 minutes.
     /// [`with_lease_ttl`](crate::Space::with_lease_ttl) shortens this time. Until then their results stay, so
     /// [remove](Handle::remove) those that you have used. [`results`](Self::results) omits them.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). The call adds no task, so it is safe to repeat.
     pub async fn ephemeral(&self) -> Result<Self, Error> {
         self.ephemeral_with(host::random()).await
     }
@@ -277,7 +299,7 @@ impl<T, R> Tasks<T, R> {
     /// must be alike, because any client can keep an old task with its result.
     async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
         if self.queue.trusted.is_some()
-            && let Err(why) = submit::check_same(&self.queue, &older, new).await?
+            && let Comparison::Different(why) = submit::compare(&self.queue, &older, new).await?
         {
             let reason = format!(
                 "{} is in use, and {why}: remove it, or choose another id",

@@ -62,9 +62,13 @@ where
     R: DeserializeOwned + Send + 'static,
 {
     /// Returns the finished tasks, roughly in the order in which they finished. They stay in the queue. A result that cannot be read
-    /// counts as a failure. If an input cannot be read, a task of this client key causes [`Error::BadValue`], after which the stream
-    /// continues, and that of another client is skipped with a warning. The checked tasks of other clients are omitted.
-    /// [`QueueInfo::dropped`](super::QueueInfo::dropped) says whether workers have dropped any.
+    /// counts as a failure. The checked tasks of other clients are omitted. [`QueueInfo::dropped`](super::QueueInfo::dropped) says
+    /// whether workers have dropped any.
+    ///
+    /// # Errors
+    ///
+    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::BadValue`], which means that the input of a
+    /// task of this client key cannot be read. The stream skips such a task of another client, with a warning.
     pub fn results(&self) -> ResultStream<Finished<T, R>> {
         let queue = &self.queue;
         let mut all = list_checked(queue, finished_checked(queue))
@@ -81,6 +85,11 @@ where
 
     /// Returns the finished tasks like [`results`](Self::results), and then all that finish later. The stream skips only results
     /// that are dropped or removed while it lags behind. A task that is retried appears again.
+    ///
+    /// # Errors
+    ///
+    /// The call and the stream fail like [`results`](Self::results). Both wait through outages, unless
+    /// [`with_timeout`](crate::Space::with_timeout) has set a timeout.
     pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, Error> {
         let queue = for_waiting(&self.queue);
         let ordinary = async {
@@ -183,11 +192,14 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
         }
         _ => return Ok(None),
     };
-    let input = queue.input_of(entry, input).await?;
+    let input = match queue.input_of(entry, input).await {
+        Ok(parcel) => Ok(parcel.value),
+        Err(unusable) => Err(unusable.into_defect()?),
+    };
     if input.is_err() && target.find(queue, id).await?.is_none() {
         return Ok(None);
     }
-    let task = match input.and_then(|parcel| from_task_field(&parcel.value)) {
+    let task = match input.and_then(|value| from_task_field(&value)) {
         Ok(task) => task,
         Err(why) if *entry.origin() == queue.me() => return Err(bad_value(id, why)),
         Err(why) => {

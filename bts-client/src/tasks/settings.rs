@@ -187,8 +187,6 @@ impl<T, R> Tasks<T, R> {
     /// key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a
     /// cheat can get their result by pushing the same input.
     ///
-    /// Fails with [`Error::Invalid`] if an attester is named twice, or if less than a majority has to agree.
-    ///
     /// ```
     /// use bts_client::tasks::Check;
     ///
@@ -210,6 +208,10 @@ impl<T, R> Tasks<T, R> {
     /// receipt.verify(&attesters, None, &7, &49)?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] unless there are 1 to 32 distinct attesters, of which at least a majority and at most all must agree.
     #[cfg(feature = "checked")]
     pub fn checked(mut self, check: Check) -> Result<Self, Error> {
         check.threshold().map_err(Error::invalid("check"))?;

@@ -96,6 +96,10 @@ impl SwapTuple {
     }
 
     /// Checks that a tuple with `arity` fields has all fields that the replacement names.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first index that is `arity` or more.
     pub fn check(&self, arity: usize) -> Result<(), NoSuchField> {
         self.fields.iter().try_for_each(|field| match field {
             TextField::Taken(index) if *index >= arity => Err(NoSuchField {
@@ -107,6 +111,10 @@ impl SwapTuple {
     }
 
     /// Returns the new tuple for a taken one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`check`](Self::check) if the taken tuple has too few fields.
     pub fn fill(&self, taken: &Tuple) -> Result<Tuple, NoSuchField> {
         self.check(taken.arity())?;
         let value = |field: &TextField| match field {

@@ -18,6 +18,10 @@ pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseErro
 }
 
 /// Parses several tuples, written as a JSON list of lists.
+///
+/// # Errors
+///
+/// [`ParseError::Json`] if the text is not a JSON list of lists. [`ParseError::Tuple`] names the first invalid tuple.
 pub fn parse_tuples(text: &str) -> Result<Vec<Tuple>, ParseError> {
     let lists: Vec<Vec<Value>> = parse(text)?;
     let tuple = |(index, list)| {

@@ -72,11 +72,19 @@ pub enum ParseError {
 }
 
 /// Parses a tuple in either syntax.
+///
+/// # Errors
+///
+/// Fails if the text is not a valid tuple, for example because it has a wildcard or more than 64 fields.
 pub fn parse_tuple(text: &str) -> Result<Tuple, ParseError> {
     field::tuple(fields(text, Role::Tuple)?)
 }
 
 /// Parses a template in either syntax.
+///
+/// # Errors
+///
+/// Fails if the text is not a valid template. [`ParseError::TooLarge`] means that it has more than 64 fields, or too many bytes.
 pub fn parse_template(text: &str) -> Result<Template, ParseError> {
     field::template(fields(text, Role::Template)?)
 }

@@ -12,6 +12,10 @@ use thiserror::Error;
 use super::{FIELD, FIELD_VARIANTS, Field, Tuple, type_name, type_of};
 
 /// Converts a tuple to a Rust value. See [`crate::tuple`] for the types.
+///
+/// # Errors
+///
+/// Fails if the number of fields or one of their values does not fit `T`.
 pub fn from_tuple<T: DeserializeOwned>(tuple: Tuple) -> Result<T, FromTupleError> {
     T::deserialize(TupleReader(tuple))
 }

@@ -11,6 +11,10 @@ use thiserror::Error;
 use super::{FIELD, FIELD_VARIANTS, Field, Int, Tuple, TupleError};
 
 /// Converts a Rust value to a tuple. See [`crate::tuple`] for the types.
+///
+/// # Errors
+///
+/// Fails if the value does not have the shape of a tuple, has a field of an unsupported type, or has more than 64 fields.
 pub fn to_tuple<T: Serialize + ?Sized>(value: &T) -> Result<Tuple, ToTupleError> {
     let tuple = match value.serialize(Writer::Top)? {
         Written::Tuple(fields) => Tuple(fields),

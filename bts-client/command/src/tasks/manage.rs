@@ -19,6 +19,13 @@ pub(super) enum Change {
     Remove,
 }
 
+/// The effect of a change on one task.
+enum Effect {
+    Changed,
+    /// The task does not qualify. The text says why.
+    Unchanged(String),
+}
+
 impl Change {
     /// Changes all tasks that qualify, and reports the others.
     pub(super) async fn apply(
@@ -32,8 +39,8 @@ impl Change {
         let (mut changed, mut is_any_gone) = (0, false);
         while let Some(change) = changes.next().await {
             match change {
-                Ok(Ok(())) => changed += 1,
-                Ok(Err(why)) => output.message(&why),
+                Ok(Effect::Changed) => changed += 1,
+                Ok(Effect::Unchanged(why)) => output.message(&why),
                 Err(gone @ Error::TaskGone { .. }) => {
                     output.message(&gone.to_string());
                     is_any_gone = true;
@@ -53,8 +60,7 @@ impl Change {
         })
     }
 
-    /// The inner error says why the task does not qualify.
-    async fn apply_to(self, queue: &Queue, id: &str) -> Result<Result<(), String>, Error> {
+    async fn apply_to(self, queue: &Queue, id: &str) -> Result<Effect, Error> {
         let task = queue.task(id);
         let (is_changed, why) = match self {
             Self::Cancel => (task.cancel().await?, "has finished already"),
@@ -62,10 +68,10 @@ impl Change {
             Self::Remove => (task.remove().await?, "has not finished: cancel it first"),
         };
         if is_changed {
-            return Ok(Ok(()));
+            return Ok(Effect::Changed);
         }
         let state = task.info().await?.state.name();
-        Ok(Err(format!("task {id} ({state}) {why}")))
+        Ok(Effect::Unchanged(format!("task {id} ({state}) {why}")))
     }
 
     fn print_count(self, number: u64, output: &Output) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use super::receipt::Statement;
 use super::record::Checked;
 #[cfg(feature = "checked")]
 use crate::encryption;
-use crate::error::Error;
+use crate::error::Unusable;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::{Fingerprint, Form, Status, batch};
 use crate::tasks::store::{Queue, Stored};
@@ -123,12 +123,12 @@ pub(super) fn write(
     Some((Field::Bytes(bytes), BASE64.encode(&signed)))
 }
 
-/// Returns the result in a run, if it has this fingerprint. The inner error says why not.
+/// Returns the result in a run, if it has this fingerprint.
 pub(super) async fn read_output(
     queue: &Queue,
     run: &Stored,
     (form, wanted): (Form, Fingerprint),
-) -> Result<Result<Parcel, String>, Error> {
+) -> Result<Parcel, Unusable> {
     let open = |stored: Field| {
         let Field::Bytes(bytes) = stored else {
             return None;
@@ -149,8 +149,7 @@ pub(super) async fn read_output(
         (result.fingerprint() == wanted).then_some(result)
     };
     let stored = queue.download(&run.task.output).await?;
-    Ok(stored
-        .and_then(|stored| open(stored).ok_or("it is not what its attester has signed".into())))
+    open(stored).ok_or_else(|| Unusable::Defect("it is not what its attester has signed".into()))
 }
 
 /// Without the feature, no task is this client's own, and workers decline all runs. So nothing is encrypted or decrypted.

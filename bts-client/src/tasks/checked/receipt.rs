@@ -167,7 +167,11 @@ impl Receipt {
         }
     }
 
-    /// Reads a receipt, without verifying it. Fails with [`ReceiptError::Malformed`].
+    /// Reads a receipt, without verifying it.
+    ///
+    /// # Errors
+    ///
+    /// [`ReceiptError::Malformed`] if the bytes are not a receipt, or exceed [`BYTES_MAX`](Self::BYTES_MAX).
     pub fn from_json(json: &[u8]) -> Result<Self, ReceiptError> {
         if json.len() <= Self::BYTES_MAX {
             serde_json::from_slice(json).map_err(malformed)
@@ -184,6 +188,11 @@ impl Receipt {
     /// Checks that at least `agree` of these attesters, by default a majority, vouch that this task has this output. Every signature
     /// must be valid, and come from another one of the attesters. The types count too: `7` is not `"7"`. Also
     /// [check the queue](Verified::within), which says what the attesters have done with the task.
+    ///
+    /// # Errors
+    ///
+    /// [`ReceiptError::InvalidCheck`] if the arguments are unusable: there must be 1 to 32 distinct attesters, and `agree` must be at
+    /// least a majority and at most all of them. Every other error means that the receipt does not prove this output.
     pub fn verify(
         &self,
         attesters: &[PublicKey],
@@ -196,6 +205,11 @@ impl Receipt {
 
     /// Works like [`verify`](Self::verify), for a task with files. They must be exactly those that the task has brought and
     /// returned, with the same names and bytes. Blocks while it reads them.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`verify`](Self::verify). A file that cannot be read causes [`ReceiptError::InvalidCheck`], and other names or bytes
+    /// cause [`ReceiptError::Mismatch`].
     pub fn verify_with_files(
         &self,
         attesters: &[PublicKey],
@@ -263,7 +277,11 @@ impl Receipt {
 }
 
 impl Verified {
-    /// Fails with [`ReceiptError::Mismatch`] unless the receipt comes from there.
+    /// Checks that the receipt comes from this scope.
+    ///
+    /// # Errors
+    ///
+    /// [`ReceiptError::Mismatch`] names the first field of the scope that differs.
     pub fn within(self, scope: &Scope) -> Result<Self, ReceiptError> {
         for (what, signed, given) in [
             ("cluster", &self.cluster, &scope.cluster),

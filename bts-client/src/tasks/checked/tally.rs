@@ -18,7 +18,7 @@ use super::entry::{self, Entry};
 use super::record::{Checked, Decision};
 use crate::access::now_ms;
 use crate::calls;
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{Phase, Position, RUN};
 use crate::tasks::record::{Fingerprint, TaskState, log};
@@ -93,51 +93,41 @@ impl Tally {
         Ok(None)
     }
 
-    /// Returns the output on which the attesters have agreed, from the first one that has stored it properly, and saves its files. The inner error says why
-    /// there is none.
-    pub(crate) async fn agreed_output(
-        &self,
-        queue: &Queue,
-    ) -> Result<Result<Unpacked, String>, Error> {
+    /// Returns the output on which the attesters have agreed, from the first one that has stored it properly, and saves its files.
+    pub(crate) async fn agreed_output(&self, queue: &Queue) -> Result<Unpacked, Unusable> {
         let (agreed, _) = leader(self.answers.iter().flatten());
         let task = &self.entry.task;
         let wanted = queue.wanted_files(&self.entry.version, (task.terms.form, &task.input));
-        let wanted = match wanted.await? {
-            Ok(wanted) => wanted,
-            Err(why) => return Ok(Err(why)),
-        };
-        let mut output = Err("its answers cannot be read".into());
+        let wanted = wanted.await?;
+        let mut why = String::from("its answers cannot be read");
         for (seat, answer) in self.answers.iter().enumerate() {
-            if output.is_err() && answer.as_ref().and_then(Answer::output) == agreed {
-                output = match self.output_at(queue, seat).await? {
-                    Ok(parcel) => queue.unpack(parcel, &wanted).await?,
-                    Err(why) => Err(why),
-                };
+            if answer.as_ref().and_then(Answer::output) != agreed {
+                continue;
+            }
+            let unpacked = match self.output_at(queue, seat).await {
+                Ok(parcel) => queue.unpack(parcel, &wanted).await,
+                Err(unusable) => Err(unusable),
+            };
+            match unpacked {
+                Ok(unpacked) => return Ok(unpacked),
+                Err(unusable) => why = unusable.into_defect()?,
             }
         }
-        Ok(output)
+        Err(Unusable::Defect(why))
     }
 
-    /// Returns the output of one attester. The inner error says why there is none.
+    /// Returns the output of one attester.
     pub(crate) async fn output_of(
         &self,
         queue: &Queue,
         attester: PublicKey,
-    ) -> Result<Result<Field, String>, Error> {
-        match self
-            .entry
-            .task
-            .roster
-            .attesters
-            .iter()
-            .position(|key| *key == attester)
-        {
-            Some(seat) => Ok(self
-                .output_at(queue, seat)
-                .await?
-                .map(|output| output.value)),
-            None => Ok(Err("it is no attester of this task".into())),
-        }
+    ) -> Result<Field, Unusable> {
+        let attesters = &self.entry.task.roster.attesters;
+        let Some(seat) = attesters.iter().position(|key| *key == attester) else {
+            return Err(Unusable::Defect("it is no attester of this task".into()));
+        };
+        let output = self.output_at(queue, seat).await?;
+        Ok(output.value)
     }
 
     /// Returns the name of the runs' log, and each attester with the entry of its run.
@@ -245,16 +235,16 @@ impl Tally {
         runs.any(|run| run.task.state() == TaskState::Running)
     }
 
-    async fn output_at(&self, queue: &Queue, seat: usize) -> Result<Result<Parcel, String>, Error> {
+    async fn output_at(&self, queue: &Queue, seat: usize) -> Result<Parcel, Unusable> {
         let signed = self.answers[seat].as_ref().and_then(Answer::output);
         let Some((signed, run)) = signed.zip(self.entry.task.roster.round.runs.get(seat)) else {
-            return Ok(Err("it has delivered none".into()));
+            return Err(Unusable::Defect("it has delivered none".into()));
         };
         match queue.current(run).await? {
             Some(run) => {
                 answer::read_output(queue, &run, (self.entry.task.terms.form, signed)).await
             }
-            None => Ok(Err("its attester has removed it".into())),
+            None => Err(Unusable::Defect("its attester has removed it".into())),
         }
     }
 }

@@ -32,8 +32,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
     /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [ephemeral](Self::ephemeral), and each is removed once `map` has its result.
     ///
-    /// The call fails if the cluster does not answer. Later outages only delay the results, and so does a sleep of this process
-    /// of up to an hour. For longer ones, use a [job](Self::map_job).
+    /// Once the call has returned, outages only delay the results, and so does a sleep of this process of up to an hour. For longer
+    /// ones, use a [job](Self::map_job).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,6 +48,11 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// assert_eq!(sum, 333_833_500);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ephemeral`](Self::ephemeral), or with [`Error::Invalid`] if the name of the queue is invalid. No task has been
+    /// pushed then. [`Map`] reports all later errors.
     pub async fn map(
         &self,
         inputs: impl IntoIterator<Item: Borrow<T>, IntoIter: Send + 'static>,
@@ -56,6 +61,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     }
 
     /// Works like [`map`](Self::map), with inputs that arrive over time.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`map`](Self::map).
     pub async fn map_stream(
         &self,
         inputs: impl Stream<Item: Borrow<T>> + Send + 'static,
@@ -81,8 +90,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome as soon as it has it.
     /// [`Map::index`] names its input. Use this to build an executor, or a server that runs a task for each request.
     ///
-    /// The call does not wait for the cluster. It fails with [`Error::Invalid`] if the name of the queue is invalid, or if the tasks
-    /// return files into one directory, because it cannot know whether two of them return the same one.
+    /// The call does not wait for the cluster.
     ///
     /// ```
     /// use bts_client::tasks::Batching;
@@ -101,6 +109,11 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// assert_eq!(results.index(), second);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the name of the queue is invalid, or if the tasks return files into one directory, because the call
+    /// cannot know whether two of them return the same one. [`Map`] reports all later errors.
     pub fn map_unordered(&self) -> Result<(Feed<T>, Map<R>), Error> {
         self.queue.check_name()?;
         if self.queue.files.may_collide() {

@@ -62,10 +62,6 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// The name `CLIENT/NAME` uses the job of another client. This pushes nothing, so a missing input counts as failed.
     ///
-    /// Fails with [`Error::Invalid`] if the named client's job has none of the inputs, if the job is checked and this handle is not, if
-    /// the name would be no good [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [ephemeral](Self::ephemeral)
-    /// or keeps no results.
-    ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (_cluster, space) = bts_cluster::playground().await?;
@@ -82,6 +78,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// assert_eq!(squares.remove_job("night").await?, 2);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`plan_job`](Self::plan_job) before it changes anything, and like [`Job::start`] afterwards.
     pub async fn map_job(
         &self,
         name: &str,
@@ -91,7 +91,16 @@ impl<T: Serialize, R> Tasks<T, R> {
         job.start().await
     }
 
-    /// Does the first half of [`map_job`](Self::map_job), and fails like it: finds out which inputs have to run. Changes nothing.
+    /// Does the first half of [`map_job`](Self::map_job): finds out which inputs have to run. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or with [`Error::Invalid`] in these cases:
+    ///
+    /// - The name is not a valid [id](crate::tasks::Push::id), or an input cannot be stored.
+    /// - This handle is [ephemeral](Self::ephemeral), or keeps no results.
+    /// - The job is checked, and this handle is not.
+    /// - The job of the named client has none of the inputs.
     pub async fn plan_job(
         &self,
         name: &str,
@@ -116,7 +125,10 @@ impl<T, R> Tasks<T, R> {
     /// the results, and changes nothing. Unless this handle names [files](Self::with_files), that saves those for which a run of this client
     /// key has asked.
     ///
-    /// Fails with [`Error::Invalid`] if there is no such job, or if its latest run was interrupted before it had pushed all its inputs.
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads). Fails with [`Error::Invalid`] if there is no such job, or if its latest run was
+    /// interrupted before it had pushed all its inputs.
     pub async fn collect_job(&self, name: &str) -> Result<Job<R>, Error> {
         self.queue.check_name()?;
         let mut survey = Survey::new(self.cast(), name)?;
@@ -144,8 +156,12 @@ impl<R> Job<R> {
         &self.inputs
     }
 
-    /// Pushes the tasks that the job lacks, and returns the results. Waits through outages. After an error, repeat the whole run.
-    /// The map ends with [`Error::Invalid`] if the [program](Tasks::program) changes meanwhile.
+    /// Pushes the tasks that the job lacks, and returns the results.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes), but waits through outages. After an error, some tasks may be in the queue: repeat
+    /// the whole run. The map ends with [`Error::Invalid`] if the [program](Tasks::program) changes meanwhile.
     pub async fn start(mut self) -> Result<Map<R>, Error> {
         let Survey { tasks, name, .. } = &self.survey;
         let name = name.clone();

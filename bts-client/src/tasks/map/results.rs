@@ -138,11 +138,20 @@ impl<R> Map<R> {
 
 impl<R: DeserializeOwned> Map<R> {
     /// Waits for the result of the next input. Returns `None` after the last one. Dropping the future loses no result.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InputFailed`] if this input has no result. The map then continues. Any other error ends the map, and some of its tasks
+    /// may have run.
     pub async fn next(&mut self) -> Option<Result<R, Error>> {
         StreamExt::next(self).await
     }
 
     /// Works like [`next`](Self::next), but tells a failed input from a failure of the whole map, which is the outer error.
+    ///
+    /// # Errors
+    ///
+    /// The outer error ends the map, and some of its tasks may have run. After an inner error, the map continues.
     pub async fn next_outcome(&mut self) -> Result<Option<Result<R, Failed>>, Error> {
         poll_fn(|context| self.poll_outcome(context)).await
     }
@@ -181,6 +190,10 @@ impl<R: DeserializeOwned> Map<R> {
 
     /// Returns why tasks of this map do not run, like [`Tasks::holdups`](crate::tasks::Tasks::holdups). Ask when the
     /// [progress](Self::progress) has stood still for a few seconds. The future does not borrow the map.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads).
     pub fn holdups(&self) -> impl Future<Output = Result<Vec<Holdup>, Error>> + Send + use<R> {
         let queue = self.queue.clone();
         let scope = self.scope.clone();

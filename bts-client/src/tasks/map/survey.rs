@@ -14,7 +14,7 @@ use super::plan::{self, Course, Likeness, LocalFiles, Older, Planned, Reuse, Run
 use super::requests::ID_HASH_BYTES;
 use super::submitter::Queued;
 use crate::access::{millis, now_ms};
-use crate::error::Error;
+use crate::error::{Error, Unusable, if_usable};
 use crate::tasks::checked::entry::{self, Entry};
 use crate::tasks::found::Target;
 use crate::tasks::record::parcel::{Manifest, Parcel};
@@ -150,7 +150,8 @@ impl Survey {
                 return Ok::<_, Error>(id.as_str().into());
             };
             let input = queue.input_of(&task.entry, (task.form, &task.input));
-            Ok(input.await?.map_or(id.as_str().into(), |input| input.value))
+            let input = if_usable(input.await)?;
+            Ok(input.map_or(id.as_str().into(), |input| input.value))
         };
         let inputs = stream::iter(0..ids.len()).map(read).buffered(READ_AT_ONCE);
         let inputs: Vec<_> = inputs.try_collect().await?;
@@ -243,15 +244,14 @@ async fn compare(
         return Ok(older);
     }
     let brought = queue.input_of(&task.entry, (task.form, &task.input));
-    let Some(brought) = manifest_of(brought.await?) else {
+    let Some(brought) = manifest_of(brought.await)? else {
         return Ok(older);
     };
     let mut returned = None;
     if let Some(output) = task.output
         && local.sent.keys().any(|name| brought.may_return(name))
     {
-        let output = queue.download(&output).await?;
-        returned = manifest_of(output.and_then(|output| Parcel::open(Form::Files, output)));
+        returned = manifest_of(queue.download_output(Form::Files, &output).await)?;
     }
     older.files = local.compare(run, Some(&brought), returned.as_ref());
     Ok(older)
@@ -330,6 +330,6 @@ fn is_aging(limits: Limits, kept_since: Option<u64>) -> bool {
     age_ms > limits.stay_ms() / RENEWAL_DIVISOR
 }
 
-fn manifest_of(parcel: Result<Parcel, String>) -> Option<Manifest> {
-    parcel.ok()?.manifest
+fn manifest_of(parcel: Result<Parcel, Unusable>) -> Result<Option<Manifest>, Error> {
+    Ok(if_usable(parcel)?.and_then(|parcel| parcel.manifest))
 }

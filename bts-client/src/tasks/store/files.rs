@@ -139,8 +139,12 @@ impl Files {
         !self.returned.is_empty() && self.results.is_none()
     }
 
-    /// Fails with [`Error::Invalid`] if the tasks for two of these inputs would return the same file, or one within the other. Call
-    /// this if several calls push the tasks, or read their results. Blocks.
+    /// Checks that no two tasks for these inputs return the same file, or one within the other. Call this if several calls push the
+    /// tasks, or read their results. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] names two inputs whose files collide.
     pub fn check_destinations(&self, inputs: &[Field]) -> Result<(), Error> {
         if !self.may_collide() {
             return Ok(());
@@ -181,8 +185,11 @@ impl Files {
         self.may_collide() && self.returns(input).unwrap_or_default().iter().any(returns)
     }
 
-    /// Saves bytes like a [returned](Self::returning) file, such as the receipt of a task. Fails with [`Error::File`] if that is
-    /// impossible, or if they had to be saved beside another file. Blocks.
+    /// Saves bytes like a [returned](Self::returning) file, such as the receipt of a task. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::File`] if the bytes cannot be written, or if they had to be saved beside another file.
     pub fn save(&self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
         let path = self.directory.join(path);
         let save = || {

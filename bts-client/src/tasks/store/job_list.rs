@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 
 use super::queue::{Queue, patiently};
 use crate::access::WriteOptions;
-use crate::error::Error;
+use crate::error::{Error, if_usable};
 use crate::large;
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tuple::{Field, Tuple};
@@ -57,8 +57,8 @@ pub(crate) async fn read(
         return Ok(None);
     };
     let ids = queue.download_submitted(&latest.id, &latest.tuple.0[IDS]);
-    Ok(match ids.await? {
-        Ok(Field::Text(ids)) => Some(ids.split_terminator('\n').map(String::from).collect()),
+    Ok(match if_usable(ids.await)? {
+        Some(Field::Text(ids)) => Some(ids.split_terminator('\n').map(String::from).collect()),
         _ => None,
     })
 }

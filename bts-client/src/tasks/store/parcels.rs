@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::disk::{modified_ns, read_attributes};
 use super::files::{Files, Scanned};
 use super::queue::{Queue, Stored};
-use crate::error::Error;
+use crate::error::{Error, Unusable, if_usable};
 use crate::large::source::Bytes;
 use crate::large::{self, Upload};
 use crate::tasks::record::names::{FileName, FilePattern};
@@ -30,20 +30,31 @@ pub(crate) struct Sendable {
 }
 
 impl Queue {
-    /// Reads the input of the task in this entry. The inner error says why that is impossible.
+    /// Reads the input of the task in this entry.
     pub(crate) async fn input_of(
         &self,
         entry: &VersionId,
         (form, input): (Form, &Field),
-    ) -> Result<Result<Parcel, String>, Error> {
+    ) -> Result<Parcel, Unusable> {
         let field = self.download_submitted(entry, input).await?;
-        let parcel = field.and_then(|field| Parcel::open(form, field));
-        Ok(parcel.and_then(|parcel| match &parcel.manifest {
-            Some(manifest) if manifest.author != *entry.origin() => {
-                Err("it brings the files of another client".into())
-            }
-            _ => Ok(parcel),
-        }))
+        let parcel = Parcel::open(form, field).map_err(Unusable::Defect)?;
+        if let Some(manifest) = &parcel.manifest
+            && manifest.author != *entry.origin()
+        {
+            let why = "it brings the files of another client";
+            return Err(Unusable::Defect(why.into()));
+        }
+        Ok(parcel)
+    }
+
+    /// Reads the output of a task that has this form.
+    pub(crate) async fn download_output(
+        &self,
+        form: Form,
+        output: &Field,
+    ) -> Result<Parcel, Unusable> {
+        let field = self.download(output).await?;
+        Parcel::open(form, field).map_err(Unusable::Defect)
     }
 
     /// Turns the input of a new task into a parcel, if this handle has files. Returns the files to upload with it.
@@ -151,7 +162,8 @@ impl Queue {
         }
         let task = &older.task;
         let stored = self.input_of(&older.version, (task.terms.form, &task.input));
-        let Some(manifest) = stored.await?.ok().and_then(|parcel| parcel.manifest) else {
+        let stored = if_usable(stored.await)?;
+        let Some(manifest) = stored.and_then(|parcel| parcel.manifest) else {
             return Ok(None);
         };
         let has_changed = |(name, local): &(FileName, Scanned)| {

@@ -18,7 +18,7 @@ use super::files::Files;
 use super::junk;
 use crate::access::{Access, now_ms};
 use crate::entries::{Entries, TakeOutcome};
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::large::reference::{Reference, is_reference};
 use crate::large::{self, Upload};
 use crate::space::Space;
@@ -362,18 +362,17 @@ impl Queue {
         Box::pin(upload).await.map(Some)
     }
 
-    /// Returns the value of a field that may be a reference. The inner error says why the value cannot be read.
-    pub(crate) async fn download(&self, field: &Field) -> Result<Result<Field, String>, Error> {
+    /// Returns the value of a field that may be a reference.
+    pub(crate) async fn download(&self, field: &Field) -> Result<Field, Unusable> {
         let mut fields = [field.clone()];
-        let downloaded = if is_reference(field) {
-            Box::pin(self.space.download(&mut fields)).await?
-        } else {
-            Ok(())
-        };
+        if is_reference(field)
+            && let Err(unusable) = Box::pin(self.space.download(&mut fields)).await
+        {
+            let defect = unusable.into_defect()?;
+            return Err(Unusable::Defect(defect.to_string()));
+        }
         let [value] = fields;
-        Ok(downloaded
-            .map(|()| value)
-            .map_err(|error| error.to_string()))
+        Ok(value)
     }
 
     /// Works like [`download`](Self::download) for a field that the submitter of the task in this entry has chosen. Reads only this
@@ -382,11 +381,9 @@ impl Queue {
         &self,
         entry: &VersionId,
         field: &Field,
-    ) -> Result<Result<Field, String>, Error> {
-        match check_author(entry, field) {
-            Ok(()) => self.download(field).await,
-            Err(why) => Ok(Err(why)),
-        }
+    ) -> Result<Field, Unusable> {
+        check_author(entry, field).map_err(Unusable::Defect)?;
+        self.download(field).await
     }
 }
 

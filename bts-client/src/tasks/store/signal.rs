@@ -22,7 +22,7 @@ use super::queue::{Applied, CONCURRENT, Queue, Stored};
 use super::trust::{Digest, Proof};
 use crate::access::now_ms;
 use crate::calls;
-use crate::error::Error;
+use crate::error::{Error, if_usable};
 use crate::large::reference::bytes_of;
 use crate::tasks::record::tuple::{ending_after, ending_with};
 use crate::tasks::record::{Event, TaskState};
@@ -115,7 +115,8 @@ impl Queue {
         stored: &Stored,
     ) -> Result<Option<Dependencies>, Error> {
         let field = self.download_submitted(&stored.version, &stored.task.dependencies);
-        let all = field.await?.ok().as_ref().and_then(Dependencies::parse);
+        let field = if_usable(field.await)?;
+        let all = field.as_ref().and_then(Dependencies::parse);
         let is_own = |awaited: &Awaited| awaited.signal.creator() == stored.version.creator();
         Ok(all.filter(|all| all.list.iter().all(is_own)))
     }

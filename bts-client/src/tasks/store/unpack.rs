@@ -12,7 +12,7 @@ use super::disk::{update_attributes, write_attributes};
 use super::files::{Files, Saving};
 use super::queue::Queue;
 use super::returned::{Arrival, Returned, Saved, destination, is_saved, why_beside};
-use crate::error::Error;
+use crate::error::{Error, Unusable, if_usable};
 use crate::failed::Failed;
 use crate::large::transfer::{self, Unread};
 use crate::mutex::lock;
@@ -46,8 +46,6 @@ enum Fate {
     Done,
     /// Something else has its name. With a message.
     Conflict(String),
-    /// Its bytes cannot be used, for this reason.
-    Unreadable(String),
 }
 
 impl Unpacked {
@@ -78,12 +76,12 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Returns the files that this handle wants from the task in this entry. The inner error says why they are unknown.
+    /// Returns the files that this handle wants from the task in this entry.
     pub(crate) async fn wanted_files(
         &self,
         entry: &VersionId,
         input: (Form, &Field),
-    ) -> Result<Result<Wanted, String>, Error> {
+    ) -> Result<Wanted, Unusable> {
         let files = &self.files;
         let is_own = *entry.origin() == self.me();
         let wants_any = match files.saving {
@@ -92,41 +90,38 @@ impl Queue {
             Saving::All => input.0 == Form::Files,
         };
         if !wants_any {
-            return Ok(Ok(Wanted::default()));
+            return Ok(Wanted::default());
         }
         if !is_own && !files.has_fixed_returns() {
             // Not even a trusted client may choose which file is written.
             let why = "another client has written its input, which therefore cannot replace {}: give the whole name, or use --results";
-            return Ok(Err(why.into()));
+            return Err(Unusable::Defect(why.into()));
         }
-        let parcel = match self.input_of(entry, input).await? {
-            Ok(parcel) => parcel,
-            Err(why) => return Ok(Err(why)),
-        };
+        let parcel = self.input_of(entry, input).await?;
         let (sent, pushed) = parcel
             .manifest
             .map(|manifest| (manifest.files, manifest.returns))
             .unwrap_or_default();
-        Ok(Ok(Wanted {
+        Ok(Wanted {
             patterns: match files.saving {
                 Saving::Named => files.returns(&parcel.value)?,
                 Saving::AsPushed | Saving::All => pushed,
             },
             sent: if is_own { sent } else { BTreeMap::new() },
             input: Some(Fingerprint::of(&parcel.value)),
-        }))
+        })
     }
 
-    /// Saves these files of an output, and no others. The inner error says why a file cannot be read.
+    /// Saves these files of an output, and no others.
     pub(crate) async fn unpack(
         &self,
         output: Parcel,
         wanted: &Wanted,
-    ) -> Result<Result<Unpacked, String>, Error> {
+    ) -> Result<Unpacked, Unusable> {
         let names = || output.manifest.iter().flat_map(|list| list.files.keys());
         let is_unmatched = |pattern: &&FilePattern| !names().any(|name| pattern.covers(name));
         if let Some(pattern) = wanted.patterns.iter().find(is_unmatched) {
-            return Ok(Err(format!(
+            return Err(Unusable::Defect(format!(
                 "it has not returned the file {pattern}: `bts tasks show` names those that it has"
             )));
         }
@@ -140,15 +135,15 @@ impl Queue {
         (form, input): (Form, &Field),
         output: &Field,
     ) -> Result<Option<Field>, Error> {
-        let output = self.download(output).await?;
-        let Ok(output) = output.and_then(|output| Parcel::open(form, output)) else {
+        let Some(output) = if_usable(self.download_output(form, output).await)? else {
             return Ok(None);
         };
         let value = output.value.clone();
         if self.files.saving == Saving::All
-            && let Ok(wanted) = self.wanted_files(entry, (form, input)).await?
-            && let Err(why) = self.unpack_matches(output, &wanted).await?
+            && let Some(wanted) = if_usable(self.wanted_files(entry, (form, input)).await)?
+            && let Err(unusable) = self.unpack_matches(output, &wanted).await
         {
+            let why = unusable.into_defect()?;
             tracing::warn!("cannot save the files of a failed task: {why}");
         }
         Ok(Some(value).filter(|value| *value != false.into()))
@@ -172,56 +167,52 @@ impl Queue {
         Ok(())
     }
 
-    /// Writes the files that a task brings into the new directory of this handle. The inner error says why they cannot be read.
-    pub(crate) async fn unpack_input(&self, input: Parcel) -> Result<Result<(), String>, Error> {
+    /// Writes the files that a task brings into the new directory of this handle.
+    pub(crate) async fn unpack_input(&self, input: Parcel) -> Result<(), Unusable> {
         let names = input.manifest.iter().flat_map(|list| list.files.keys());
         let wanted = Wanted {
             patterns: names.cloned().map(FilePattern::from).collect(),
             ..Wanted::default()
         };
-        Ok(self.unpack_matches(input, &wanted).await?.map(drop))
+        self.unpack_matches(input, &wanted).await.map(drop)
     }
 
-    /// Writes a file of a parcel into an empty local one, which has this path in error messages. The inner error says why the
-    /// bytes cannot be used.
+    /// Writes a file of a parcel into an empty local one, which has this path in error messages.
     pub(crate) async fn fetch(
         &self,
         (name, manifest, file): Item<'_>,
         to: (File, &Path),
-    ) -> Result<Result<File, String>, Error> {
+    ) -> Result<File, Unusable> {
         let reference = manifest.reference(file);
-        match transfer::save(self.entries(), reference, to, Some(Sha256::new())).await {
-            Ok((local, Some(hash))) if hash.clone().finalize()[..] == file.sha256 => Ok(Ok(local)),
-            Ok(_) => Ok(Err(format!("the file {name} does not match its hash"))),
-            Err(Unread::Absent) => Ok(Err(format!("the replicas lack the file {name}"))),
-            Err(Unread::Failed(error)) => Err(error),
-        }
+        let why = match transfer::save(self.entries(), reference, to, Some(Sha256::new())).await {
+            Ok((local, Some(hash))) if hash.clone().finalize()[..] == file.sha256 => {
+                return Ok(local);
+            }
+            Ok(_) => format!("the file {name} does not match its hash"),
+            Err(Unread::Absent) => format!("the replicas lack the file {name}"),
+            Err(Unread::Failed(error)) => return Err(Unusable::Failed(error)),
+        };
+        Err(Unusable::Defect(why))
     }
 
-    async fn unpack_matches(
-        &self,
-        parcel: Parcel,
-        wanted: &Wanted,
-    ) -> Result<Result<Unpacked, String>, Error> {
+    async fn unpack_matches(&self, parcel: Parcel, wanted: &Wanted) -> Result<Unpacked, Unusable> {
         let mut conflicts = Vec::new();
         if let Some(manifest) = parcel.manifest.filter(|_| !wanted.patterns.is_empty()) {
-            if let Err(why) = manifest.check_size(self.space.size_limit()) {
-                return Ok(Err(why));
-            }
+            let limit = self.space.size_limit();
+            manifest.check_size(limit).map_err(Unusable::Defect)?;
             for (name, file) in &manifest.files {
                 match Box::pin(self.save((name, &manifest, file), wanted)).await? {
                     Fate::Done => {}
                     Fate::Conflict(why) => conflicts.push(format!("cannot replace {name}: {why}")),
-                    Fate::Unreadable(why) => return Ok(Err(why)),
                 }
             }
         }
         let value = parcel.value;
-        Ok(Ok(Unpacked { value, conflicts }))
+        Ok(Unpacked { value, conflicts })
     }
 
     /// Saves a file, if it is wanted.
-    async fn save(&self, item: Item<'_>, wanted: &Wanted) -> Result<Fate, Error> {
+    async fn save(&self, item: Item<'_>, wanted: &Wanted) -> Result<Fate, Unusable> {
         let (name, _, &packed) = item;
         let covering = wanted
             .patterns
@@ -243,10 +234,7 @@ impl Queue {
             Begun::Empty { new, is_taken } => (new, is_taken),
             Begun::Ended(fate) => return Ok(fate),
         };
-        new.file = match self.fetch(item, (new.file, &path)).await? {
-            Ok(filled) => filled,
-            Err(why) => return Ok(Fate::Unreadable(why)),
-        };
+        new.file = self.fetch(item, (new.file, &path)).await?;
         let finish = move |files: &Files| {
             let finish = || {
                 write_attributes(&new.file, &packed)?;
@@ -263,7 +251,7 @@ impl Queue {
             };
             finish().map_err(Error::file::<std::io::Error>("write", &path))
         };
-        self.on_disk(finish).await
+        self.on_disk(finish).await.map_err(Unusable::Failed)
     }
 }
 

@@ -7,7 +7,7 @@ use bts_core::template::Template;
 
 use super::unique::{Candidate, Pushed, push_once};
 use crate::access::now_ms;
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::large;
 use crate::tasks::record::tuple::{
     DEPENDENCIES_BYTES_MAX, INPUT_BYTES_MAX, PROPOSAL, Position, Storage,
@@ -82,36 +82,44 @@ pub(crate) async fn push_unique(
     Box::pin(push_once(queue.entries(), &new)).await
 }
 
-/// Compares a stored task with one that this client wanted to push, and has not [packed](Queue::pack). The inner error says how they differ.
-pub(crate) async fn check_same(
+/// Whether a stored task is the one that this client wanted to push.
+#[derive(Debug)]
+pub(crate) enum Comparison {
+    Same,
+    /// The text says how the tasks differ.
+    Different(String),
+}
+
+/// Compares a stored task with one that this client wanted to push, and has not [packed](Queue::pack).
+pub(crate) async fn compare(
     queue: &Queue,
     stored: &Stored,
     new: &Task,
-) -> Result<Result<(), String>, Error> {
+) -> Result<Comparison, Error> {
+    let different = |why: &str| Ok(Comparison::Different(why.into()));
     let older = &stored.task;
     if let Err(why) = queue.check_task(&stored.version) {
-        return Ok(Err(why));
+        return different(&why);
     }
     if older.terms.is_line != new.terms.is_line {
-        return Ok(Err("only one of the two inputs is a line".into()));
+        return different("only one of the two inputs is a line");
     }
     if (older.terms.form == Form::Files) != (queue.files.form() == Form::Files) {
-        return Ok(Err("only one of the two tasks has files".into()));
+        return different("only one of the two tasks has files");
     }
-    match queue
-        .input_of(&stored.version, (older.terms.form, &older.input))
-        .await?
-    {
+    let input = queue.input_of(&stored.version, (older.terms.form, &older.input));
+    match input.await {
         Ok(input) if is_same_value(&input.value, &new.input) => {}
-        Ok(_) => return Ok(Err("the task has another input".into())),
-        Err(why) => return Ok(Err(format!("the task cannot be read ({why})"))),
+        Ok(_) => return different("the task has another input"),
+        Err(Unusable::Defect(why)) => {
+            return different(&format!("the task cannot be read ({why})"));
+        }
+        Err(Unusable::Failed(error)) => return Err(error),
     }
     if let Some(changed) = queue.changed_file(stored, &new.input).await? {
-        return Ok(Err(format!(
-            "the file {changed} has changed since its push"
-        )));
+        return different(&format!("the file {changed} has changed since its push"));
     }
-    Ok(Ok(()))
+    Ok(Comparison::Same)
 }
 
 async fn write_as(

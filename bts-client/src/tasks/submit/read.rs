@@ -3,9 +3,8 @@
 use bts_core::ids::VersionId;
 use tokio::time::{Instant, sleep};
 
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::failed::Failed;
-use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
 use crate::tasks::store::unpack::Unpacked;
@@ -56,31 +55,32 @@ pub(crate) async fn result_of(
     if let Err(why) = queue.check_result(entry, task) {
         return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
     }
-    match output_of(queue, entry, task).await? {
-        Ok(output) => Ok(Some(output.into_result())),
-        Err(_) if queue.current(entry).await?.is_none() => Ok(None),
-        Err(reason) => Err(Error::BadValue {
-            name: format!("task {}", task.id),
-            reason,
-        }),
+    let reason = match output_of(queue, entry, task).await {
+        Ok(output) => return Ok(Some(output.into_result())),
+        Err(unusable) => unusable.into_defect()?,
+    };
+    if queue.current(entry).await?.is_none() {
+        return Ok(None);
     }
+    Err(Error::BadValue {
+        name: format!("task {}", task.id),
+        reason,
+    })
 }
 
-/// Reads the output of a task that is done, and saves its files. The inner error says why that is impossible.
-async fn output_of(
-    queue: &Queue,
-    entry: &VersionId,
-    task: &Task,
-) -> Result<Result<Unpacked, String>, Error> {
+/// Reads the output of a task that is done, and saves its files.
+async fn output_of(queue: &Queue, entry: &VersionId, task: &Task) -> Result<Unpacked, Unusable> {
     let form = task.terms.form;
-    let output = queue.download(&task.output).await?;
+    let output = queue.download_output(form, &task.output).await;
+    if let Err(Unusable::Failed(error)) = output {
+        return Err(Unusable::Failed(error));
+    }
     let wanted = queue.wanted_files(entry, (form, &task.input));
-    match (
-        output.and_then(|output| Parcel::open(form, output)),
-        wanted.await?,
-    ) {
+    match (output, wanted.await) {
         (Ok(output), Ok(wanted)) => queue.unpack(output, &wanted).await,
-        (Err(why), _) | (_, Err(why)) => Ok(Err(why)),
+        // A failure of the call takes precedence over a defect of the output.
+        (_, Err(Unusable::Failed(error))) => Err(Unusable::Failed(error)),
+        (Err(unusable), _) | (_, Err(unusable)) => Err(unusable),
     }
 }
 

@@ -53,7 +53,10 @@ impl<T, R: Serialize> Claim<T, R> {
 
     /// Records the outcome. A result that cannot be stored counts as a failed attempt. Dropping the future does not stop the delivery.
     ///
-    /// Fails with [`Error::ClaimLost`] if the attempt was stopped.
+    /// # Errors
+    ///
+    /// [`Error::ClaimLost`] if the attempt was stopped. The outcome is then not recorded. After the errors of a
+    /// [write](crate::Error#writes), the outcome may be recorded, or the task may run again.
     pub fn finish(
         mut self,
         outcome: Outcome<R>,
@@ -62,7 +65,11 @@ impl<T, R: Serialize> Claim<T, R> {
         self.offer.end()
     }
 
-    /// Returns the task to the queue, like dropping the claim. The future waits for that, and fails like [`finish`](Self::finish).
+    /// Returns the task to the queue, like dropping the claim. The future waits for that.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`finish`](Self::finish).
     pub fn release(self) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
         self.offer.end()
     }

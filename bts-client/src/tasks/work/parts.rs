@@ -7,7 +7,7 @@ use bts_core::ids::VersionId;
 use futures_util::{StreamExt, stream};
 use tokio::sync::OnceCell;
 
-use crate::error::Error;
+use crate::error::Unusable;
 use crate::large::reference::{bytes_of, is_reference, referenced_bytes};
 use crate::mutex::lock;
 use crate::tasks::record::parts::Layout;
@@ -33,12 +33,6 @@ pub(super) enum Input {
     Parts(Vec<Arc<Field>>),
 }
 
-/// Why a part is missing.
-enum Missing {
-    Unreadable(String),
-    Failed(Error),
-}
-
 impl Input {
     pub(super) fn len(&self) -> usize {
         match self {
@@ -59,24 +53,24 @@ impl Input {
 }
 
 impl PartCache {
-    /// Reads the inputs of the task in this entry, whose form is parts. The inner error says why they cannot be read.
+    /// Reads the inputs of the task in this entry, whose form is parts.
     pub(super) async fn read(
         &self,
         queue: &Queue,
         entry: &VersionId,
         packed: &Field,
-    ) -> Result<Result<Vec<Input>, String>, Error> {
+    ) -> Result<Vec<Input>, Unusable> {
         let Some(layout) = Layout::unpack(packed) else {
-            return Ok(Err("its list of parts is malformed".into()));
+            return Err(Unusable::Defect("its list of parts is malformed".into()));
         };
         let items = &layout.parts;
-        if let Err(why) = items.iter().try_for_each(|item| check_author(entry, item)) {
-            return Ok(Err(why));
+        for item in items {
+            check_author(entry, item).map_err(Unusable::Defect)?;
         }
         let size = size_of(&layout);
         let limit = queue.space.size_limit();
         if size > limit {
-            return Ok(Err(format!(
+            return Err(Unusable::Defect(format!(
                 "it has {size} bytes, but the size limit of this reader is {limit}"
             )));
         }
@@ -84,22 +78,18 @@ impl PartCache {
         let read = |index: usize| {
             let item = &items[index];
             cells[index].get_or_try_init(move || async move {
-                let part = queue.download(item).await.map_err(Missing::Failed)?;
-                part.map(Arc::new).map_err(Missing::Unreadable)
+                let part = queue.download(item).await;
+                part.map(Arc::new)
             })
         };
         let mut reads = stream::iter(0..items.len()).map(read).buffered(CONCURRENT);
         let mut parts = Vec::new();
         while let Some(part) = reads.next().await {
-            match part {
-                Ok(part) => parts.push(part),
-                Err(Missing::Unreadable(why)) => return Ok(Err(why)),
-                Err(Missing::Failed(error)) => return Err(error),
-            }
+            parts.push(part?);
         }
         let part_at = |index: &u16| Arc::clone(parts[usize::from(*index)]);
         let input_of = |list: &Vec<u16>| Input::Parts(list.iter().map(part_at).collect());
-        Ok(Ok(layout.inputs.iter().map(input_of).collect()))
+        Ok(layout.inputs.iter().map(input_of).collect())
     }
 
     /// Returns a cell for each part, and drops the oldest cells beyond `bytes_max`.

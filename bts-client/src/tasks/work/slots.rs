@@ -42,12 +42,16 @@ where
     R: Serialize + Send + 'static,
 {
     /// Runs tasks until the worker is [stopped](Self::stopper), [the queue is empty](Self::until_empty), or the worker
-    /// [is idle](Self::idle_timeout). Fails if the client lacks rights or is closed. Dropping the future returns the running tasks
-    /// to the queue.
+    /// [is idle](Self::idle_timeout). Dropping the future returns the running tasks to the queue.
     ///
     /// The function gets an input and its [`Attempt`], and returns a future of its result, of a `Result`, or of an [`Outcome`]. A panic is a
     /// failed attempt. If the attempt is stopped, the future is dropped. It runs on the caller's runtime, so use
     /// [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a `tracing` span named `task`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the name of the queue is invalid. Otherwise the worker ends with an error only if it cannot continue, as
+    /// after [`Error::Refused`] or [`Error::Closed`]. Outages and failed tasks are no errors.
     pub async fn run<F, Fut>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
@@ -60,6 +64,10 @@ where
     /// Works like [`run`](Self::run), but each slot calls the function on a thread of its own, so it may compute or block. Nothing
     /// can interrupt a thread. So the slot stays busy until the function has returned, which it should do once its attempt is
     /// [stopped](Attempt::is_stopped).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`run`](Self::run).
     pub async fn run_blocking<F, O>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Attempt) -> O + Send + Sync + 'static,
@@ -71,6 +79,10 @@ where
     }
 
     /// Works like [`run`](Self::run), but gives each slot a [`Runner`] of its own. `runner_for` gets the number of the slot.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`run`](Self::run).
     pub async fn run_with<S: Runner<T, R>>(
         self,
         mut runner_for: impl FnMut(usize) -> S,

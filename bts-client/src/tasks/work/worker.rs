@@ -158,6 +158,10 @@ impl<T, R> Worker<T, R> {
 impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Dropping the future is safe:
     /// a task that it has claimed returns to the queue at once.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`run`](Self::run).
     pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
         loop {
             let offer = self.driver()?.offer_for(0).await?;

@@ -123,10 +123,9 @@ impl Workspaces {
         let path = workspace.path.join(name.as_path());
         let failed = Error::file("write", &path);
         let fetch = async |local| {
-            let fetched = queue
-                .fetch((&name, manifest, &packed), (local, &path))
-                .await?;
-            fetched.map_err(Error::file("fetch", name.as_path()))
+            let fetching = queue.fetch((&name, manifest, &packed), (local, &path));
+            let fetched = fetching.await;
+            fetched.map_err(|unusable| unusable.into_error(Error::file("fetch", name.as_path())))
         };
         if packed.is_directory() {
             let directory = path.clone();

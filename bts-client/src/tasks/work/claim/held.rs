@@ -12,7 +12,7 @@ use super::prepare::Means;
 use super::take::Taken;
 use crate::access::millis;
 use crate::clock::uptime;
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::large::{self, Attached, transfer};
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
@@ -252,11 +252,12 @@ impl Held {
             }
         };
         let workspace = means.workspace.clone();
-        let delivered = match self.delivery_of(output, means).await? {
-            Ok(delivery) => self.deliver(delivery).await?,
-            Err(why) => Err(why),
+        let delivered = match self.delivery_of(output, means).await {
+            Ok(delivery) => self.deliver(delivery).await,
+            Err(unusable) => Err(unusable),
         };
-        if let Err(why) = delivered {
+        if let Err(unusable) = delivered {
+            let why = unusable.into_defect()?;
             let mut failure = Failure::new(FailureKind::Error, why);
             failure.output = self.execution.kept_output();
             return self.fail(failure, workspace).await;
@@ -268,12 +269,8 @@ impl Held {
         })
     }
 
-    /// Adds the returned files to an output, and encrypts that of a run. The inner error says why the attempt has failed.
-    async fn delivery_of(
-        &self,
-        output: Field,
-        means: Means,
-    ) -> Result<Result<Delivery, String>, Error> {
+    /// Adds the returned files to an output, and encrypts that of a run. A defect says why the attempt has failed.
+    async fn delivery_of(&self, output: Field, means: Means) -> Result<Delivery, Unusable> {
         let queue = self.worker.queue();
         let mut delivery = Delivery {
             output,
@@ -283,10 +280,8 @@ impl Held {
         if let Some(workspace) = means.workspace {
             let size_limit = queue.space.size_limit();
             let collect = move || workspace.collect(size_limit, means.fingerprint.is_some());
-            let files = match queue.entries().shared.blocking(collect).await? {
-                Ok(files) => files,
-                Err(why) => return Ok(Err(why)),
-            };
+            let files = queue.entries().shared.blocking(collect).await?;
+            let files = files.map_err(Unusable::Defect)?;
             delivery.output = queue
                 .manifest_of(&files, Vec::new())
                 .with_value(delivery.output);
@@ -297,14 +292,13 @@ impl Held {
             let Some((encrypted, signature)) =
                 runs.answer(queue, &self.claimed, input, delivery.output)
             else {
-                return Ok(Err(
-                    "the result cannot be encrypted for the submitter".into()
-                ));
+                let why = "the result cannot be encrypted for the submitter";
+                return Err(Unusable::Defect(why.into()));
             };
             delivery.output = encrypted;
             delivery.answer = Some(signature);
         }
-        Ok(Ok(delivery))
+        Ok(delivery)
     }
 
     /// Applies an event, if this worker still has the claim. An expired claim counts while no other worker has claimed the task, so
@@ -350,8 +344,8 @@ impl Held {
         })
     }
 
-    /// The inner error says why the result cannot be stored.
-    async fn deliver(&self, delivery: Delivery) -> Result<Result<(), String>, Error> {
+    /// Stores a result, and ends the claim. A defect says why the result cannot be stored.
+    async fn deliver(&self, delivery: Delivery) -> Result<(), Unusable> {
         let task = &self.claimed.task;
         let limits = self.worker.setup.limits;
         let took = self
@@ -362,9 +356,10 @@ impl Held {
             match patiently(|| self.store(&delivery)).await {
                 Ok((output, files)) => (Some(output), files),
                 Err(error @ (Error::Invalid { .. } | Error::File { .. })) => {
-                    return Ok(Err(format!("the result cannot be stored: {error}")));
+                    let why = format!("the result cannot be stored: {error}");
+                    return Err(Unusable::Defect(why));
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(Unusable::Failed(error)),
             }
         } else {
             (None, Vec::new())
@@ -392,7 +387,7 @@ impl Held {
         if !files.is_empty() && is_unused(&*self.state.lock().await) {
             files.into_iter().for_each(Attached::discard_in_background);
         }
-        delivered.map(Ok)
+        delivered.map_err(Unusable::Failed)
     }
 
     /// Uploads the returned files and a large output. They end with the task.

@@ -6,7 +6,7 @@ use bts_core::file::Root;
 use futures_util::{StreamExt, stream};
 
 use crate::access::now_ms;
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::large::reference::Reference;
 use crate::tasks::record::parcel::{Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
@@ -57,6 +57,15 @@ impl From<Error> for Obstacle {
     }
 }
 
+impl From<Unusable> for Obstacle {
+    fn from(unusable: Unusable) -> Self {
+        match unusable {
+            Unusable::Defect(why) => Self::Declined(why),
+            Unusable::Failed(error) => Self::from(error),
+        }
+    }
+}
+
 pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready, Obstacle> {
     let queue = worker.queue();
     let task = &claimed.task;
@@ -76,7 +85,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         return Err(Obstacle::Event(Event::Postpone));
     }
     let input = queue.input_of(&claimed.version, (task.terms.form, &task.input));
-    let input = input.await?.map_err(Obstacle::Declined)?;
+    let input = input.await?;
     if !is_in_scope(worker, claimed, &input) {
         return Err(Obstacle::Declined(
             "it is no input of this worker's job".into(),
@@ -269,7 +278,7 @@ async fn inputs_of(
         }
         Form::Parts(_) => {
             let reading = worker.parts.read(worker.queue(), &claimed.version, &input);
-            Box::pin(reading).await?.map_err(Obstacle::Declined)?
+            Box::pin(reading).await?
         }
     };
     inputs.truncate(task.inputs() as usize);
