@@ -16,8 +16,9 @@ use bts_core::time::Span;
 use bts_link::Route;
 use bts_link::cluster::Cluster;
 use tokio::runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::task::TaskTracker;
 
 use crate::access::now_us;
 use crate::calls::CallState;
@@ -31,6 +32,7 @@ use crate::driver::replicas::ConnectionTable;
 use crate::error::{Effect, Error, Forked, LinkState};
 use crate::host;
 use crate::memo::Memo;
+use crate::shutdown::Shutdown;
 use crate::transfers::Transfers;
 use crate::transitions::Follower;
 
@@ -70,11 +72,9 @@ pub(crate) struct Shared {
     next_handle: AtomicU64,
     /// The runtime of the driver.
     runtime: runtime::Handle,
-    /// Becomes true when the client closes. Each lease holds a receiver until it is released, so `close` can wait for all leases.
-    pub(crate) closing: watch::Sender<bool>,
-    /// Lets `close` wait for taken tuples. Each tuple holds a receiver until the caller gets it, or until it is back in the
-    /// space.
-    pub(crate) undelivered: watch::Sender<()>,
+    pub(crate) shutdown: Shutdown,
+    /// Lets `close` wait for taken tuples. Each tuple holds a token until the caller gets it, or until it is back in the space.
+    pub(crate) undelivered: TaskTracker,
     /// The amounts that wait to be added to counters, and the contents that wait to be appended to logs.
     pub(crate) additions: Queues<i64, i64>,
     pub(crate) appends: Queues<NewTuple, u64>,
@@ -241,8 +241,8 @@ impl Client {
             commands,
             next_handle: AtomicU64::new(0),
             runtime: runtime::Handle::current(),
-            closing: watch::Sender::new(false),
-            undelivered: watch::Sender::new(()),
+            shutdown: Shutdown::default(),
+            undelivered: TaskTracker::new(),
             additions: Queues::default(),
             appends: Queues::default(),
             sealed: Memo::new(),
@@ -344,13 +344,12 @@ impl Client {
     /// TTL. If the client has sent a take or a swap, it then tells the replicas that it knows the outcomes, so that they can
     /// delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
     pub async fn close(&self) {
-        let closing = self.shared.closing.clone();
-        let undelivered = self.shared.undelivered.clone();
+        let shared = Arc::clone(&self.shared);
         let releasing = self.shared.spawn(async move {
             // Tuples go back before the leases end, because the upload of a large tuple needs a lease.
-            let _ = tokio::time::timeout(PUT_BACK_TIMEOUT, undelivered.closed()).await;
-            closing.send_replace(true);
-            tokio::time::timeout(RELEASE_TIMEOUT, closing.closed()).await
+            shared.undelivered.close();
+            let _ = tokio::time::timeout(PUT_BACK_TIMEOUT, shared.undelivered.wait()).await;
+            tokio::time::timeout(RELEASE_TIMEOUT, shared.shutdown.run()).await
         });
         if let Ok(releasing) = releasing {
             // Leases that are not released in time expire.

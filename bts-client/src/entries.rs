@@ -460,9 +460,9 @@ impl Entries {
         error: &Error,
         undo: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Option<T> {
-        let closing = self.shared.closing.subscribe();
+        let shutdown = self.shared.shutdown.guard();
         let running = self.shared.spawn(async move {
-            let _closing = closing;
+            let _shutdown = shutdown;
             undo.await.ok()
         });
         if matches!(error, Error::NoQuorum { .. }) {

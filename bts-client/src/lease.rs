@@ -18,6 +18,7 @@ use crate::clock::uptime;
 use crate::config::Timeout;
 use crate::entries::{Entries, Rights};
 use crate::error::Error;
+use crate::shutdown::ShutdownGuard;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
@@ -120,7 +121,7 @@ impl Lease {
     pub(crate) async fn write(entries: &Entries, tuple: Tuple) -> Result<(VersionId, Self), Error> {
         entries.check_write(&entries.name, Rights::Both).await?;
         let timeout = entries.timeout;
-        let closing = entries.shared.closing.subscribe();
+        let shutdown = entries.shared.shutdown.guard();
         let write = |entries| async move {
             let (entries, ttl) = for_leases(entries);
             let sent_at = uptime();
@@ -132,7 +133,7 @@ impl Lease {
                 hash,
                 tuple,
                 sent_at,
-                closing,
+                shutdown,
             };
             let lease = held.into_lease(timeout).await?.ok_or(Error::LeaseLost)?;
             Ok((id, lease.without_token()))
@@ -150,7 +151,7 @@ impl Lease {
     ) -> Result<Option<Self>, Error> {
         entries.check_write(id.space(), Rights::Both).await?;
         let timeout = entries.timeout;
-        let closing = entries.shared.closing.subscribe();
+        let shutdown = entries.shared.shutdown.guard();
         let acquire = |entries| async move {
             let (entries, ttl) = for_leases(entries);
             let mut held = Held {
@@ -160,7 +161,7 @@ impl Lease {
                 hash,
                 tuple,
                 sent_at: uptime(),
-                closing,
+                shutdown,
             };
             if held.write_next().await? {
                 held.into_lease(timeout).await
@@ -190,8 +191,7 @@ struct Held {
     tuple: Tuple,
     /// The uptime at which the client began to write this version.
     sent_at: Duration,
-    /// Becomes true when the client closes. The client then waits until this receiver is dropped.
-    closing: watch::Receiver<bool>,
+    shutdown: ShutdownGuard,
 }
 
 impl Held {
@@ -238,7 +238,7 @@ impl Held {
                 biased;
                 last = &mut release => break last.ok(),
                 // The program may still rely on the lease, so the closing client lets it expire instead of releasing it.
-                _ = self.closing.wait_for(|is_closing| *is_closing) => return drop(released.send(Err(Error::Closed))),
+                () = self.shutdown.requested() => return drop(released.send(Err(Error::Closed))),
                 () = tokio::time::sleep(pause) => {}
             }
             if !self.until_renewal().is_zero() {

@@ -84,6 +84,7 @@ mod mutex;
 mod scratch;
 #[cfg(feature = "seal")]
 pub mod seal;
+mod shutdown;
 mod space;
 mod spaces;
 mod stream;

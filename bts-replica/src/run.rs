@@ -331,7 +331,7 @@ impl Process {
             }),
             Err(error) => Err(error),
         };
-        shared.stop.send_replace(true);
+        shared.stop.cancel();
         closed
     }
 

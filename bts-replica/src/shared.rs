@@ -15,6 +15,7 @@ use bts_core::verified::VerifiedRoots;
 use bts_link::cluster::Cluster;
 use bts_link::{Closer, FrameWriter, LinkError};
 use tokio::sync::{Notify, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::event_log::{EventKind, EventLog};
 use crate::handshake::{Handshake, WalPositions};
@@ -78,8 +79,8 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) id: ReplicaId,
     pub(crate) started: Instant,
-    /// Becomes true when the replica stops. All its connections then end.
-    pub(crate) stop: watch::Sender<bool>,
+    /// Is cancelled when the replica stops. All its connections then end.
+    pub(crate) stop: CancellationToken,
     /// Only the driver changes this, when a generation ends without a stop.
     pub(crate) handshake: watch::Sender<Handshake>,
     pub(crate) inbox: Inbox<Arrival>,
@@ -119,7 +120,7 @@ impl Shared {
         Self {
             id,
             started: Instant::now(),
-            stop: watch::Sender::new(false),
+            stop: CancellationToken::new(),
             handshake: watch::Sender::new(Handshake::new(
                 settings.cluster.clone(),
                 id,
@@ -186,12 +187,7 @@ impl Shared {
 
     /// Waits until the replica stops.
     pub(crate) async fn stopped(&self) {
-        // This cannot fail, because `self` has the sender.
-        let _ = self
-            .stop
-            .subscribe()
-            .wait_for(|is_stopped| *is_stopped)
-            .await;
+        self.stop.cancelled().await;
     }
 
     /// Waits until the replica stops, or continues in a later generation than this one.

@@ -10,14 +10,14 @@ use bts_client::tasks::Attempt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// One pipe of a child. Dropping this closes the pipe.
 pub(crate) struct Capture {
     pipe: Arc<Pipe>,
-    following: JoinHandle<io::Result<()>>,
+    _following: AbortOnDropHandle<io::Result<()>>,
 }
 
 struct Pipe {
@@ -44,7 +44,10 @@ impl Capture {
             }),
         });
         let following = tokio::spawn(Arc::clone(&pipe).follow());
-        Ok(Self { pipe, following })
+        Ok(Self {
+            pipe,
+            _following: AbortOnDropHandle::new(following),
+        })
     }
 
     /// Passes on what the child has printed so far. What it prints afterwards belongs to this attempt.
@@ -59,12 +62,6 @@ impl Capture {
             sink.write(&bytes[..length]).await;
         }
         sink.attempt = attempt.cloned();
-    }
-}
-
-impl Drop for Capture {
-    fn drop(&mut self) {
-        self.following.abort();
     }
 }
 

@@ -359,8 +359,11 @@ impl Attached {
     /// Works like [`discard`](Self::discard). A closing client waits for it.
     pub(crate) fn discard_in_background(self) {
         let client = Arc::clone(&self.space.shared);
-        let closing = client.closing.subscribe();
-        let _ = client.spawn(async move { (self.discard().await, closing).0 });
+        let shutdown = client.shutdown.guard();
+        let _ = client.spawn(async move {
+            let _shutdown = shutdown;
+            self.discard().await
+        });
     }
 
     /// Removes an anchor to which no tuple will refer. If this fails, it disappears with its parent.

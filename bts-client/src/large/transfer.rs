@@ -24,8 +24,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio::time::{interval, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::reference::Reference;
 use super::source::{Source, apply_key};
@@ -89,12 +89,8 @@ struct Sending {
 pub(crate) struct Reader {
     blocks: mpsc::Receiver<Result<Vec<u8>, Unread>>,
     left: u64,
-    _task: Task<Result<(), Error>>,
+    _task: AbortOnDropHandle<Result<(), Error>>,
 }
-
-/// A task on the driver's thread that ends when this is dropped.
-#[derive(Debug)]
-struct Task<T>(JoinHandle<T>);
 
 /// What one replica has answered last.
 #[derive(Clone, Copy, Debug, Default)]
@@ -114,12 +110,6 @@ enum Answer {
 impl From<Error> for Unread {
     fn from(error: Error) -> Self {
         Self::Failed(error)
-    }
-}
-
-impl<T> Drop for Task<T> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 
@@ -147,24 +137,25 @@ fn start<T: Send + 'static>(
     shared: &Shared,
     call: CallState,
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
-) -> Result<Task<Result<T, Error>>, Error> {
-    let mut closing = shared.closing.subscribe();
+) -> Result<AbortOnDropHandle<Result<T, Error>>, Error> {
+    let shutdown = shared.shutdown.guard();
     let until_closed = async move {
         tokio::select! {
             biased;
-            _ = closing.wait_for(|is_closing| *is_closing) => Err(Error::Closed),
+            () = shutdown.requested() => Err(Error::Closed),
             done = work => done,
         }
     };
-    Ok(Task(shared.spawn(call.scope(Box::pin(until_closed)))?))
+    let task = shared.spawn(call.scope(Box::pin(until_closed)))?;
+    Ok(AbortOnDropHandle::new(task))
 }
 
 async fn run<T: Send + 'static>(
     shared: &Shared,
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    let mut task = start(shared, CallState::current(), work)?;
-    (&mut task.0).await.unwrap_or(Err(Error::Closed))
+    let task = start(shared, CallState::current(), work)?;
+    task.await.unwrap_or(Err(Error::Closed))
 }
 
 /// Fails if the current call has used up its timeout. `answers` has one element for each replica.

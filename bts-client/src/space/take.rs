@@ -21,8 +21,8 @@ use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
 use bts_core::message::FoundVersion;
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::convert::{CallbackFailure, read_tuple};
 use super::encoding::Stream;
@@ -44,7 +44,7 @@ pub(super) struct Taken<M: Mode> {
     /// The bytes of the field that the handle reads as a stream, if they were a file.
     pub(super) stream: Option<Stream>,
     /// Makes `Client::close` wait until the tuple is delivered or back in the space.
-    undelivered: watch::Receiver<()>,
+    undelivered: TaskTrackerToken,
 }
 
 /// The attempts of one take or swap. A further attempt is needed if the callback declines a tuple, and another client takes this
@@ -235,7 +235,7 @@ impl<M: Mode> Space<M> {
             },
         };
         let space = self.clone();
-        let undelivered = self.entries.shared.undelivered.subscribe();
+        let undelivered = self.entries.shared.undelivered.token();
         let take = |entries: Entries| async move {
             let _undelivered = undelivered;
             let won = entries
@@ -282,7 +282,7 @@ impl<M: Mode> Taken<M> {
     fn new(space: Space<M>, found: FoundVersion, stream: Option<Stream>) -> Self {
         Self {
             stream,
-            undelivered: space.entries.shared.undelivered.subscribe(),
+            undelivered: space.entries.shared.undelivered.token(),
             space,
             found: Some(found),
         }

@@ -16,8 +16,8 @@ use hyper_util::service::TowerToHyperService;
 use prometheus_client::encoding::text;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::Monitor;
 use super::status::State;
@@ -36,7 +36,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A server that runs until this is dropped.
-pub(crate) struct Server(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+pub(crate) struct Server(Option<(CancellationToken, JoinHandle<()>)>);
 
 /// Starts the server on its own thread.
 pub(crate) fn serve_http(address: SocketAddr, monitor: &Monitor) -> Result<Server, RunError> {
@@ -47,7 +47,7 @@ impl Drop for Server {
     /// Waits until the port is free again.
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.0.take() {
-            drop(stop);
+            stop.cancel();
             let _ = thread.join();
         }
     }
@@ -58,13 +58,14 @@ fn start(address: SocketAddr, routes: Router) -> io::Result<Server> {
     listener.set_nonblocking(true)?;
     let address = listener.local_addr()?;
     tracing::info!("serving /metrics, /livez and /readyz at http://{address}");
-    let (stop, stopped) = oneshot::channel();
+    let stop = CancellationToken::new();
+    let stopped = stop.clone().cancelled_owned();
     let run = move || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_all().build()?.block_on(async {
             tokio::select! {
                 () = accept(TcpListener::from_std(listener)?, routes) => {}
-                _ = stopped => {}
+                () = stopped => {}
             }
             io::Result::Ok(())
         })

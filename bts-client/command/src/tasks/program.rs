@@ -12,8 +12,10 @@ use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Take};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::field;
 use crate::exit::{Exit, Failure};
@@ -95,9 +97,13 @@ impl Program {
             .transpose()?;
         let mut command = self.command(&bytes, directory.as_deref(), (id, 1, 0))?;
         let mut child = command.spawn()?;
-        let has_exited = watch::Sender::new(false);
-        let writing = write(child.stdin.take(), &bytes, &has_exited);
-        let waiting = async { (child.wait().await, has_exited.send_replace(true)).0 };
+        let pipes = Pipes::default();
+        let writing = write(child.stdin.take(), &bytes, &pipes);
+        let waiting = async {
+            let status = child.wait().await;
+            pipes.exited.cancel();
+            status
+        };
         Ok(tokio::try_join!(writing, waiting)?.1)
     }
 
@@ -121,10 +127,10 @@ impl Program {
             }
         })?;
         attempt.report("");
-        let (child, has_exited) = (tree.child(), watch::Sender::new(false));
-        let (input, output, errors) =
-            (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (output, errors) = output.zip(errors).expect("both are pipes");
+        let pipes = Pipes::default();
+        let input = tree.child().stdin.take();
+        let output = tree.child().stdout.take().expect("it is a pipe");
+        let errors = tree.child().stderr.take().expect("it is a pipe");
         let exit = async {
             let status = tokio::select! {
                 status = tree.child().wait() => status,
@@ -133,8 +139,9 @@ impl Program {
                     Err(ErrorKind::Interrupted.into())
                 }
             };
-            // A filter such as `tee` may outlive the program. Each pipe holds a receiver until it ends.
-            let draining = async { tokio::time::timeout(DRAIN_TIME, has_exited.closed()).await };
+            // A filter such as `tee` may outlive the program.
+            pipes.open.close();
+            let draining = tokio::time::timeout(DRAIN_TIME, pipes.open.wait());
             if status.as_ref().is_ok_and(ExitStatus::success) && draining.await.is_err() {
                 let (id, bar) = (attempt.id(), self.bar.clone());
                 let warning = format!(
@@ -143,14 +150,14 @@ impl Program {
                 tokio::task::spawn_blocking(move || print_errors(warning.into(), &bar));
             }
             drop(tree);
-            has_exited.send_replace(true);
+            pipes.exited.cancel();
             // The last lines of a stopped program must be passed on too.
             Ok(status)
         };
         let ended = tokio::try_join!(
-            write(input, &task, &has_exited),
-            self.read_output(Reader::new(output, &has_exited), attempt),
-            self.pass_errors_on(Reader::new(errors, &has_exited), attempt),
+            write(input, &task, &pipes),
+            self.read_output(Reader::new(output, &pipes), attempt),
+            self.pass_errors_on(Reader::new(errors, &pipes), attempt),
             exit,
         );
         let failed = |error: io::Error| Outcome::Failed(error.to_string());
@@ -306,60 +313,65 @@ impl Program {
     }
 }
 
+/// What the pipes of a program share with the code that waits for it.
+#[derive(Default)]
+struct Pipes {
+    exited: CancellationToken,
+    /// Each pipe holds a token until it ends.
+    open: TaskTracker,
+}
+
 /// Reads a pipe of a program. Once the program has exited, reads only the bytes that are in the pipe, because a daemon that the
 /// program has started may keep the pipe open forever.
 struct Reader<P> {
     pipe: Take<P>,
-    /// `None` after the program has exited.
-    has_exited: Option<watch::Receiver<bool>>,
+    exited: CancellationToken,
+    /// `None` once this reader has noticed the exit.
+    open: Option<TaskTrackerToken>,
 }
 
 impl<P: AsyncRead + Readable + Unpin> Reader<P> {
-    fn new(pipe: P, has_exited: &watch::Sender<bool>) -> Self {
-        let (pipe, has_exited) = (pipe.take(u64::MAX), Some(has_exited.subscribe()));
-        Self { pipe, has_exited }
+    fn new(pipe: P, pipes: &Pipes) -> Self {
+        Self {
+            pipe: pipe.take(u64::MAX),
+            exited: pipes.exited.clone(),
+            open: Some(pipes.open.token()),
+        }
     }
 
     /// Waits until the program has exited.
     async fn exited(&self) {
-        if let Some(mut has_exited) = self.has_exited.clone() {
-            let _ = has_exited.wait_for(|has_exited| *has_exited).await;
-        }
+        self.exited.cancelled().await;
     }
 
     /// Appends some bytes. Returns false at the end.
     async fn read(&mut self, bytes: &mut Vec<u8>) -> io::Result<bool> {
         bytes.reserve(CHUNK_BYTES);
-        if let Some(has_exited) = &mut self.has_exited {
+        if self.open.is_some() {
             tokio::select! {
                 biased;
-                _ = has_exited.changed() => {}
+                () = self.exited.cancelled() => {}
                 read = self.pipe.read_buf(bytes) => return Ok(read? > 0),
             }
             self.pipe.set_limit(pipe::unread(self.pipe.get_ref())?);
-            self.has_exited = None;
+            self.open = None;
         }
         Ok(self.pipe.read_buf(bytes).await? > 0)
     }
 }
 
-async fn write(
-    input: Option<ChildStdin>,
-    task: &[u8],
-    has_exited: &watch::Sender<bool>,
-) -> io::Result<()> {
+async fn write(input: Option<ChildStdin>, task: &[u8], pipes: &Pipes) -> io::Result<()> {
     let Some(mut input) = input else {
         return Ok(());
     };
-    let mut has_exited = has_exited.subscribe();
-    let exited = async { drop(has_exited.wait_for(|has_exited| *has_exited).await) };
+    let _open = pipes.open.token();
     // The program need not read its task.
     tokio::select! {
         written = input.write_all(task) => match written {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
             written => written,
         },
-        () = exited => Ok(()),
+        () = pipes.exited.cancelled() => Ok(()),
     }
 }
 

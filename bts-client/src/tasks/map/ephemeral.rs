@@ -126,7 +126,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         tasks.queue = tasks.queue.without_timeout();
         let starting = start(tasks, token, Order::OfEnding, Arc::clone(&news));
         let (feed, intake) = Feed::new(self);
-        let drive = move |mut port: Port| async move {
+        let drive = move |port: Port| async move {
             let Some(mut driver) = port.stop.or(starting).await? else {
                 return Ok(());
             };
@@ -159,12 +159,7 @@ async fn start(
     Ok(Driver::new(ephemeral, lifetime, order, news))
 }
 
-async fn drive(
-    mut driver: Driver,
-    token: u64,
-    inputs: Inputs,
-    mut port: Port,
-) -> Result<(), Error> {
+async fn drive(mut driver: Driver, token: u64, inputs: Inputs, port: Port) -> Result<(), Error> {
     let running = async {
         let queue = driver.tasks.queue.clone();
         let inputs = with_distinct_returns(&queue, inputs).await?;

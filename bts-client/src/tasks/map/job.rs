@@ -187,7 +187,7 @@ impl<R> Job<R> {
         let slots = driver.slot_counts(scope.clone());
         let others = self.planned.other_successes;
         let counting = keep_counting(queue.without_timeout(), name, others, Arc::clone(&news));
-        let drive = async move |mut port: Port| {
+        let drive = async move |port: Port| {
             let running = async {
                 driver
                     .run(stream::empty().boxed(), slots, port.outputs)

@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use serde::de::DeserializeOwned;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::plan::JobPlan;
 use super::submitter::Output;
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::mutex::lock;
+use crate::shutdown::ShutdownGuard;
 use crate::tasks::checked::Verdict;
 use crate::tasks::directories;
 use crate::tasks::found::{Ended, Found, or_failed};
@@ -56,7 +58,7 @@ pub struct Map<R> {
     scope: Scope,
     running: Option<JoinHandle<Result<(), Error>>>,
     /// Stops the map when dropped.
-    stop: oneshot::Sender<()>,
+    stop: DropGuard,
     result: PhantomData<fn() -> R>,
 }
 
@@ -88,9 +90,8 @@ pub(super) struct Port {
 
 #[derive(Debug)]
 pub(super) struct Stop {
-    stopped: oneshot::Receiver<()>,
-    /// A closing client waits until this is dropped.
-    closing: watch::Receiver<bool>,
+    stopped: CancellationToken,
+    shutdown: ShutdownGuard,
 }
 
 impl<T, R> Tasks<T, R> {
@@ -113,11 +114,12 @@ impl<R> Map<R> {
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let (sender, outputs) = mpsc::channel(RESULTS_MAX);
-        let (stop, stopped) = oneshot::channel();
-        let closing = queue.entries().shared.closing.subscribe();
+        let stopped = CancellationToken::new();
+        let stop = stopped.clone().drop_guard();
+        let shutdown = queue.entries().shared.shutdown.guard();
         let driving = drive(Port {
             outputs: sender,
-            stop: Stop { stopped, closing },
+            stop: Stop { stopped, shutdown },
         });
         let driving = async { driving.await.map_err(Error::after_write) };
         Self {
@@ -251,13 +253,13 @@ impl<R: DeserializeOwned> Stream for Map<R> {
 impl Stop {
     /// Runs some work of a map until the client closes. Returns `None` if the program stops the map first.
     pub(super) async fn or<T>(
-        &mut self,
+        &self,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<Option<T>, Error> {
         tokio::select! {
             biased;
-            _ = &mut self.stopped => Ok(None),
-            _ = self.closing.wait_for(|is_closing| *is_closing) => Err(Error::Closed),
+            () = self.stopped.cancelled() => Ok(None),
+            () = self.shutdown.requested() => Err(Error::Closed),
             ended = work => ended.map(Some),
         }
     }

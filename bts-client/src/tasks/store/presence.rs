@@ -11,8 +11,8 @@ use bts_core::message::FoundVersion;
 use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::junk;
 use crate::access::{WriteOptions, millis, now_ms};
@@ -152,23 +152,24 @@ impl Written {
     }
 }
 
-/// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when `alive` or the client closes.
+/// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when `ended` is cancelled, or when
+/// the client closes.
 pub(crate) async fn maintain(
     entries: Entries,
     describe: impl Fn() -> Option<WorkerInfo>,
     claim_ttl: Duration,
     contact: Arc<Contact>,
-    mut alive: watch::Receiver<()>,
+    ended: CancellationToken,
 ) -> Result<(), Error> {
     let ttl = TTL_MIN.max(CLAIM_TTLS * claim_ttl);
-    let mut closing = entries.shared.closing.subscribe();
+    let shutdown = entries.shared.shutdown.guard();
     let mut written: Option<Written> = None;
     while let Some(info) = describe() {
         let is_due = |last: &Written| last.needs_write(&info, period_now(ttl), Instant::now());
         if written.as_ref().is_none_or(is_due) {
             // The tuple expires if a quota or an outage holds up the write.
             let gave_up = async {
-                let _ = alive.changed().await;
+                ended.cancelled().await;
                 sleep(UPDATE_EVERY).await;
             };
             written = tokio::select! {
@@ -179,8 +180,8 @@ pub(crate) async fn maintain(
         }
         tokio::select! {
             () = sleep(until_next_update()) => {}
-            _ = alive.changed() => break,
-            _ = closing.wait_for(|is_closing| *is_closing) => break,
+            () = ended.cancelled() => break,
+            () = shutdown.requested() => break,
         }
     }
     if let Some(last) = written {

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::{ContentHash, VersionId};
-use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::parts::Parts;
 use crate::access::{millis, now_ms};
 use crate::clock::uptime;
 use crate::entries::{Entries, Rights};
 use crate::error::Error;
+use crate::shutdown::ShutdownGuard;
 use crate::tasks::record::tuple::ending_after;
 use crate::tasks::store::{HEARTBEAT, HEARTBEAT_FIELDS, Queue, is_interrupted, patiently};
 use crate::tuple::Tuple;
@@ -33,11 +35,11 @@ pub(crate) struct Heartbeat {
     pub(crate) entry: VersionId,
     pub(crate) token: u64,
     pub(crate) parts: Parts,
-    is_lost: watch::Sender<bool>,
+    lost: CancellationToken,
     /// Ends the renewals when dropped.
-    release: oneshot::Sender<()>,
-    /// Closes when the entry is removed.
-    released: oneshot::Receiver<()>,
+    release: DropGuard,
+    /// Ends when the entry is removed.
+    maintainer: JoinHandle<()>,
 }
 
 /// Renews the entry.
@@ -53,49 +55,44 @@ impl Heartbeat {
     pub(crate) async fn create(queue: &Queue, token: u64) -> Result<Self, Error> {
         let entries = queue.entries();
         entries.check_write(&entries.name, Rights::Both).await?;
-        let closing = entries.shared.closing.subscribe();
+        let shutdown = entries.shared.shutdown.guard();
         let create = move |entries: Entries| async move {
             let (version, hash) = patiently(|| entries.write(content(&entries, token))).await?;
-            let (release, is_released) = oneshot::channel();
-            let (done, released) = oneshot::channel();
-            let heartbeat = Self {
-                entry: version.clone(),
-                token,
-                parts: Parts::default(),
-                is_lost: watch::Sender::new(false),
-                release,
-                released,
-            };
             let maintainer = Maintainer {
                 entries: entries.even_if_sealed(),
                 token,
-                version,
+                version: version.clone(),
                 hash,
             };
-            let keeping = maintainer.keep(heartbeat.is_lost.clone(), is_released, closing);
-            entries.shared.spawn(async move {
-                keeping.await;
-                drop::<oneshot::Sender<()>>(done);
-            })?;
-            Ok(heartbeat)
+            let lost = CancellationToken::new();
+            let released = CancellationToken::new();
+            let keeping = maintainer.keep(lost.clone(), released.clone(), shutdown);
+            Ok(Self {
+                entry: version,
+                token,
+                parts: Parts::default(),
+                lost,
+                release: released.drop_guard(),
+                maintainer: entries.shared.spawn(keeping)?,
+            })
         };
         entries.write_in_background(create).await
     }
 
     /// Returns whether this client has found that the entry is gone, and its tasks with it.
     pub(crate) fn is_lost(&self) -> bool {
-        *self.is_lost.borrow()
+        self.lost.is_cancelled()
     }
 
     /// Waits until [`is_lost`](Self::is_lost).
     pub(crate) async fn lost(&self) {
-        let _ = self.is_lost.subscribe().wait_for(|is_lost| *is_lost).await;
+        self.lost.cancelled().await;
     }
 
     /// Reads the entry, and updates [`is_lost`](Self::is_lost).
     pub(crate) async fn check(&self, queue: &Queue) -> Result<(), Error> {
         if !queue.has_heartbeat(&self.entry).await? {
-            self.is_lost.send_replace(true);
+            self.lost.cancel();
         }
         Ok(())
     }
@@ -103,7 +100,7 @@ impl Heartbeat {
     /// Removes the entry, and waits for that.
     pub(crate) async fn release(self) {
         drop(self.release);
-        let _ = self.released.await;
+        let _ = self.maintainer.await;
     }
 }
 
@@ -111,16 +108,16 @@ impl Maintainer {
     /// A closing client removes the entry too, because no program can read the results any more.
     async fn keep(
         mut self,
-        is_lost: watch::Sender<bool>,
-        is_released: oneshot::Receiver<()>,
-        mut closing: watch::Receiver<bool>,
+        lost: CancellationToken,
+        released: CancellationToken,
+        shutdown: ShutdownGuard,
     ) {
         tokio::select! {
             () = self.renew() => {}
-            _ = is_released => {}
-            _ = closing.wait_for(|is_closing| *is_closing) => {}
+            () = released.cancelled() => {}
+            () = shutdown.requested() => {}
         }
-        is_lost.send_replace(true);
+        lost.cancel();
         // If this fails, the entry expires.
         let _ = self.replace(|_| None).await;
     }

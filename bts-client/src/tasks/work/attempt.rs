@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bts_core::ids::PublicKey;
-use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::mutex::lock;
 use crate::tasks::record::log::Log;
@@ -43,7 +43,7 @@ pub(super) struct Execution {
     progress: Mutex<Progress>,
     report: Mutex<String>,
     log: Mutex<Log>,
-    is_stopped: watch::Sender<bool>,
+    stop: CancellationToken,
 }
 
 /// When and where a task has started.
@@ -209,7 +209,7 @@ impl Execution {
             progress: Mutex::default(),
             report: Mutex::default(),
             log: Mutex::default(),
-            is_stopped: watch::Sender::new(false),
+            stop: CancellationToken::new(),
         }
     }
 
@@ -305,19 +305,15 @@ impl Execution {
     }
 
     pub(super) fn stop(&self) {
-        self.is_stopped.send_replace(true);
+        self.stop.cancel();
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        *self.is_stopped.borrow()
+        self.stop.is_cancelled()
     }
 
     pub(super) async fn stopped(&self) {
-        let _ = self
-            .is_stopped
-            .subscribe()
-            .wait_for(|is_stopped| *is_stopped)
-            .await;
+        self.stop.cancelled().await;
     }
 
     pub(super) fn logged(&self) -> MutexGuard<'_, Log> {

@@ -10,10 +10,11 @@ use bts_core::message::FoundVersion;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::claim::{self, closes};
+use super::claim;
 use super::context::Context;
 use super::mailbox::{FreeSlot, Mailbox, Message, Order};
 use super::offer::Offer;
@@ -22,6 +23,7 @@ use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, 
 use super::stopper::Stopper;
 use crate::error::Error;
 use crate::host;
+use crate::shutdown::ShutdownGuard;
 use crate::tasks::record::tuple::Position;
 use crate::tasks::store::presence;
 use crate::tuple::Field;
@@ -54,7 +56,7 @@ struct Driver {
     is_abandoned: bool,
     waits_because: Option<&'static str>,
     /// The worker is visible to others until this is dropped.
-    _alive: watch::Sender<()>,
+    _alive: DropGuard,
 }
 
 type SearchResult = Result<(Searched, Vec<FoundVersion>), Error>;
@@ -70,7 +72,7 @@ impl Handle {
     pub(super) fn start(context: Context) -> Self {
         let context = Arc::new(context);
         let (mailbox, messages) = mpsc::unbounded_channel();
-        let (alive, is_alive) = watch::channel(());
+        let ended = CancellationToken::new();
         let entries = context.queue().entries();
         let weak = Arc::downgrade(&context);
         let describe = move || weak.upgrade().map(|context| context.info());
@@ -80,7 +82,7 @@ impl Handle {
             describe,
             ttl,
             Arc::clone(&context.contact),
-            is_alive,
+            ended.clone(),
         );
         let driver = Driver {
             worker: Arc::clone(&context),
@@ -95,13 +97,13 @@ impl Handle {
             stopper: None,
             is_abandoned: false,
             waits_because: None,
-            _alive: alive,
+            _alive: ended.drop_guard(),
         };
         // Only a forked process cannot spawn, and the worker has checked that.
         let _ = entries.shared.spawn(maintaining);
         let _ = entries
             .shared
-            .spawn(driver.run(messages, entries.shared.closing.subscribe()));
+            .spawn(driver.run(messages, entries.shared.shutdown.guard()));
         Self {
             context,
             mailbox,
@@ -152,14 +154,14 @@ impl Driver {
     async fn run(
         mut self,
         mut messages: mpsc::UnboundedReceiver<Message>,
-        mut closing: watch::Receiver<bool>,
+        shutdown: ShutdownGuard,
     ) {
         let mut wake_at = None;
         while !(self.is_abandoned && self.worker.mode() == Mode::Ended) {
             let pause = wake_at.map(|time: Time| time.saturating_sub(self.began.elapsed()));
             tokio::select! {
                 biased;
-                () = closes(&mut closing) => return,
+                () = shutdown.requested() => return,
                 () = next_stop(&mut self.stopper) => self.handle(Event::Stop),
                 Some(message) = messages.recv() => self.receive(message),
                 Some(searched) = OptionFuture::from(self.search.as_mut()) => self.on_searched(searched),

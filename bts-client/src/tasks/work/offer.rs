@@ -8,6 +8,7 @@ use bts_core::codec::encoded_len;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::attempt::{Attempt, Ending, Execution};
 use super::outcome::Outcome;
@@ -35,15 +36,15 @@ pub(super) struct Offer {
     has_time_limit: bool,
     /// Keeps the directory while an input runs, also after the claim has ended.
     _workspace: Option<Arc<Workspace>>,
-    _in_use: oneshot::Sender<()>,
+    _in_use: DropGuard,
     recorded: oneshot::Receiver<Result<(), Error>>,
 }
 
 /// The claim's end of an [`Offer`].
 #[derive(Debug)]
 pub(super) struct Offered {
-    /// Closes when the slot has dropped the offer.
-    pub(super) dropped: oneshot::Receiver<()>,
+    /// Is cancelled when the slot has dropped the offer.
+    pub(super) dropped: CancellationToken,
     /// Tells the slot whether the outcomes were recorded.
     pub(super) recorded: oneshot::Sender<Result<(), Error>>,
 }
@@ -56,7 +57,7 @@ impl Offer {
         size_limit: u64,
         time_limit: Option<Duration>,
     ) -> (Self, Offered) {
-        let (in_use, dropped) = oneshot::channel();
+        let dropped = CancellationToken::new();
         let (record, recorded) = oneshot::channel();
         let offer = Self {
             execution: Arc::clone(execution),
@@ -64,7 +65,7 @@ impl Offer {
             bytes_left: BATCH_BYTES.min(size_limit / 2),
             has_time_limit: time_limit.is_some(),
             _workspace: workspace,
-            _in_use: in_use,
+            _in_use: dropped.clone().drop_guard(),
             recorded,
         };
         (

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Maximum number of handshakes under way.
 const HANDSHAKES_MAX: usize = 256;
@@ -47,7 +47,7 @@ pub(crate) enum Admission {
 pub(crate) struct HandshakeSlot {
     limiter: HandshakeLimiter,
     number: u64,
-    taken_over: oneshot::Receiver<()>,
+    taken_over: CancellationToken,
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ struct Handshake {
     address: IpAddr,
     began: Instant,
     /// Dropping it cancels the handshake.
-    _cancel: oneshot::Sender<()>,
+    _cancel: DropGuard,
 }
 
 impl HandshakeLimiter {
@@ -88,7 +88,8 @@ impl HandshakeLimiter {
             };
             state.end_handshake(number);
         }
-        let (cancel, taken_over) = oneshot::channel();
+        let taken_over = CancellationToken::new();
+        let cancel = taken_over.clone().drop_guard();
         Admission::Accept(HandshakeSlot {
             limiter: self.clone(),
             number: state.begin_handshake(address, now, cancel),
@@ -103,9 +104,8 @@ impl HandshakeLimiter {
 
 impl HandshakeSlot {
     /// Waits until a newcomer takes over the slot. The handshake must end then. Cancel-safe.
-    pub(crate) async fn taken_over(&mut self) {
-        // This always ends with an error, because nothing is ever sent.
-        let _ = (&mut self.taken_over).await;
+    pub(crate) async fn taken_over(&self) {
+        self.taken_over.cancelled().await;
     }
 }
 
@@ -116,12 +116,7 @@ impl Drop for HandshakeSlot {
 }
 
 impl State {
-    fn begin_handshake(
-        &mut self,
-        address: IpAddr,
-        began: Instant,
-        cancel: oneshot::Sender<()>,
-    ) -> u64 {
+    fn begin_handshake(&mut self, address: IpAddr, began: Instant, cancel: DropGuard) -> u64 {
         *self.per_network.entry(network_of(address)).or_default() += 1;
         *self.per_address.entry(address).or_default() += 1;
         self.last_number += 1;
@@ -203,12 +198,12 @@ mod tests {
     #[test]
     fn limiter_newcomer_takes_over_the_oldest_slot_of_the_busiest_address() {
         let limiter = HandshakeLimiter::default();
-        let mut attackers: Vec<_> = (0..HANDSHAKES_MAX)
+        let attackers: Vec<_> = (0..HANDSHAKES_MAX)
             .map(|i| accept(&limiter, v4(i % 4)))
             .collect();
         assert!(is_ignored(&limiter, v4(0)), "its share is used up");
-        let mut newcomers: Vec<_> = (4..8).map(|i| accept(&limiter, v4(i))).collect();
-        let cancelled: Vec<bool> = attackers.iter_mut().map(is_taken_over).collect();
+        let newcomers: Vec<_> = (4..8).map(|i| accept(&limiter, v4(i))).collect();
+        let cancelled: Vec<bool> = attackers.iter().map(is_taken_over).collect();
         assert_eq!(
             cancelled
                 .iter()
@@ -221,39 +216,39 @@ mod tests {
         for i in 0..1000 {
             assert!(is_ignored(&limiter, v4(i % 4)));
         }
-        assert!(!newcomers.iter_mut().any(is_taken_over));
+        assert!(!newcomers.iter().any(is_taken_over));
     }
 
     /// All hosts of a data centre may share one /64 network with an attacker.
     #[test]
     fn limiter_addresses_of_one_ipv6_network_share_its_slots() {
         let limiter = HandshakeLimiter::default();
-        let mut attackers: Vec<_> = (0..HANDSHAKES_MAX)
+        let attackers: Vec<_> = (0..HANDSHAKES_MAX)
             .map(|_| accept(&limiter, v6(1, 1)))
             .collect();
-        let mut neighbour = accept(&limiter, v6(1, 2));
-        assert!(is_taken_over(&mut attackers[0]));
+        let neighbour = accept(&limiter, v6(1, 2));
+        assert!(is_taken_over(&attackers[0]));
         assert!(is_ignored(&limiter, v6(1, 1)));
-        assert!(!is_taken_over(&mut neighbour));
+        assert!(!is_taken_over(&neighbour));
     }
 
     #[test]
     fn limiter_neighbour_gets_a_slot_although_every_address_has_one() {
         let limiter = HandshakeLimiter::default();
         let attempt = |host| accept(&limiter, v6(1, host));
-        let mut attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(attempt));
+        let attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(attempt));
         let _neighbour = attempt(999);
-        assert!(is_taken_over(&mut attackers[0]));
+        assert!(is_taken_over(&attackers[0]));
     }
 
     #[test]
     fn limiter_member_takes_over_a_stalled_handshake_of_its_own_address() {
         let limiter = HandshakeLimiter::default();
-        let mut attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(|_| accept(&limiter, v4(0))));
+        let attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(|_| accept(&limiter, v4(0))));
         assert!(is_ignored(&limiter, v4(0)));
         let member = limiter.admit(v4(0), true, *NOW + STALLED_AFTER);
         assert!(matches!(member, Admission::Accept(_)));
-        assert!(is_taken_over(&mut attackers[0]));
+        assert!(is_taken_over(&attackers[0]));
     }
 
     #[test]
@@ -279,11 +274,11 @@ mod tests {
         let attempt = |network| accept(&limiter, v6(network, 1));
         let mut attackers: Vec<_> = (0..256).map(attempt).collect();
         assert_eq!(attackers.len(), HANDSHAKES_MAX);
-        let mut newcomer = accept(&limiter, v4(1));
-        assert!(is_taken_over(&mut attackers[0]));
+        let newcomer = accept(&limiter, v4(1));
+        assert!(is_taken_over(&attackers[0]));
         assert!(is_ignored(&limiter, v6(1, 1)));
         attackers.extend((256..511).map(attempt));
-        assert!(!is_taken_over(&mut newcomer), "255 attempts later");
+        assert!(!is_taken_over(&newcomer), "255 attempts later");
     }
 
     #[test]
@@ -320,8 +315,8 @@ mod tests {
         matches!(limiter.admit(address, true, *NOW), Admission::Ignore)
     }
 
-    fn is_taken_over(slot: &mut HandshakeSlot) -> bool {
-        slot.taken_over.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+    fn is_taken_over(slot: &HandshakeSlot) -> bool {
+        slot.taken_over.is_cancelled()
     }
 
     fn v4(host: usize) -> IpAddr {

@@ -221,7 +221,7 @@ impl AcceptLoop {
 
     async fn within_slot(
         self,
-        mut slot: HandshakeSlot,
+        slot: HandshakeSlot,
         remote: SocketAddr,
         arriving: impl Future<Output = Result<Arrival, LinkError>>,
     ) {

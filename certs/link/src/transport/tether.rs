@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Connecting, ConnectionError, Incoming, TokioRuntime};
-use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How long a connection outlives its [`Tether`], to tell the peer why it was closed.
 pub(crate) const FAREWELL_TIME: Duration = Duration::from_millis(200);
 
 thread_local! {
     /// The other end of the tether for the task that quinn spawns next.
-    static NEXT: Cell<Option<oneshot::Receiver<()>>> = const { Cell::new(None) };
+    static NEXT: Cell<Option<CancellationToken>> = const { Cell::new(None) };
 }
 
 /// Keeps a connection in memory.
 #[derive(Debug)]
 pub(crate) struct Tether {
-    _held: oneshot::Sender<()>,
+    _held: DropGuard,
 }
 
 /// The runtime of endpoints whose connections can have a [`Tether`].
@@ -34,7 +34,8 @@ pub(crate) struct Runtime;
 
 /// Begins a handshake. The endpoint must have this module's [`Runtime`].
 pub(crate) fn accept(incoming: Incoming) -> Result<(Connecting, Tether), ConnectionError> {
-    let (held, released) = oneshot::channel();
+    let released = CancellationToken::new();
+    let held = released.clone().drop_guard();
     NEXT.set(Some(released));
     let connecting = incoming.accept();
     NEXT.set(None);
@@ -47,7 +48,7 @@ impl quinn::Runtime for Runtime {
             return TokioRuntime.spawn(task);
         };
         let unused = async {
-            let _ = released.await;
+            released.cancelled_owned().await;
             tokio::time::sleep(FAREWELL_TIME).await;
         };
         tokio::spawn(async {

@@ -16,7 +16,8 @@ use bts_client::text::json::field_value;
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::json::{Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, field_of, parse};
 use super::tasks::{Names, Queue, within};
@@ -39,8 +40,9 @@ pub(super) struct Claims {
     by_name: Mutex<HashMap<String, CallerClaim>>,
     /// Each worker, with the time of its last use.
     workers: Mutex<HashMap<WorkerKey, (SharedWorker, Instant)>>,
-    /// Each request that waits for a task has a receiver.
-    is_stopping: watch::Sender<bool>,
+    stopping: CancellationToken,
+    /// The requests that wait for a task.
+    waiting: TaskTracker,
 }
 
 struct CallerClaim {
@@ -104,10 +106,10 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         queue = queue.trusting(server.keys_of(clients)?);
     }
     let worker = claims.worker(&queue, (names, work.worker, work.from));
-    let mut is_stopping = claims.is_stopping.subscribe();
+    let _waiting = claims.waiting.token();
     let claim = tokio::select! {
         biased;
-        _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {
+        () = claims.stopping.cancelled() => {
             return Err(Kind::Stopping.because("`bts serve` is stopping, and hands out no more tasks"));
         }
         claim = within(&queue, work.timeout, "nothing was claimed", worker.claim()) => claim?,
@@ -195,8 +197,9 @@ impl Claims {
     /// Hands out no more tasks, and waits until all claims have ended, or for the end of `grace`. Then returns the remaining tasks
     /// to their queues. The client completes that when it closes.
     pub(super) async fn stop(&self, grace: impl Future<Output = ()>) {
-        self.is_stopping.send_replace(true);
-        self.is_stopping.closed().await;
+        self.stopping.cancel();
+        self.waiting.close();
+        self.waiting.wait().await;
         let ended = async {
             while !lock(&self.by_name).is_empty() {
                 tokio::time::sleep(TICK).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::{ContentHash, VersionId};
 use futures_util::future::try_join_all;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::held::Held;
 use crate::error::Error;
@@ -28,16 +28,16 @@ struct Published {
     page: (u64, usize),
 }
 
-/// Publishes the log until the channel `end` closes, and then its end. Notes what the log costs the worker.
-pub(super) async fn publish(held: &Held, end: watch::Receiver<()>) {
+/// Publishes the log until `end` is cancelled, and then its end. Notes what the log costs the worker.
+pub(super) async fn publish(held: &Held, end: &CancellationToken) {
     let mut entries = Vec::new();
     let overdue = async {
-        let _ = end.clone().changed().await;
+        end.cancelled().await;
         sleep(FINISH_TIME).await;
     };
     let published = tokio::select! {
         biased;
-        published = keep_publishing(held, &mut entries, end.clone()) => published,
+        published = keep_publishing(held, &mut entries, end) => published,
         () = overdue => Ok(()),
     };
     if let Err(error) = published {
@@ -53,13 +53,13 @@ pub(super) async fn publish(held: &Held, end: watch::Receiver<()>) {
 async fn keep_publishing(
     held: &Held,
     entries: &mut Vec<Option<Published>>,
-    mut end: watch::Receiver<()>,
+    end: &CancellationToken,
 ) -> Result<(), Error> {
     // Its submitter removes such a task as soon as it has ended.
     let is_ephemeral = matches!(held.claimed.task.terms.parent, Some(Parent::Heartbeat(_)));
     let mut length = 0;
     loop {
-        let is_last = timeout(PUBLISH_EVERY, end.changed()).await.is_ok();
+        let is_last = timeout(PUBLISH_EVERY, end.cancelled()).await.is_ok();
         let logged = held.execution.logged().length;
         if logged > length && !(is_last && is_ephemeral) {
             match Box::pin(publish_pages(held, entries)).await {

@@ -19,8 +19,9 @@ use std::time::Duration;
 use bts_core::codec::encoded_len;
 use bts_core::message::FoundVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::attempt::{Ending, Place};
 use super::context::{Context, Token};
@@ -28,6 +29,7 @@ use super::mailbox::{FreeSlot, Mailbox, Message, Order};
 use super::offer::Offer;
 use super::scheduler::{self, ClaimId, End, Ran, Won, Worked};
 use crate::error::Error;
+use crate::shutdown::ShutdownGuard;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{Event, FailureReason, LOST_BEFORE_ALONE, TaskState};
 use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
@@ -43,8 +45,7 @@ struct ClaimDriver {
     worker: Arc<Context>,
     mailbox: Mailbox,
     orders: Orders,
-    /// Becomes true when the client closes. The client then waits until this receiver is dropped.
-    closing: watch::Receiver<bool>,
+    shutdown: ShutdownGuard,
     /// Tells the slot, once it has the task, whether its outcomes were recorded.
     recorded: Option<oneshot::Sender<Result<(), Error>>>,
     end: End,
@@ -79,7 +80,7 @@ pub(super) fn start(
         worker: Arc::clone(&worker),
         mailbox,
         orders: Orders { receiver },
-        closing: client.closing.subscribe(),
+        shutdown: client.shutdown.guard(),
         recorded: None,
         end: End::default(),
     };
@@ -263,18 +264,17 @@ impl ClaimDriver {
         self.recorded = Some(offered.recorded);
         // If the slot is gone, this drops the offer.
         let _ = slot.offer.send(Ok(offer));
-        let (logging, log_end) = watch::channel(());
+        let log_end = CancellationToken::new();
         let running = async {
-            let mut dropped = offered.dropped;
-            let left = self.until_left(held, &mut dropped).await;
+            let left = self.until_left(held, &offered.dropped).await;
             let ending = held.execution.finish();
             if let Ok(Left::TimeLimit) = left {
-                let _ = timeout(LAST_OUTPUT_TIME, dropped).await;
+                let _ = timeout(LAST_OUTPUT_TIME, offered.dropped.cancelled()).await;
             }
-            drop(logging);
+            log_end.cancel();
             self.settle(held, left?, ending).await
         };
-        let (ending, ()) = tokio::join!(biased; running, log::publish(held, log_end));
+        let (ending, ()) = tokio::join!(biased; running, log::publish(held, &log_end));
         match ending? {
             None => held.apply(&Event::Remove).await,
             Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
@@ -305,18 +305,14 @@ impl ClaimDriver {
     }
 
     /// Waits until the slot has ended the task, or for a reason to overrule it.
-    async fn until_left(
-        &mut self,
-        held: &Held,
-        dropped: &mut oneshot::Receiver<()>,
-    ) -> Result<Left, Error> {
+    async fn until_left(&self, held: &Held, dropped: &CancellationToken) -> Result<Left, Error> {
         tokio::select! {
             biased;
-            _ = dropped => Ok(Left::Dropped),
+            () = dropped.cancelled() => Ok(Left::Dropped),
             () = enforce_time_limit(held) => Ok(Left::TimeLimit),
             unwanted = until_unwanted(held) => unwanted.map(|()| Left::Unwanted),
             // The input may still be running, so the claim is left to expire.
-            () = closes(&mut self.closing) => Err(Error::Closed),
+            () = self.shutdown.requested() => Err(Error::Closed),
         }
     }
 
@@ -357,10 +353,6 @@ impl ClaimDriver {
         }
         Ok(Some(ending))
     }
-}
-
-pub(super) async fn closes(closing: &mut watch::Receiver<bool>) {
-    let _ = closing.wait_for(|is_closing| *is_closing).await;
 }
 
 fn ran(held: &Held, ending: &Ending) -> Ran {
