@@ -139,11 +139,11 @@ impl Verifier {
         self.checks.get()
     }
 
-    /// Runs a job that may check this many signatures. Returns `None` if it has needed more: those looked invalid to the job.
-    pub(crate) fn with_checks<T>(&self, most: u64, job: impl FnOnce() -> T) -> Option<T> {
+    /// Runs a function that may check this many signatures. Returns `None` if it has needed more: those looked invalid to the function.
+    pub(crate) fn with_checks<T>(&self, most: u64, function: impl FnOnce() -> T) -> Option<T> {
         let checks_max = self.checks().saturating_add(most);
         self.checks_max.set(checks_max);
-        let done = job();
+        let done = function();
         self.checks_max.set(u64::MAX);
         (self.checks() <= checks_max).then_some(done)
     }

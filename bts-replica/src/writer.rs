@@ -1,16 +1,16 @@
-//! Runs jobs on the store. A store that blocks gets its own thread.
+//! Runs disk operations on the store. A store that blocks gets its own thread.
 
-use std::sync::mpsc as jobs;
+use std::sync::mpsc as blocking;
 use std::thread;
 
 use bts_core::ids::Lsn;
 use bts_core::replica::DiskState;
-use bts_core::supervisor::Job;
+use bts_core::supervisor::DiskOp;
 use tokio::sync::mpsc;
 
 use crate::store::{Store, StoreError, Usage};
 
-/// Passes jobs to a store, and receives their results.
+/// Passes disk operations to a store, and receives their results.
 pub(crate) struct Writer {
     worker: StoreLocation,
     results: mpsc::UnboundedReceiver<Done>,
@@ -20,16 +20,16 @@ pub(crate) struct Writer {
 enum StoreLocation {
     /// On the caller's thread. The store is `None` after it has failed.
     Inline(Option<Box<dyn Store>>, Results),
-    Thread(jobs::Sender<Job>),
+    Thread(blocking::Sender<DiskOp>),
 }
 
 type Results = mpsc::UnboundedSender<Done>;
 
-/// The result of a job.
+/// The result of a disk operation.
 pub(crate) enum Done {
     /// The batch is durable. Contains the number of the last record in the write-ahead log, and the state of the disk.
     Synced(Option<Lsn>, DiskState, Usage),
-    /// The result of [`Job::ProbeDisk`].
+    /// The result of [`DiskOp::ProbeDisk`].
     Probed(Result<DiskState, StoreError>),
     /// A write or the background work failed. Returns the store, so that the driver can replay it after a full disk.
     Failed(Box<dyn Store>, StoreError),
@@ -41,9 +41,9 @@ impl Writer {
     pub(crate) fn start(store: Box<dyn Store>) -> Result<Self, StoreError> {
         let (sender, results) = mpsc::unbounded_channel();
         let worker = if store.blocks() {
-            let (worker, jobs) = jobs::channel();
+            let (worker, disk_ops) = blocking::channel();
             let thread = thread::Builder::new().name("bts-store".into());
-            let spawned = thread.spawn(move || work(store, &jobs, &sender));
+            let spawned = thread.spawn(move || work(store, &disk_ops, &sender));
             spawned.map_err(|error| {
                 StoreError::Other(format!(
                     "cannot start the thread that writes the write-ahead log: {error}"
@@ -56,13 +56,15 @@ impl Writer {
         Ok(Self { worker, results })
     }
 
-    pub(crate) fn begin(&mut self, job: Job) {
+    pub(crate) fn begin(&mut self, disk_op: DiskOp) {
         match &mut self.worker {
             StoreLocation::Inline(store, results) => {
-                *store = store.take().and_then(|store| run_job(store, job, results));
+                *store = store
+                    .take()
+                    .and_then(|store| run_disk_op(store, disk_op, results));
             }
             // Sending fails only if the thread has failed or panicked, which `done` reports.
-            StoreLocation::Thread(jobs) => drop(jobs.send(job)),
+            StoreLocation::Thread(disk_ops) => drop(disk_ops.send(disk_op)),
         }
     }
 
@@ -76,11 +78,11 @@ impl Writer {
         self.results.recv().await
     }
 
-    /// Waits for the current job, and returns the store.
+    /// Waits for the current disk operation, and returns the store.
     pub(crate) async fn end(mut self) -> Option<Box<dyn Store>> {
         match self.worker {
             StoreLocation::Inline(store, _) => return store,
-            StoreLocation::Thread(jobs) => drop(jobs),
+            StoreLocation::Thread(disk_ops) => drop(disk_ops),
         }
         loop {
             if let Done::Ended(store) | Done::Failed(store, _) = self.results.recv().await? {
@@ -90,34 +92,38 @@ impl Writer {
     }
 }
 
-/// Runs the jobs, and the store's background work between them.
-fn work(mut store: Box<dyn Store>, jobs: &jobs::Receiver<Job>, results: &Results) {
-    let mut next = jobs.recv().ok();
-    while let Some(job) = next {
-        store = match run_job(store, job, results) {
+/// Runs the disk operations, and the store's background work between them.
+fn work(mut store: Box<dyn Store>, disk_ops: &blocking::Receiver<DiskOp>, results: &Results) {
+    let mut next = disk_ops.recv().ok();
+    while let Some(disk_op) = next {
+        store = match run_disk_op(store, disk_op, results) {
             Some(store) => store,
             None => return,
         };
         next = loop {
-            match (store.maintain(), jobs.try_recv()) {
+            match (store.maintain(), disk_ops.try_recv()) {
                 (Err(error), _) => return drop(results.send(Done::Failed(store, error))),
-                (Ok(_), Ok(job)) => break Some(job),
-                (Ok(false), Err(_)) => break jobs.recv().ok(),
-                (Ok(true), Err(jobs::TryRecvError::Disconnected)) => break None,
-                (Ok(true), Err(jobs::TryRecvError::Empty)) => {}
+                (Ok(_), Ok(disk_op)) => break Some(disk_op),
+                (Ok(false), Err(_)) => break disk_ops.recv().ok(),
+                (Ok(true), Err(blocking::TryRecvError::Disconnected)) => break None,
+                (Ok(true), Err(blocking::TryRecvError::Empty)) => {}
             }
         };
     }
     drop(results.send(Done::Ended(store)));
 }
 
-/// Runs a job, and sends its result. Returns the store, unless it was sent with [`Done::Failed`].
-fn run_job(mut store: Box<dyn Store>, job: Job, results: &Results) -> Option<Box<dyn Store>> {
-    let result = match job {
-        Job::Write(batch) => store
+/// Runs a disk operation, and sends its result. Returns the store, unless it was sent with [`Done::Failed`].
+fn run_disk_op(
+    mut store: Box<dyn Store>,
+    disk_op: DiskOp,
+    results: &Results,
+) -> Option<Box<dyn Store>> {
+    let result = match disk_op {
+        DiskOp::Write(batch) => store
             .write(batch)
             .and_then(|last| Ok(Done::Synced(last, store.disk_state()?, store.usage()))),
-        Job::ProbeDisk => Ok(Done::Probed(store.probe_disk())),
+        DiskOp::ProbeDisk => Ok(Done::Probed(store.probe_disk())),
     };
     let (done, store) = match result {
         Ok(done) => (done, Some(store)),

@@ -180,7 +180,7 @@ def run(check: Check) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(prog=".ci/proof", description="Checks the proof in tests/proof.")
     parser.add_argument("--all", action="store_true", help="also check the scenarios and the weakened rules")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="checks at once (default: all cores)")
+    parser.add_argument("--processes", type=int, default=os.cpu_count(), help="checks at once (default: all cores)")
     parser.add_argument("only", nargs="?", default="", help="run only the checks whose names contain this text")
     arguments = parser.parse_args()
 
@@ -188,7 +188,7 @@ def main() -> int:
     checks = [check for check in checks if arguments.only in check.name]
     if not checks:
         parser.error(f"no check has {arguments.only!r} in its name")
-    with ThreadPoolExecutor(arguments.jobs) as pool:
+    with ThreadPoolExecutor(arguments.processes) as pool:
         failures = list(pool.map(run, checks)).count(False)
     print(f"{len(checks)} checks, {failures} failed")
     return 1 if failures else 0

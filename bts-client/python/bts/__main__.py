@@ -7,7 +7,7 @@ import signal
 import sys
 
 from . import _native, _pickles
-from ._dispatcher import Place
+from ._dispatcher import QueueAddress
 from ._tasks import worker_client
 from ._workers import Processes, Supervisor
 from .errors import ConfigError, Error
@@ -57,7 +57,7 @@ def _work(arguments: list[str]) -> int:
         os.environ.setdefault(name, str(max(_native.processors() // options.processes, 1)))
     try:
         with worker_client(options.config, options.trust) as client:
-            queue = Place(options.config, options.space, options.queue, options.trust).queue(client)
+            queue = QueueAddress(options.config, options.space, options.queue, options.trust).queue(client)
             worker = queue.work(options.processes, False, options.idle_timeout, options.grace, options.claim_ttl, None, options.max_tasks_per_child)
             trusted = ", ".join(dict.fromkeys([*options.trust, client.name]))
             print(f"bts: working on {options.queue!r} for {trusted}, {options.processes} at a time", file=sys.stderr)

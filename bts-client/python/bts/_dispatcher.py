@@ -36,7 +36,7 @@ _COPIED_BYTES_MAX = 256 * 1024 * 1024
 
 
 @dataclass
-class Place:
+class QueueAddress:
     """The queue of an executor, and the clients whose pickles it accepts."""
 
     config: Config
@@ -56,13 +56,13 @@ class Place:
 class Dispatcher:
     """The state of an executor. It outlives an executor that is garbage-collected before its calls have ended."""
 
-    def __init__(self, place: Place, calls: _pickles.Calls, children: Processes, processes: int, calls_per_child: int | None) -> None:
+    def __init__(self, address: QueueAddress, calls: _pickles.Calls, children: Processes, processes: int, calls_per_child: int | None) -> None:
         self.failure: str | None = None
-        self._place, self._calls, self._children = place, calls, children
+        self._address, self._calls, self._children = address, calls, children
         self._processes = processes
         self._calls_per_child = calls_per_child
-        self._client = _blocking.connect(place.config)
-        self._queue = place.queue(self._client)
+        self._client = _blocking.connect(address.config)
+        self._queue = address.queue(self._client)
         # This is notified when calls are sent, and when calls have ended.
         self._lock = threading.Condition()
         self._unsent: deque[tuple[Future | MappedCall, _pickles.Call | _pickles.MappedCopy]] = deque()
@@ -77,7 +77,7 @@ class Dispatcher:
         with self._lock:
             self._add(future, call)
             # A local process is idle, so the call has begun.
-            if len(self._unsent) + len(self._sent) <= self._processes and not self._place.is_shared:
+            if len(self._unsent) + len(self._sent) <= self._processes and not self._address.is_shared:
                 future.set_running_or_notify_cancel()
         return future
 
@@ -97,7 +97,7 @@ class Dispatcher:
         return self._results(deque(itertools.islice(later, buffersize)), later, deadline)
 
     def capacity(self) -> int:
-        return self._place.capacity(self._client) if self._place.is_shared else self._processes
+        return self._address.capacity(self._client) if self._address.is_shared else self._processes
 
     def finish(self) -> None:
         """End when all calls have ended."""
@@ -242,7 +242,7 @@ class Dispatcher:
             self._complete(outcomes)
             with self._lock:
                 self._lock.notify_all()
-            if self._place.is_shared and time.monotonic() - quiet_since > _QUIET_TIME:
+            if self._address.is_shared and time.monotonic() - quiet_since > _QUIET_TIME:
                 self._explain(feed)
                 quiet_since = time.monotonic()
 
@@ -304,7 +304,7 @@ class Dispatcher:
     def _explain(self, feed: _native.Feed) -> None:
         for sentence, lacks_workers in wait(feed.holdups(_ANSWER_TIME)):
             if lacks_workers:
-                sentence += f": `python -m bts worker {self._place.name} --trust {self._client.name}`"
+                sentence += f": `python -m bts worker {self._address.name} --trust {self._client.name}`"
             if sentence not in self._told:
                 self._told.add(sentence)
                 _log.warning("%s", sentence)

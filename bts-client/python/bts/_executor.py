@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
 from . import _native, _pickles
-from ._dispatcher import Dispatcher, Place
+from ._dispatcher import Dispatcher, QueueAddress
 from ._values import Config, items
 from ._workers import Processes
 
@@ -77,8 +77,8 @@ class Executor(concurrent.futures.Executor):
         calls = _pickles.Calls(initializer, tuple(initargs), is_remote=bool(queue))
         self._mp_context = mp_context or multiprocessing.get_context()
         children = Processes(_pickles.run, self._mp_context, functools.partial(_pickles.start_local_process, calls.initializer), captures=False)
-        place = Place(config, space, queue or f"executor-{secrets.token_hex(8)}", trusted, is_shared=bool(queue))
-        self._dispatcher = Dispatcher(place, calls, children, max_workers, max_tasks_per_child)
+        address = QueueAddress(config, space, queue or f"executor-{secrets.token_hex(8)}", trusted, is_shared=bool(queue))
+        self._dispatcher = Dispatcher(address, calls, children, max_workers, max_tasks_per_child)
         self._limits_tasks = max_tasks_per_child is not None
         weakref.finalize(self, self._dispatcher.finish).atexit = False
 

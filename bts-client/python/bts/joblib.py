@@ -24,7 +24,7 @@ from joblib.externals.loky.backend.process import LokyProcess  # type: ignore[im
 from joblib.parallel import AutoBatchingMixin, FallbackToBackend, LokyBackend, SequentialBackend  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
 from ._blocking import connect
-from ._dispatcher import Place
+from ._dispatcher import QueueAddress
 from ._executor import Executor
 from ._pickles import Batch, Call, loads_outcome, result_of
 from ._values import items
@@ -56,7 +56,7 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
         if not settings.get("queue") or not n_jobs or n_jobs > 0:
             return local
         with connect(settings.get("config")) as client:
-            return max(Place(None, settings.get("space", "default"), settings["queue"], []).capacity(client) + 1 + n_jobs, 1)
+            return max(QueueAddress(None, settings.get("space", "default"), settings["queue"], []).capacity(client) + 1 + n_jobs, 1)
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:
         n_jobs = self.effective_n_jobs(n_jobs)

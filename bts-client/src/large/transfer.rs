@@ -94,7 +94,7 @@ pub(crate) struct Reader {
 
 /// What one replica has answered last.
 #[derive(Clone, Copy, Debug, Default)]
-struct Standing {
+struct UploadState {
     blocks: u64,
     answer: Answer,
 }
@@ -222,10 +222,11 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
     let configuration = cluster.configuration();
     let size = configuration.size();
     let length = upload.source.root().length;
-    let standings = Vec::from_iter(links.iter().map(|_| Mutex::new(Standing::default())));
+    let upload_states = Vec::from_iter(links.iter().map(|_| Mutex::new(UploadState::default())));
     let mut senders = FuturesUnordered::new();
-    for ((replica, link), standing) in configuration.replicas().zip(&links).zip(&standings) {
-        let signed = send_to((configuration, replica), link, upload, standing);
+    for ((replica, link), upload_state) in configuration.replicas().zip(&links).zip(&upload_states)
+    {
+        let signed = send_to((configuration, replica), link, upload, upload_state);
         senders.push(async move { (replica, signed.await) });
     }
     let mut certificate = StorageCertificate::default();
@@ -245,16 +246,19 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
         {
             return Ok(None);
         }
-        let now = Vec::from_iter(standings.iter().map(|standing| *lock(standing)));
-        let blocks =
-            reached_by(size.quorum(), now.iter().map(|standing| standing.blocks)).unwrap_or(0);
+        let now = Vec::from_iter(upload_states.iter().map(|upload_state| *lock(upload_state)));
+        let blocks = reached_by(
+            size.quorum(),
+            now.iter().map(|upload_state| upload_state.blocks),
+        )
+        .unwrap_or(0);
         if blocks > reached {
             reached = blocks;
             calls::note_progress();
             show_progress(entries, blocks, length);
         }
         check_refusals(&now, size.replicas() - size.quorum())?;
-        check_timeout(entries, now.iter().map(|standing| standing.answer))?;
+        check_timeout(entries, now.iter().map(|upload_state| upload_state.answer))?;
     }
     calls::note_progress();
     show_progress(entries, u64::MAX, length);
@@ -265,11 +269,11 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
 }
 
 /// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them is then correct.
-fn check_refusals(standings: &[Standing], spare: usize) -> Result<(), Error> {
+fn check_refusals(upload_states: &[UploadState], spare: usize) -> Result<(), Error> {
     let reason = |of: fn(&FileRefusal) -> bool| {
-        let refusals = standings
+        let refusals = upload_states
             .iter()
-            .filter_map(|standing| match standing.answer {
+            .filter_map(|upload_state| match upload_state.answer {
                 Answer::Refused(why) => Some(why).filter(of),
                 Answer::None | Answer::Accepted => None,
             });
@@ -291,7 +295,7 @@ async fn send_to(
     (configuration, replica): (&Arc<Configuration>, ReplicaId),
     link: &FileLink,
     upload: &Sending,
-    standing: &Mutex<Standing>,
+    upload_state: &Mutex<UploadState>,
 ) -> Result<StorageSignature, Error> {
     let Sending { anchor, source, .. } = upload;
     let root = source.root();
@@ -322,11 +326,11 @@ async fn send_to(
         let (sent, reply) = pending.pop_front().unwrap_or_else(|| (None, put(None)));
         let answer = match reply.await {
             Ok(FileReply::Stored(signature)) if is_valid(signature) => {
-                *lock(standing) = Standing::accepted(root.blocks());
+                *lock(upload_state) = UploadState::accepted(root.blocks());
                 return Ok(signature);
             }
             Ok(FileReply::Has(blocks)) if sent < Some(blocks) && blocks < root.blocks() => {
-                *lock(standing) = Standing::accepted(blocks);
+                *lock(upload_state) = UploadState::accepted(blocks);
                 next = next.filter(|_| sent.is_some()).max(Some(blocks));
                 pause = PAUSE_MIN;
                 continue;
@@ -334,7 +338,7 @@ async fn send_to(
             Ok(FileReply::Refused(why)) => Answer::Refused(why),
             _ => Answer::None,
         };
-        lock(standing).answer = answer;
+        lock(upload_state).answer = answer;
         pending.clear();
         next = None;
         sleep(pause).await;
@@ -342,7 +346,7 @@ async fn send_to(
     }
 }
 
-impl Standing {
+impl UploadState {
     fn accepted(blocks: u64) -> Self {
         let answer = Answer::Accepted;
         Self { blocks, answer }

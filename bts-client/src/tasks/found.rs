@@ -2,7 +2,7 @@
 
 use bts_core::ids::VersionId;
 
-use super::checked::{self, DISPUTED, Decision, Tally, Verdict, entry};
+use super::checked::{self, Conclusion, DISPUTED, Tally, Verdict, entry};
 use super::record::tuple::Position;
 use super::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
 use super::store::{Queue, Stored};
@@ -42,7 +42,7 @@ pub(super) enum Target {
 
 /// What a user does to a task.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Change {
+pub(super) enum Intervention {
     Cancel,
     Retry,
     Reuse,
@@ -178,32 +178,32 @@ impl Found {
         self,
         queue: &Queue,
         qualifies: impl Fn(TaskState) -> bool,
-        change: Change,
+        intervention: Intervention,
     ) -> Result<Option<bool>, Error> {
         self.check_submitter(queue)?;
         let mut entry = match self {
             Self::Checked(tally) => tally.entry,
             Self::Ordinary(stored) => {
-                let event = match change {
-                    Change::Cancel => Event::Cancel,
-                    Change::Retry => Event::Retry(queue.next_place()),
-                    Change::Reuse => Event::Reuse,
-                    Change::Remove => Event::Remove,
+                let event = match intervention {
+                    Intervention::Cancel => Event::Cancel,
+                    Intervention::Retry => Event::Retry(queue.next_place()),
+                    Intervention::Reuse => Event::Reuse,
+                    Intervention::Remove => Event::Remove,
                 };
                 return submit::change(queue, *stored, qualifies, &event).await;
             }
         };
         while qualifies(entry.task.state()) {
-            let cancelled = entry.task.decided(Decision::Cancelled, now_ms());
-            let is_changed = match change {
-                Change::Cancel => entry.replace(queue, Some(cancelled)).await?,
-                Change::Retry => Box::pin(checked::retry(queue, &mut entry)).await?,
-                Change::Reuse => {
+            let cancelled = entry.task.decided(Conclusion::Cancelled, now_ms());
+            let is_changed = match intervention {
+                Intervention::Cancel => entry.replace(queue, Some(cancelled)).await?,
+                Intervention::Retry => Box::pin(checked::retry(queue, &mut entry)).await?,
+                Intervention::Reuse => {
                     let mut reused = entry.task.clone();
                     reused.roster.round.ended = Some(now_ms());
                     entry.replace(queue, Some(reused)).await?
                 }
-                Change::Remove => entry.replace(queue, None).await?,
+                Intervention::Remove => entry.replace(queue, None).await?,
             };
             if is_changed {
                 return Ok(Some(true));

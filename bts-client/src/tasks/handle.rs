@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::counts;
 use super::directories;
 use super::fetched::{self, Fetched};
-use super::found::{Change, Ended, Found, Target};
+use super::found::{Ended, Found, Intervention, Target};
 use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
 use super::logs::{self, LogPart};
@@ -147,7 +147,7 @@ impl<R> Handle<R> {
                     return Ok(true);
                 }
             }
-            Ok(self.change(qualifies, Change::Remove).await? == Some(true))
+            Ok(self.change(qualifies, Intervention::Remove).await? == Some(true))
         })
         .await
     }
@@ -200,10 +200,10 @@ impl<R> Handle<R> {
     async fn change(
         &self,
         qualifies: impl Fn(TaskState) -> bool,
-        change: Change,
+        intervention: Intervention,
     ) -> Result<Option<bool>, Error> {
         match self.find().await? {
-            Some(found) => found.change(&self.queue, qualifies, change).await,
+            Some(found) => found.change(&self.queue, qualifies, intervention).await,
             None => Ok(None),
         }
     }
@@ -296,7 +296,7 @@ impl<R> Handle<R> {
     pub async fn cancel(&self) -> Result<bool, Error> {
         calls::run(async {
             let changed = self
-                .change(|state| !state.is_finished(), Change::Cancel)
+                .change(|state| !state.is_finished(), Intervention::Cancel)
                 .await?;
             self.or_gone(changed).await
         })
@@ -312,7 +312,7 @@ impl<R> Handle<R> {
     pub async fn retry(&self) -> Result<bool, Error> {
         calls::run(async {
             let has_no_result = |state| matches!(state, TaskState::Failed | TaskState::Cancelled);
-            let changed = self.change(has_no_result, Change::Retry).await?;
+            let changed = self.change(has_no_result, Intervention::Retry).await?;
             self.or_gone(changed).await
         })
         .await

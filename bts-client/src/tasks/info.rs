@@ -13,7 +13,7 @@ use super::record::parts::Layout;
 use super::record::{
     CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
 };
-use super::store::signal::Dependencies;
+use super::store::latch::Dependencies;
 use super::store::{Queue, Stored};
 use crate::access::now_ms;
 use crate::large::reference::is_reference;

@@ -7,8 +7,8 @@ use super::record::log::{self, LOG};
 use super::record::tuple::{self, FIELDS, PROPOSAL, RUN, TASK};
 use super::store::drops::{self, DROPS};
 use super::store::job_list::{self, JOB_LIST};
+use super::store::latch::{self, LATCH};
 use super::store::presence::{self, WORKER};
-use super::store::signal::{self, SIGNAL};
 use super::store::{HEARTBEAT, HEARTBEAT_FIELDS};
 use crate::calls;
 use crate::error::Error;
@@ -25,7 +25,7 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
     match kind.as_str() {
         TASK | RUN | PROPOSAL => fields == FIELDS,
         checked::CHECKED | checked::PROPOSAL => fields == checked::FIELDS,
-        SIGNAL => fields == signal::FIELDS,
+        LATCH => fields == latch::FIELDS,
         WORKER => fields == presence::FIELDS,
         DROPS => fields == drops::FIELDS,
         JOB_LIST => fields == job_list::FIELDS,

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::checked::{entry, settle_all};
 use super::counts::{self, QueueInfo};
-use super::found::{Change, Found};
+use super::found::{Found, Intervention};
 use super::holdup::{self, Holdup};
 use super::info::TaskInfo;
 use super::record::tuple::{Phase, Position, RUN, group_field};
@@ -123,7 +123,7 @@ impl<T, R> Tasks<T, R> {
                 queue.remove_all(queue.tasks([(Position::Kind, RUN.into())]), is_foreign),
             )?;
             tokio::try_join!(
-                queue.remove_all(queue.signals(), |_| true),
+                queue.remove_all(queue.latches(), |_| true),
                 queue.remove_all(job_list::template(queue, None), |_| true),
                 queue.remove_all(drops::template(Some(&queue.name)), |_| true),
             )?;
@@ -193,8 +193,13 @@ pub(super) fn list_checked(
 }
 
 async fn retry_all(queue: &Queue, tasks: Vec<Found>) -> Result<u64, Error> {
-    let retry =
-        |found: Found| found.change(queue, |state| state == TaskState::Failed, Change::Retry);
+    let retry = |found: Found| {
+        found.change(
+            queue,
+            |state| state == TaskState::Failed,
+            Intervention::Retry,
+        )
+    };
     let count = |sum, changed| ready(Ok(sum + u64::from(changed == Some(true))));
     stream::iter(tasks)
         .map(retry)

@@ -32,7 +32,7 @@ type Choice = BTreeSet<ReplicaId>;
 
 /// One replica's attempt to compute the next generation.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct MergeAttempt {
     ending: Verifier,
     stop: u64,
     pub(super) snapshots: Snapshots,
@@ -68,7 +68,7 @@ enum Merged {
     Failed,
 }
 
-impl Attempt {
+impl MergeAttempt {
     pub(super) fn new(ending: &Arc<Configuration>, stop: u64, snapshots: Snapshots) -> Self {
         Self {
             ending: Verifier::new(Arc::clone(ending)),
@@ -369,7 +369,7 @@ impl Attempt {
 
 /// An attempt with its files, while the reconfigurer handles one input.
 pub(super) struct Outcomes<'a> {
-    pub(super) attempt: &'a mut Attempt,
+    pub(super) attempt: &'a mut MergeAttempt,
     pub(super) files: &'a dyn Files,
 }
 

@@ -17,7 +17,7 @@ use ed25519_dalek::SigningKey;
 use super::agreement::Agreement;
 use super::approvals::{Approvals, Count};
 use super::archive::{Fetch, keep_only};
-use super::attempt::{Attempt, Outcomes};
+use super::attempt::{MergeAttempt, Outcomes};
 use super::change::{
     InvalidChange, Resumption, SignedChange, StopOutcome, Transition, Transitions,
 };
@@ -85,7 +85,7 @@ enum Phase {
     /// The reconfigurer waits until the driver has stopped the replica.
     Stopping,
     /// The replica computes the next initial state, and agrees on it.
-    Stopped(Box<Attempt>),
+    Stopped(Box<MergeAttempt>),
     /// The replica fetches the initial state.
     Fetching(Fetch),
     /// The replica does not belong to the configuration. It passes on transitions and files.
@@ -829,7 +829,7 @@ impl Reconfigurer {
         if self.stop.is_wished(Wish::Full) {
             let of_stop = Arc::clone(self.stop.verifier.configuration());
             let snapshots = Snapshots::new(of_stop, Some(me), status.store_bytes);
-            let mut attempt = Attempt::new(&ending, self.stop.number, snapshots);
+            let mut attempt = MergeAttempt::new(&ending, self.stop.number, snapshots);
             match &status.snapshot {
                 Some(header) => drop(attempt.snapshots.announce(header)),
                 None => attempt.give_up(Obstacle::NoRoom),

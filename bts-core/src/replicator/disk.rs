@@ -1,4 +1,4 @@
-//! The jobs that the replicator gives to its driver, and the disk on which the driver runs them.
+//! The operations that the replicator gives to its driver, and the disk on which the driver runs them.
 
 use std::collections::BTreeMap;
 
@@ -46,9 +46,9 @@ pub struct Listed {
     pub bytes: u64,
 }
 
-/// An access to the disk. Jobs may run at the same time, because the replicator starts only one that changes each file.
+/// An access to the disk. Disk operations may run at the same time, because the replicator starts only one that changes each file.
 #[derive(Clone, Debug)]
-pub struct Job(pub(super) Access);
+pub struct DiskOp(pub(super) Access);
 
 #[derive(Clone, Debug)]
 pub(super) enum Access {
@@ -66,7 +66,7 @@ pub(super) struct Reading {
     pub(super) began: Time,
 }
 
-/// The result of a [`Job`]. Only [`Job::run`] creates one, so the replicator believes only blocks that were verified.
+/// The result of a [`DiskOp`]. Only [`DiskOp::run`] creates one, so the replicator believes only blocks that were verified.
 #[derive(Clone, Debug)]
 pub struct Done(pub(super) Outcome);
 
@@ -78,8 +78,8 @@ pub(super) enum Outcome {
     Read(Reading, Result<Option<Block>, FileRefusal>),
 }
 
-impl Job {
-    /// Runs the job. It takes as long as the disk, and hashes the blocks.
+impl DiskOp {
+    /// Runs the disk operation. It takes as long as the disk, and hashes the blocks.
     pub fn run(self, disk: &impl Disk) -> Done {
         Done(match self.0 {
             Access::Examine(file) => Outcome::Holds(file.name(), disk.examine(&file)),

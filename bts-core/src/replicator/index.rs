@@ -38,8 +38,8 @@ pub(super) struct File {
     pub(super) held: Option<Held>,
     /// Whether the replica has given the file room on the disk. Some of its bytes may then be there.
     pub(super) has_room: bool,
-    pub(super) job: JobState,
-    /// When the last job that changed the file has ended. Earlier observations of the disk may be out of date.
+    pub(super) disk_op: DiskOpState,
+    /// When the last disk operation that changed the file has ended. Earlier observations of the disk may be out of date.
     pub(super) changed_at: Time,
     /// The blocks that wait for the disk. A running `Append` is for the first.
     pub(super) writes: VecDeque<Write>,
@@ -49,14 +49,14 @@ pub(super) struct File {
     pub(super) repair: Option<Repair>,
 }
 
-/// The job that changes or examines a file.
+/// The disk operation that changes or examines a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum JobState {
+pub(super) enum DiskOpState {
     Idle,
     Appending,
-    /// The job examines or deletes the file.
+    /// The disk operation examines or deletes the file.
     Running,
-    /// The last job has failed. The next one waits for a write or an audit.
+    /// The last disk operation has failed. The next one waits for a write or an audit.
     Failed,
 }
 
@@ -136,7 +136,7 @@ impl File {
             pins: 0,
             held,
             has_room: listed.is_some(),
-            job: JobState::Idle,
+            disk_op: DiskOpState::Idle,
             changed_at: Time::ZERO,
             writes: VecDeque::new(),
             fetch_from: None,
@@ -173,7 +173,7 @@ impl File {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        matches!(self.job, JobState::Appending | JobState::Running)
+        matches!(self.disk_op, DiskOpState::Appending | DiskOpState::Running)
     }
 
     pub(super) fn is_recent(&self) -> bool {

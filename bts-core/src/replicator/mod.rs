@@ -9,7 +9,7 @@
 //! | only leases | signs for it, and serves it | accepts blocks from the author, within the quotas |
 //! | a stored one | the same, and counts it | also fetches it, and says that it is behind |
 //!
-//! `index` has the state of each file, `requests` answers the connections, and `work` starts the jobs and fetches.
+//! `index` has the state of each file, `requests` answers the connections, and `work` starts the disk operations and fetches.
 
 mod disk;
 mod index;
@@ -30,8 +30,8 @@ use crate::quorum::ClusterSize;
 use crate::replica::{EntryAnchors, Replica, Timeliness};
 use crate::time::Time;
 
-pub use disk::{Disk, Done, Held, Job, Listed, Listing};
-use index::{File, Index, JobState, Sign, Urgency};
+pub use disk::{Disk, DiskOp, Done, Held, Listed, Listing};
+use index::{DiskOpState, File, Index, Sign, Urgency};
 
 /// Decides what happens to the files of one replica.
 #[derive(Debug)]
@@ -116,8 +116,8 @@ pub enum Input {
 #[derive(Clone, Debug)]
 pub enum Action {
     Reply(Connection, FileReply),
-    /// Runs a job, and passes [`Input::Done`].
-    Run(Job),
+    /// Runs a disk operation, and passes [`Input::Done`].
+    Run(DiskOp),
     /// Fetches the rest of a file from the current and the previous replicas. Passes [`Input::Fetched`] for each block, and then
     /// [`Input::FetchEnded`]. The driver may end a fetch at any time.
     Fetch(FileRef, Chain),
@@ -340,7 +340,7 @@ impl Replicator {
             let mut file = File::new(anchor.file.clone(), listed);
             file.zone = self.latest.policy().zone_of(&anchor.file.space);
             if self.strays.remove(&name) {
-                file.job = JobState::Running;
+                file.disk_op = DiskOpState::Running;
             }
             self.index.insert(name, file);
         }

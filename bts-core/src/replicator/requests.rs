@@ -1,6 +1,6 @@
 //! Answers the requests of clients, operators and other replicas.
 
-use super::disk::{Access, Job, Reading};
+use super::disk::{Access, DiskOp, Reading};
 use super::index::{File, Supplier, Write};
 use super::{Action, Connection, Phase, Pin, Replicator};
 use crate::file::{
@@ -22,7 +22,7 @@ enum Role {
 /// When a request gets its reply.
 enum Answer {
     Now(FileReply),
-    /// After a job on the disk.
+    /// After a disk operation.
     Later,
 }
 
@@ -180,7 +180,7 @@ impl Replicator {
         if !self.is_on_disk(&name) || reading.index >= reading.file.root.blocks() {
             return Answer::Now(self.lacks(&name));
         }
-        out.push(Action::Run(Job(Access::Read(reading))));
+        out.push(Action::Run(DiskOp(Access::Read(reading))));
         Answer::Later
     }
 

@@ -1,7 +1,7 @@
-//! Starts the jobs and fetches that make the disk agree with the anchors, and handles their results.
+//! Starts the disk operations and fetches that make the disk agree with the anchors, and handles their results.
 
-use super::disk::{Access, Done, Held, Job, Listing, Outcome, Reading};
-use super::index::{File, JobState, OVERDUE_AFTER, Supplier, Urgency, Write};
+use super::disk::{Access, DiskOp, Done, Held, Listing, Outcome, Reading};
+use super::index::{DiskOpState, File, OVERDUE_AFTER, Supplier, Urgency, Write};
 use super::{Action, Connection, Phase, Replicator};
 use crate::file::{Block, Chain, FileRefusal, FileReply, Lacking};
 use crate::hash::Digest;
@@ -143,17 +143,17 @@ impl Replicator {
         self.strays.remove(&name);
         let is_appending = |file: &File| {
             let supplier = file.writes.front().map(|write| &write.supplier);
-            file.job == JobState::Appending && matches!(supplier, Some(Supplier::Peer))
+            file.disk_op == DiskOpState::Appending && matches!(supplier, Some(Supplier::Peer))
         };
         if held.is_ok() && self.index.get(&name).is_some_and(is_appending) {
             self.on_appended(now, &name);
         }
-        let end = |file: &mut File| end_job(now, file, held, out);
+        let end = |file: &mut File| end_disk_op(now, file, held, out);
         self.index.update(now, &name, end);
         self.advance(now, &name, out);
     }
 
-    /// Compares the index with a listing that began at the time `began`, and repeats the jobs that have failed.
+    /// Compares the index with a listing that began at the time `began`, and repeats the disk operations that have failed.
     pub(super) fn on_audited(
         &mut self,
         now: Time,
@@ -170,7 +170,10 @@ impl Replicator {
         for name in self.index.select(differs) {
             self.doubt(now, began, &name, out);
         }
-        for name in self.index.select(|_, file| file.job == JobState::Failed) {
+        for name in self
+            .index
+            .select(|_, file| file.disk_op == DiskOpState::Failed)
+        {
             self.index.update(now, &name, retry);
             self.advance(now, &name, out);
         }
@@ -192,7 +195,7 @@ impl Replicator {
     pub(super) fn delete_strays(&mut self, listing: &Listing, out: &mut Vec<Action>) {
         for name in listing.keys() {
             if self.index.get(name).is_none() && self.strays.insert(*name) {
-                out.push(Action::Run(Job(Access::Delete(*name))));
+                out.push(Action::Run(DiskOp(Access::Delete(*name))));
             }
         }
     }
@@ -220,7 +223,7 @@ impl Replicator {
     }
 
     fn next_step(&self, file: &File) -> Step {
-        if file.job != JobState::Idle {
+        if file.disk_op != DiskOpState::Idle {
             return Step::Wait;
         }
         let Some(write) = file.writes.front() else {
@@ -318,26 +321,26 @@ fn take(step: Step, name: &Digest, file: &mut File) -> Option<Action> {
         }
         Step::Delete => {
             file.held = None;
-            (JobState::Running, Access::Delete(*name))
+            (DiskOpState::Running, Access::Delete(*name))
         }
-        Step::Examine => (JobState::Running, Access::Examine(file.id.clone())),
+        Step::Examine => (DiskOpState::Running, Access::Examine(file.id.clone())),
         Step::Append(chain) => {
             let (_, block) = file.writes.front_mut()?.block.take()?;
-            (JobState::Appending, Access::Append(*name, chain, block))
+            (DiskOpState::Appending, Access::Append(*name, chain, block))
         }
     };
-    file.job = state;
-    Some(Action::Run(Job(access)))
+    file.disk_op = state;
+    Some(Action::Run(DiskOp(access)))
 }
 
-/// Notes what a job has left on the disk. `None` means that it has deleted the file.
-fn end_job(
+/// Notes what an operation has left on the disk. `None` means that it has deleted the file.
+fn end_disk_op(
     now: Time,
     file: &mut File,
     held: Result<Option<Held>, FileRefusal>,
     out: &mut Vec<Action>,
 ) {
-    let job = std::mem::replace(&mut file.job, JobState::Idle);
+    let disk_op = std::mem::replace(&mut file.disk_op, DiskOpState::Idle);
     let refuse = |write: Write, why| Action::Reply(write.connection, FileReply::Refused(why));
     file.changed_at = now;
     match held {
@@ -347,7 +350,7 @@ fn end_job(
         }
         Ok(Some(held)) => {
             file.held = Some(held);
-            if let (JobState::Appending, Some(repair)) = (job, &mut file.repair) {
+            if let (DiskOpState::Appending, Some(repair)) = (disk_op, &mut file.repair) {
                 repair.on_progress();
             }
         }
@@ -357,14 +360,14 @@ fn end_job(
         Err(why) => {
             file.held = None;
             file.has_room = true;
-            file.job = JobState::Failed;
+            file.disk_op = DiskOpState::Failed;
             out.extend(file.writes.drain(..).map(|write| refuse(write, why)));
         }
     }
 }
 
 fn retry(file: &mut File) {
-    if file.job == JobState::Failed {
-        file.job = JobState::Idle;
+    if file.disk_op == DiskOpState::Failed {
+        file.disk_op = DiskOpState::Idle;
     }
 }

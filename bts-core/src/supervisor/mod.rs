@@ -6,7 +6,7 @@
 //!   the disk is low or full.
 //!
 //! The driver reports each event to the supervisor, and then executes each [`Supervisor::next_action`]. The replica gets inputs
-//! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_job`] to
+//! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_disk_op`] to
 //! the disk.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -40,7 +40,7 @@ pub struct Supervisor<H> {
     next_batch: WriteBatch,
     /// The handshakes that wait for `next_batch`.
     handshakes: Vec<H>,
-    running: Option<RunningJob<H>>,
+    running: Option<RunningDiskOp<H>>,
     disk: DiskState,
     /// When to check for free disk space, if the disk is low or full.
     check_disk_space_at: Time,
@@ -64,7 +64,7 @@ pub enum Action<H> {
 /// Work for the disk. If a batch does not fit, the driver rebuilds the replica from the WAL, and then calls
 /// [`Supervisor::on_restored`].
 #[derive(Debug)]
-pub enum Job {
+pub enum DiskOp {
     /// Write and sync this batch, and call [`Supervisor::on_synced`].
     Write(WriteBatch),
     /// Check whether the disk can store anything again, and call [`Supervisor::on_disk_probed`].
@@ -89,10 +89,10 @@ pub struct WriteBatch {
 }
 
 #[derive(Debug)]
-struct RunningJob<H> {
+struct RunningDiskOp<H> {
     checks_disk_space: bool,
     stores_acceptance: bool,
-    /// The handshakes that wait for this job. `None` unless it stores the states of the peers' WALs.
+    /// The handshakes that wait for this disk operation. `None` unless it stores the states of the peers' WALs.
     handshakes: Option<Vec<H>>,
 }
 
@@ -126,7 +126,7 @@ impl<H> Supervisor<H> {
         &self.disk
     }
 
-    /// Returns whether a job is running.
+    /// Returns whether a disk operation is running.
     pub fn is_busy(&self) -> bool {
         self.running.is_some()
     }
@@ -137,7 +137,7 @@ impl<H> Supervisor<H> {
         records.len() >= BACKLOG_RECORDS_MAX || *bytes >= BACKLOG_BYTES_MAX
     }
 
-    /// Returns when the driver must call [`Self::next_job`] even if no event occurs.
+    /// Returns when the driver must call [`Self::next_disk_op`] even if no event occurs.
     pub fn deadline(&self) -> Option<Time> {
         (self.disk != DiskState::Normal && !self.is_busy()).then_some(self.check_disk_space_at)
     }
@@ -151,19 +151,19 @@ impl<H> Supervisor<H> {
         self.actions.pop_front()
     }
 
-    /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone do not start a write.
-    pub fn next_job(&mut self, now: Time) -> Option<Job> {
+    /// Begins the next disk operation, unless one is running or there is nothing to do. Obsolete records alone do not start a write.
+    pub fn next_disk_op(&mut self, now: Time) -> Option<DiskOp> {
         let checks_disk_space = self.deadline().is_some_and(|at| at <= now);
         if !checks_disk_space && (self.is_busy() || self.disk.is_full()) {
             return None;
         }
         if self.disk.is_full() {
-            self.running = Some(RunningJob {
+            self.running = Some(RunningDiskOp {
                 checks_disk_space,
                 stores_acceptance: false,
                 handshakes: None,
             });
-            return Some(Job::ProbeDisk);
+            return Some(DiskOp::ProbeDisk);
         }
         let next = &mut self.next_batch;
         (next.accepted, next.frees_disk_space) = (self.acceptance.must_store(), checks_disk_space);
@@ -175,12 +175,12 @@ impl<H> Supervisor<H> {
             return None;
         }
         let handshakes = std::mem::take(&mut self.handshakes);
-        self.running = Some(RunningJob {
+        self.running = Some(RunningDiskOp {
             checks_disk_space,
             stores_acceptance: next.accepted,
             handshakes: next.peers.is_some().then_some(handshakes),
         });
-        Some(Job::Write(std::mem::take(next)))
+        Some(DiskOp::Write(std::mem::take(next)))
     }
 
     /// Tracks the connections and the WAL positions of peers, and forwards the input if the replica may handle it. `PeerConnected`
@@ -227,7 +227,7 @@ impl<H> Supervisor<H> {
             if !self.disk.is_full() {
                 self.handshakes.push(handshake);
             }
-        } else if let Some(waiting) = running.and_then(|job| job.handshakes.as_mut()) {
+        } else if let Some(waiting) = running.and_then(|disk_op| disk_op.handshakes.as_mut()) {
             waiting.push(handshake);
         } else {
             self.answer(handshake);
@@ -248,25 +248,25 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Ends a [`Job::Write`]. `last` is the last record in the WAL.
+    /// Ends a [`DiskOp::Write`]. `last` is the last record in the WAL.
     pub fn on_synced(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
-        let job = self.end_job(now);
+        let disk_op = self.end_disk_op(now);
         if let Some(last) = last.filter(|last| *last > self.position) {
             self.position = last;
             self.actions.push_back(Action::Deliver(Input::Synced(last)));
         }
-        if job.stores_acceptance {
+        if disk_op.stores_acceptance {
             self.update_acceptance(WalAcceptance::on_stored);
         }
-        for handshake in job.handshakes.into_iter().flatten() {
+        for handshake in disk_op.handshakes.into_iter().flatten() {
             self.answer(handshake);
         }
         self.on_disk_measured(now, disk);
     }
 
-    /// Ends a [`Job::ProbeDisk`]. `disk` is `None` if the disk is still full.
+    /// Ends a [`DiskOp::ProbeDisk`]. `disk` is `None` if the disk is still full.
     pub fn on_disk_probed(&mut self, now: Time, disk: Option<DiskState>) {
-        self.end_job(now);
+        self.end_disk_op(now);
         if let Some(disk) = disk {
             self.on_disk_measured(now, disk);
         }
@@ -285,13 +285,13 @@ impl<H> Supervisor<H> {
         }
     }
 
-    fn end_job(&mut self, now: Time) -> RunningJob<H> {
-        let job = self.running.take().expect("a job is running");
-        if job.checks_disk_space {
+    fn end_disk_op(&mut self, now: Time) -> RunningDiskOp<H> {
+        let disk_op = self.running.take().expect("a disk operation is running");
+        if disk_op.checks_disk_space {
             // The interval begins now. Otherwise a slow disk would never be idle, and the driver could never shut down.
             self.check_disk_space_at = now + DISK_CHECK_INTERVAL;
         }
-        job
+        disk_op
     }
 
     fn add_peers_to_batch(&mut self) {
@@ -330,7 +330,10 @@ impl<H> Supervisor<H> {
     /// Tells the replica if the state of the disk has changed. Ignores changes of the text that gives the reason.
     fn on_disk_measured(&mut self, now: Time, disk: DiskState) {
         // Only `on_restored` makes the disk `Full`, because the replica must first drop the records that are not durable.
-        debug_assert!(!disk.is_full(), "a job that succeeds finds free space");
+        debug_assert!(
+            !disk.is_full(),
+            "a disk operation that succeeds finds free space"
+        );
         if discriminant(&disk) != discriminant(&self.disk) {
             self.set_disk(now, disk);
         }

@@ -8,7 +8,7 @@ use super::*;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::Incarnation;
 
-/// The driver stops only when no job is due.
+/// The driver stops only when no disk operation is due.
 #[test]
 fn supervisor_pauses_between_slow_checks_for_disk_space() {
     let size = ClusterSize::new(4, 1).expect("a legal size");
@@ -17,13 +17,13 @@ fn supervisor_pauses_between_slow_checks_for_disk_space() {
     supervisor.on_restored(now, Lsn(0), "full".into());
     for _ in 0..3 {
         now = supervisor.deadline().expect("the disk is low or full");
-        let job = supervisor.next_job(now).expect("a check is due");
+        let disk_op = supervisor.next_disk_op(now).expect("a check is due");
         now = now + DISK_CHECK_INTERVAL + DISK_CHECK_INTERVAL;
-        match job {
-            Job::ProbeDisk => supervisor.on_disk_probed(now, Some(headroom.clone())),
-            Job::Write(_) => supervisor.on_synced(now, None, headroom.clone()),
+        match disk_op {
+            DiskOp::ProbeDisk => supervisor.on_disk_probed(now, Some(headroom.clone())),
+            DiskOp::Write(_) => supervisor.on_synced(now, None, headroom.clone()),
         }
-        assert!(supervisor.next_job(now).is_none());
+        assert!(supervisor.next_disk_op(now).is_none());
     }
 }
 
@@ -64,7 +64,7 @@ struct World {
     wal: Wal,
     replica: Replica,
     now: Time,
-    job: Option<Job>,
+    disk_op: Option<DiskOp>,
     /// The last position that each peer has reported.
     reported: BTreeMap<ReplicaId, Lsn>,
     /// Number of handshakes that must get an answer.
@@ -83,7 +83,7 @@ impl World {
             supervisor: Supervisor::new(size, wal.peers.clone(), wal.is_accepted, wal.position),
             replica: restore(&wal),
             now: Time::ZERO,
-            job: None,
+            disk_op: None,
             reported: positions(&wal.peers),
             unanswered: 0,
             connected: BTreeSet::new(),
@@ -96,12 +96,12 @@ impl World {
 
     fn step(&mut self, kind: u8, peer: ReplicaId) {
         match kind {
-            0..8 => self.start_job(),
-            8..13 => self.end_job(DiskState::Normal),
-            13..15 => self.end_job(DiskState::Low("full".into())),
-            15..17 => self.fail_job(peer.0 == 1),
+            0..8 => self.start_disk_op(),
+            8..13 => self.end_disk_op(DiskState::Normal),
+            13..15 => self.end_disk_op(DiskState::Low("full".into())),
+            15..17 => self.fail_disk_op(peer.0 == 1),
             17 => {
-                self.interrupt_job(peer.0 == 1);
+                self.interrupt_disk_op(peer.0 == 1);
                 *self = Self::start(std::mem::take(&mut self.wal));
             }
             18..24 => self.handshake(peer, kind < 21),
@@ -129,12 +129,12 @@ impl World {
             self.execute_actions();
         }
         for _ in 0..4 {
-            self.end_job(DiskState::Normal);
+            self.end_disk_op(DiskState::Normal);
             self.execute_actions();
             self.wait();
-            self.start_job();
+            self.start_disk_op();
         }
-        assert!(self.job.is_none() && self.supervisor.deadline().is_none());
+        assert!(self.disk_op.is_none() && self.supervisor.deadline().is_none());
         assert_ne!(self.state, WalVerdict::Pending);
         assert_eq!(self.replica.disk, DiskState::Normal);
         assert_eq!(self.replica.synced, self.replica.logged);
@@ -147,32 +147,35 @@ impl World {
         self.supervisor.save_peers(self.now, DISK_CHECK_INTERVAL);
     }
 
-    fn start_job(&mut self) {
-        if let Some(job) = self.supervisor.next_job(self.now) {
-            assert_eq!(matches!(job, Job::ProbeDisk), self.is_full());
-            assert!(self.job.replace(job).is_none(), "one job at a time");
+    fn start_disk_op(&mut self) {
+        if let Some(disk_op) = self.supervisor.next_disk_op(self.now) {
+            assert_eq!(matches!(disk_op, DiskOp::ProbeDisk), self.is_full());
+            assert!(
+                self.disk_op.replace(disk_op).is_none(),
+                "one disk operation at a time"
+            );
         }
         let deadline = self.supervisor.deadline();
         assert!(deadline.is_none_or(|at| at > self.now), "a busy loop");
     }
 
-    fn end_job(&mut self, disk: DiskState) {
-        match self.job.take() {
-            Some(Job::Write(batch)) => {
+    fn end_disk_op(&mut self, disk: DiskState) {
+        match self.disk_op.take() {
+            Some(DiskOp::Write(batch)) => {
                 self.store(batch);
                 let last = Some(self.wal.position);
                 self.supervisor.on_synced(self.now, last, disk.clone());
             }
-            Some(Job::ProbeDisk) => self.supervisor.on_disk_probed(self.now, Some(disk.clone())),
+            Some(DiskOp::ProbeDisk) => self.supervisor.on_disk_probed(self.now, Some(disk.clone())),
             None => return,
         }
         self.execute_actions();
         assert_eq!(self.replica.disk, disk);
     }
 
-    /// Fills the disk. Without a job, the store's background work fails.
-    fn fail_job(&mut self, is_durable: bool) {
-        if let Some(Job::ProbeDisk) = self.interrupt_job(is_durable) {
+    /// Fills the disk. Without a disk operation, the store's background work fails.
+    fn fail_disk_op(&mut self, is_durable: bool) {
+        if let Some(DiskOp::ProbeDisk) = self.interrupt_disk_op(is_durable) {
             return self.supervisor.on_disk_probed(self.now, None);
         }
         (self.replica, self.unanswered) = (restore(&self.wal), 0);
@@ -180,10 +183,10 @@ impl World {
         self.supervisor.on_restored(self.now, position, "".into());
     }
 
-    /// Ends the job without a result. A batch may nevertheless be durable.
-    fn interrupt_job(&mut self, is_durable: bool) -> Option<Job> {
-        match self.job.take() {
-            Some(Job::Write(batch)) if is_durable => self.store(batch),
+    /// Ends the disk operation without a result. A batch may nevertheless be durable.
+    fn interrupt_disk_op(&mut self, is_durable: bool) -> Option<DiskOp> {
+        match self.disk_op.take() {
+            Some(DiskOp::Write(batch)) if is_durable => self.store(batch),
             other => return other,
         }
         None

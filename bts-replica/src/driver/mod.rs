@@ -390,10 +390,10 @@ where
     /// disconnecting a slow client causes new outputs.
     fn flush_outputs(&mut self) -> Result<(), StoreError> {
         loop {
-            self.start_job();
+            self.start_disk_op();
             while let Some(done) = self.writer.try_done() {
                 self.on_done(Some(done))?;
-                self.start_job();
+                self.start_disk_op();
             }
             if self.out.send.is_empty() && self.out.events.is_empty() {
                 return Ok(());

@@ -1,4 +1,4 @@
-//! Runs the supervisor's jobs on the store, and restores the machine from the store.
+//! Runs the supervisor's disk operations on the store, and restores the machine from the store.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bts_core::ids::Incarnation;
 use bts_core::peer_wals::Peers;
 use bts_core::replica::{Outputs, Unreplayable};
 use bts_core::replicator;
-use bts_core::supervisor::Job;
+use bts_core::supervisor::DiskOp;
 use bts_core::time::Span;
 use tokio::time::Instant;
 
@@ -36,14 +36,14 @@ impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {
-    /// Passes the machine's records to the supervisor, and begins the next job if there is one.
-    pub(super) fn start_job(&mut self) {
+    /// Passes the machine's records to the supervisor, and begins the next disk operation if there is one.
+    pub(super) fn start_disk_op(&mut self) {
         let now = self.now();
         self.supervisor.append(&mut self.out);
         self.supervisor.save_peers(now, SAVE_PEERS_INTERVAL);
-        if let Some(job) = self.supervisor.next_job(now) {
-            self.observed.write_began = matches!(job, Job::Write(_)).then(Instant::now);
-            self.writer.begin(job);
+        if let Some(disk_op) = self.supervisor.next_disk_op(now) {
+            self.observed.write_began = matches!(disk_op, DiskOp::Write(_)).then(Instant::now);
+            self.writer.begin(disk_op);
         }
     }
 
@@ -124,11 +124,11 @@ where
     }
 
     async fn finish_writing(&mut self) -> Result<(), StoreError> {
-        self.start_job();
+        self.start_disk_op();
         while self.supervisor.is_busy() {
             let done = self.writer.done().await;
             self.on_done(done)?;
-            self.start_job();
+            self.start_disk_op();
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The driver of the [`Replicator`], which decides what happens to the files of large values. The driver runs beside the replica for the
 //! whole life of the process.
 //!
-//! `serve` passes requests to the replicator, `work` runs its jobs and fetches, and `disk` has the directory.
+//! `serve` passes requests to the replicator, `work` runs its disk operations and fetches, and `disk` has the directory.
 
 mod disk;
 mod serve;
@@ -54,7 +54,7 @@ pub(crate) struct Files {
 struct State {
     replicator: Replicator,
     history: Arc<History>,
-    /// The jobs and fetches that have not begun.
+    /// The disk operations and fetches that have not begun.
     tasks: Vec<Action>,
     /// The requests that wait for their replies.
     waiting: BTreeMap<Connection, oneshot::Sender<FileReply>>,

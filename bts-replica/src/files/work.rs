@@ -1,4 +1,4 @@
-//! Runs the jobs and the fetches of the replicator. Two more loops show it what is on the disk: the *audit* lists the directory, and the
+//! Runs the disk operations and the fetches of the replicator. Two more loops show it what is on the disk: the *audit* lists the directory, and the
 //! *scrub* reads all files again.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bts_core::file::{BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, Lacking};
 use bts_core::ids::PublicKey;
-use bts_core::replicator::{Action, Disk, Input, Job};
+use bts_core::replicator::{Action, Disk, DiskOp, Input};
 use bts_link::{Download, FileLink};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -80,8 +80,8 @@ impl Files {
         running: &mut JoinSet<Result<(), FileRefusal>>,
     ) {
         match task {
-            Action::Run(job) => {
-                running.spawn(Arc::clone(self).run_job(job));
+            Action::Run(disk_op) => {
+                running.spawn(Arc::clone(self).run_disk_op(disk_op));
             }
             Action::Fetch(file, chain) => {
                 let links = self.links(peers);
@@ -94,8 +94,8 @@ impl Files {
         }
     }
 
-    async fn run_job(self: Arc<Self>, job: Job) -> Result<(), FileRefusal> {
-        let done = self.on_disk(|disk| job.run(disk)).await;
+    async fn run_disk_op(self: Arc<Self>, disk_op: DiskOp) -> Result<(), FileRefusal> {
+        let done = self.on_disk(|disk| disk_op.run(disk)).await;
         self.handle(Input::Done(done));
         Ok(())
     }

@@ -346,13 +346,13 @@ impl DataDir {
         sync_dir(&self.0).map_err(io_error(&dir, "create"))
     }
 
-    /// Runs a job on the archives. Fails if one of its writes fails.
+    /// Runs a function on the archives. Fails if one of its writes fails.
     fn with_archives<T>(
         &self,
-        job: impl FnOnce(&dyn Files) -> Result<T, StoreError>,
+        function: impl FnOnce(&dyn Files) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let archives = Archives::new(self);
-        let done = job(&archives);
+        let done = function(&archives);
         archives.close().and(done)
     }
 

@@ -55,7 +55,7 @@ pub enum LoadError {
     #[error("the key in {key} is not the key of the certificate in {certificate}")]
     Mismatch { certificate: String, key: String },
     #[error("{file} now holds the certificate of another key")]
-    OtherHolder { file: String },
+    OtherSubject { file: String },
     #[error("{file}: {source}")]
     Untrusted { file: String, source: ChainError },
 }
@@ -109,15 +109,15 @@ impl LocalIdentity {
             return Ok(false);
         };
         let source = Source::read(file)?;
-        let (chain, holder) = source.holder()?;
+        let (chain, subject) = source.subject()?;
         if chain == self.chain {
             return Ok(false);
         }
-        if holder.key != self.identity.key {
-            return Err(LoadError::OtherHolder { file: source.name });
+        if subject.key != self.identity.key {
+            return Err(LoadError::OtherSubject { file: source.name });
         }
         let renewed = Self {
-            identity: holder.named(Some(&self.identity.name)),
+            identity: subject.named(Some(&self.identity.name)),
             chain,
             ..self.clone()
         };
@@ -179,7 +179,7 @@ impl LocalIdentity {
     }
 
     fn assemble(certificate: &Source, key: &Source) -> Result<Self, LoadError> {
-        let (chain, identity) = certificate.holder()?;
+        let (chain, identity) = certificate.subject()?;
         let signing_key = key.signing_key()?;
         if signing_key.verifying_key().to_bytes() != identity.key {
             return Err(LoadError::Mismatch {
@@ -199,13 +199,13 @@ impl LocalIdentity {
 impl Identity {
     /// Works like [`load`](Self::load), with a text instead of a file.
     pub fn from_pem(pem: &str) -> Result<Self, LoadError> {
-        let holder = Source::given(GIVEN, pem.as_bytes()).holder();
-        holder.map(|(_, identity)| identity)
+        let subject = Source::given(GIVEN, pem.as_bytes()).subject();
+        subject.map(|(_, identity)| identity)
     }
 
-    /// Reads the holder of the certificate in a PEM file. Checks neither issuer nor validity.
+    /// Reads the subject of the certificate in a PEM file. Checks neither issuer nor validity.
     pub fn load(path: &Path) -> Result<Self, LoadError> {
-        Source::read(path)?.holder().map(|(_, identity)| identity)
+        Source::read(path)?.subject().map(|(_, identity)| identity)
     }
 }
 
@@ -244,8 +244,8 @@ impl Source {
         Ok(Self { name: file, text })
     }
 
-    /// Returns the certificate chain and its holder.
-    fn holder(&self) -> Result<(Vec<CertificateDer<'static>>, Identity), LoadError> {
+    /// Returns the certificate chain and its subject.
+    fn subject(&self) -> Result<(Vec<CertificateDer<'static>>, Identity), LoadError> {
         let chain = self.certificates()?;
         let file = || self.name.clone();
         let leaf = chain

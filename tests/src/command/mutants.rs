@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     budget: SearchBudget,
     /// Number of mutants to test at once (default: one for each processor).
     #[arg(long)]
-    jobs: Option<usize>,
+    threads: Option<usize>,
 }
 
 pub(crate) fn run(arguments: Arguments) -> ExitCode {
@@ -73,8 +73,8 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
     if original.is_caught() {
         return Err(format!("with no rule broken: {original:#?}"));
     }
-    let jobs = arguments.jobs.unwrap_or(cores);
-    let all = mutated.test_all(&wanted, jobs, arguments.budget, |mutant, findings| {
+    let threads = arguments.threads.unwrap_or(cores);
+    let all = mutated.test_all(&wanted, threads, arguments.budget, |mutant, findings| {
         let state = if findings.is_caught() {
             "caught"
         } else {

@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
     trace: Detail,
     /// Number of threads (default: one for each core).
     #[arg(long)]
-    jobs: Option<usize>,
+    threads: Option<usize>,
     /// Print which situations the runs reached.
     #[arg(long)]
     coverage: bool,
@@ -38,9 +38,9 @@ pub(crate) fn run(
     let began = Instant::now();
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     let seeds = arguments.from..arguments.from + arguments.seeds;
-    let jobs = arguments.jobs.unwrap_or(cores);
+    let threads = arguments.threads.unwrap_or(cores);
     let simulate = |seed| simulate(seed, arguments.trace);
-    let batch = run_all(seeds, jobs, simulate, |seed, violation| {
+    let batch = run_all(seeds, threads, simulate, |seed, violation| {
         println!("seed {seed}: {violation}");
         println!(
             "replay: cargo run --release -p bts-tests -- {name} --seeds 1 --from {seed} --trace"

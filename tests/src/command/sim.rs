@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 
     /// Number of threads (default: one for each core).
     #[arg(long)]
-    jobs: Option<usize>,
+    threads: Option<usize>,
     /// Print which situations the runs reached.
     #[arg(long)]
     coverage: bool,
@@ -37,12 +37,12 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: Arguments) -> ExitCode {
     let began = Instant::now();
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
-    let jobs = arguments.jobs.unwrap_or(cores);
+    let threads = arguments.threads.unwrap_or(cores);
     let seeds = arguments.from..arguments.from + arguments.seeds;
     for seed in seeds.clone().filter(|_| arguments.trace) {
         println!("{}", seeds::explain(seed, true));
     }
-    let batch = seeds::run(seeds, jobs, arguments.first, |ended| {
+    let batch = seeds::run(seeds, threads, arguments.first, |ended| {
         if ended.failed() {
             println!("{}", seeds::explain(ended.seed, false));
         }

@@ -1,4 +1,4 @@
-//! Fuzzes the file protocol: a [`Replicator`] gets any requests, blocks and anchors, and its jobs end in any order or fail.
+//! Fuzzes the file protocol: a [`Replicator`] gets any requests, blocks and anchors, and its disk operations end in any order or fail.
 //!
 //! The replicator must answer each request once, sign only for files that it holds, and leave nothing behind.
 
@@ -14,7 +14,7 @@ use bts_core::file::{
 use bts_core::hash::Digest;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, Seq, Session, VersionId};
 use bts_core::replica::{EntryAnchors, Timeliness};
-use bts_core::replicator::{Action, Connection, Input, Job, Limits, Listing, Replicator};
+use bts_core::replicator::{Action, Connection, DiskOp, Input, Limits, Listing, Replicator};
 use bts_core::time::{Span, Time};
 
 use crate::kit::constants::shared;
@@ -34,7 +34,7 @@ struct Harness {
     /// The author of all files, an operator, a replica, and a stranger.
     senders: [PublicKey; 4],
     files: Vec<(FileRef, Vec<Block>)>,
-    jobs: Vec<Job>,
+    disk_ops: Vec<DiskOp>,
     fetches: Vec<Digest>,
     /// The requests without a reply, each with the name of the file that it uploads.
     open: BTreeMap<Connection, Option<Digest>>,
@@ -104,7 +104,7 @@ impl Harness {
             ],
             configuration,
             files,
-            jobs: Vec::new(),
+            disk_ops: Vec::new(),
             fetches: Vec::new(),
             open: BTreeMap::new(),
         };
@@ -119,7 +119,7 @@ impl Harness {
         let name = file.name();
         match rng.below(14) {
             0 | 1 => self.change_anchors(file, rng),
-            2..=7 if self.open.contains_key(&connection) => self.end_job(rng),
+            2..=7 if self.open.contains_key(&connection) => self.end_disk_op(rng),
             2..=5 => self.request(connection, (file, &blocks), rng),
             6 => {
                 let (index, block) = draw_block(&blocks, rng);
@@ -127,7 +127,7 @@ impl Harness {
                 self.handle(Input::Fetched(connection, name, index, block));
             }
             7 => self.handle(Input::Closed(connection)),
-            8 | 9 => self.end_job(rng),
+            8 | 9 => self.end_disk_op(rng),
             10 => self.end_fetch(rng),
             11 => self.handle(Input::Synced(Lsn(rng.below(3)))),
             12 => self.audit(limits_of(1 << rng.below(22))),
@@ -191,15 +191,15 @@ impl Harness {
         self.handle(Input::Request(connection, sender, request));
     }
 
-    fn end_job(&mut self, rng: &mut Rng) {
-        if self.jobs.is_empty() {
+    fn end_disk_op(&mut self, rng: &mut Rng) {
+        if self.disk_ops.is_empty() {
             return;
         }
-        let job = self.jobs.swap_remove(rng.index(self.jobs.len()));
+        let disk_op = self.disk_ops.swap_remove(rng.index(self.disk_ops.len()));
         if rng.once_in(16) {
             self.disk.fail_once();
         }
-        let done = job.run(&self.disk);
+        let done = disk_op.run(&self.disk);
         self.handle(Input::Done(done));
     }
 
@@ -243,7 +243,7 @@ impl Harness {
                         assert!(uploaded.is_some_and(|name| self.disk.holds(&name)));
                     }
                 }
-                Action::Run(job) => self.jobs.push(job),
+                Action::Run(disk_op) => self.disk_ops.push(disk_op),
                 Action::Fetch(file, _) => self.fetches.push(file.name()),
                 Action::ReportDamage(name) => panic!("nobody has damaged {name}"),
             }
@@ -265,8 +265,8 @@ impl Harness {
         for _ in 0..2 {
             self.now = self.now + Span::from_millis(1);
             self.audit(limits_of(1 << 20));
-            while !self.jobs.is_empty() || !self.fetches.is_empty() {
-                self.end_job(&mut calm);
+            while !self.disk_ops.is_empty() || !self.fetches.is_empty() {
+                self.end_disk_op(&mut calm);
                 self.end_fetch(&mut calm);
             }
         }

@@ -40,10 +40,10 @@ pub struct Batch {
     pub simulated: Duration,
 }
 
-/// Executes runs on `jobs` threads, and passes each violation to `tell`, with its seed.
+/// Executes runs on several threads, and passes each violation to `tell`, with its seed.
 pub fn run_all(
     seeds: Range<u64>,
-    jobs: usize,
+    threads: usize,
     run: impl Fn(u64) -> Report + Sync,
     tell: impl Fn(u64, &str) + Sync,
 ) -> Batch {
@@ -64,6 +64,6 @@ pub fn run_all(
             }
         }
     };
-    thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
+    thread::scope(|scope| (0..threads.max(1)).for_each(|_| _ = scope.spawn(work)));
     all.into_inner().expect("not poisoned")
 }

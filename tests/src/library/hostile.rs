@@ -81,7 +81,7 @@ fn imitation(lab: &Lab, mut tuple: Tuple) -> Option<Tuple> {
     if has("task worker") || has("task drops") {
         return None;
     }
-    if has(CHECKED) || has("task heartbeat") || has("task signal") {
+    if has(CHECKED) || has("task heartbeat") || has("task latch") {
         return Some(tuple);
     }
     if !has(ORDINARY) || !has("task") {

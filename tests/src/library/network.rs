@@ -227,7 +227,7 @@ fn file_setup(plan: &Plan) -> FileSetup {
             total_bytes: 1 << 38,
             client_bytes: plan.quota_bytes(),
         },
-        job_us: 1_000,
+        disk_op_us: 1_000,
         failures_per_mille: 0,
         block_us: 5_000,
         audit_us: 60_000_000,

@@ -253,11 +253,11 @@ async fn left_over(program: &Program) -> Result<Option<String>, Error> {
 fn may_stay(lab: &Lab, tuple: &Tuple) -> bool {
     let ledger = lab.ledger();
     let is_unused = |input: &Input| !input.after.is_empty() && input.result.is_none();
-    // A signal goes with the success of its dependant, unless that never happens, or its worker is disturbed.
-    let has_spare_signals = lab.plan.faults > 0 || ledger.inputs.iter().any(is_unused);
+    // A latch goes with the success of its dependant, unless that never happens, or its worker is disturbed.
+    let has_spare_latches = lab.plan.faults > 0 || ledger.inputs.iter().any(is_unused);
     match tuple.fields() {
         [kind, _, _] => *kind == "task drops".into(),
-        [kind, _, _, Field::Bytes(_)] => *kind == "task signal".into() && has_spare_signals,
+        [kind, _, _, Field::Bytes(_)] => *kind == "task latch".into() && has_spare_latches,
         _ => false,
     }
 }

@@ -73,11 +73,11 @@ impl Mutated {
         cargo(&copy_workspace()?, "check --package=bts-core").map(drop)
     }
 
-    /// Tests these mutants, `jobs` at once. `on_result` receives each result as soon as it is known.
+    /// Tests these mutants, `threads` at once. `on_result` receives each result as soon as it is known.
     pub fn test_all(
         &self,
         wanted: &[Mutant],
-        jobs: usize,
+        threads: usize,
         budget: SearchBudget,
         on_result: impl Fn(&Mutant, &Findings) + Sync,
     ) -> Vec<(Mutant, Findings)> {
@@ -91,7 +91,7 @@ impl Mutated {
                     .push((mutant.clone(), findings));
             }
         };
-        thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
+        thread::scope(|scope| (0..threads.max(1)).for_each(|_| _ = scope.spawn(work)));
         let mut all = all.into_inner().expect("not poisoned");
         all.sort_by_key(|(mutant, _)| self.number(mutant));
         all

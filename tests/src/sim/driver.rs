@@ -35,7 +35,7 @@ impl World {
         self.run_supervisor(id);
     }
 
-    /// Executes the jobs and actions of a replica's supervisor.
+    /// Executes the disk operations and actions of a replica's supervisor.
     pub(super) fn run_supervisor(&mut self, id: ReplicaId) {
         loop {
             self.start_batch(id);

@@ -18,9 +18,9 @@ use crate::kit::rng::Rng;
 #[derive(Clone, Copy, Debug)]
 pub struct FileSetup {
     pub limits: Limits,
-    /// The longest time for a job on the disk.
-    pub job_us: u64,
-    /// How many of a thousand jobs fail.
+    /// The longest time for a disk operation.
+    pub disk_op_us: u64,
+    /// How many of a thousand disk operations fail.
     pub failures_per_mille: u64,
     /// The time in which a replica receives one block from its peers.
     pub block_us: u64,

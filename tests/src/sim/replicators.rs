@@ -10,7 +10,7 @@ use bts_core::file::{FileRef, FileReply, FileRequest, Root};
 use bts_core::hash::Digest;
 use bts_core::ids::{PublicKey, ReplicaId, VersionId};
 use bts_core::replica::Event;
-use bts_core::replicator::{Action, Connection, Input, Job, Limits, Replicator};
+use bts_core::replicator::{Action, Connection, DiskOp, Input, Limits, Replicator};
 use bts_core::time::Time;
 use bts_test_signing::signer;
 
@@ -133,7 +133,7 @@ impl World {
                         None => self.violation(format!("{id} replies unasked: {reply:?}")),
                     }
                 }
-                Action::Run(job) => self.run_job(id, job),
+                Action::Run(disk_op) => self.run_disk_op(id, disk_op),
                 Action::Fetch(file, chain) => self.begin_fetch(id, file, chain),
                 Action::ReportDamage(name) => self.on_damage_reported(id, name),
             }
@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// Ends the jobs, fetches and connections of a process that has crashed.
+    /// Ends the disk operations, fetches and connections of a process that has crashed.
     pub(super) fn crash_replicator(&mut self, id: ReplicaId) {
         let Some(Replicators { hosts, rng, .. }) = &mut self.replicators else {
             return;
@@ -246,17 +246,17 @@ impl World {
         Replicator::new(self.setup.replica_key(id.0), latest, disk.list(), limits)
     }
 
-    /// The job accesses the disk at some instant, and the replicator learns the result later.
-    fn run_job(&mut self, id: ReplicaId, job: Job) {
+    /// The operation accesses the disk at some instant, and the replicator learns the result later.
+    fn run_disk_op(&mut self, id: ReplicaId, disk_op: DiskOp) {
         let Replicators { setup, rng, .. } = self.replicators_mut();
-        let [before_us, after_us] = [(); 2].map(|()| 1 + rng.below(setup.job_us / 2));
+        let [before_us, after_us] = [(); 2].map(|()| 1 + rng.below(setup.disk_op_us / 2));
         let fails = rng.chance(setup.failures_per_mille);
         self.after_in(id, before_us, move |world| {
             let disk = &world.replicators().hosts[&id].disk;
             if fails && !world.is_healing() {
                 disk.fail_once();
             }
-            let done = Input::Done(job.run(disk));
+            let done = Input::Done(disk_op.run(disk));
             world.after_in(id, after_us, move |world| world.tell_replicator(id, done));
         });
     }
@@ -267,7 +267,7 @@ impl World {
             let began = Time::from_micros(world.now_us());
             let disk = &world.replicators().hosts[&id].disk;
             let (listing, damaged) = (disk.list(), disk.damaged());
-            world.after_in(id, setup.job_us, move |world| {
+            world.after_in(id, setup.disk_op_us, move |world| {
                 world.tell_replicator(id, Input::Audited(began, listing, setup.limits));
                 for name in damaged {
                     world.tell_replicator(id, Input::Damaged(began, name));

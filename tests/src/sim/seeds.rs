@@ -137,9 +137,9 @@ pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| text.unwrap_or_default())
 }
 
-/// Starts the seeds in order on `jobs` threads, and passes each result to `tell`. With `first`, starts no further seed after a
+/// Starts the seeds in order on several threads, and passes each result to `tell`. With `first`, starts no further seed after a
 /// failure.
-pub fn run(seeds: Range<u64>, jobs: usize, first: bool, tell: impl Fn(&Ended) + Sync) -> Batch {
+pub fn run(seeds: Range<u64>, threads: usize, first: bool, tell: impl Fn(&Ended) + Sync) -> Batch {
     let next = AtomicU64::new(seeds.start);
     let all = Mutex::new(Batch::default());
     let batch = || all.lock().expect("not poisoned");
@@ -154,7 +154,7 @@ pub fn run(seeds: Range<u64>, jobs: usize, first: bool, tell: impl Fn(&Ended) + 
             tell(&ended);
         }
     };
-    thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
+    thread::scope(|scope| (0..threads.max(1)).for_each(|_| _ = scope.spawn(work)));
     all.into_inner().expect("not poisoned")
 }
 

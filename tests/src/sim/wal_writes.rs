@@ -8,7 +8,7 @@ use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{DiskState, Input, Outputs, Record};
 use bts_core::replicator;
-use bts_core::supervisor::{Job, Supervisor};
+use bts_core::supervisor::{DiskOp, Supervisor};
 use bts_core::time::{Span, Time};
 
 use super::events::Event;
@@ -27,11 +27,11 @@ impl World {
         }
     }
 
-    /// Begins the next job of a replica's disk, unless one is running.
+    /// Begins the next operation of a replica's disk, unless one is running.
     pub(super) fn start_batch(&mut self, id: ReplicaId) {
         let now = Time::from_micros(self.now_us());
-        while let Some(job) = self.node(id).next_job(now) {
-            let Job::Write(batch) = job else {
+        while let Some(disk_op) = self.node(id).next_disk_op(now) {
+            let DiskOp::Write(batch) = disk_op else {
                 self.probe_disk(id);
                 continue;
             };
@@ -153,15 +153,15 @@ impl ReplicaNode {
         while let (Some(batch), Some(supervisor)) = (self.batch.take(), &mut self.supervisor) {
             records.extend(batch.records);
             supervisor.on_synced(Time::ZERO, None, DiskState::Normal);
-            if let Some(Job::Write(next)) = self.next_job(Time::ZERO) {
+            if let Some(DiskOp::Write(next)) = self.next_disk_op(Time::ZERO) {
                 self.batch = Some(next);
             }
         }
         records
     }
 
-    fn next_job(&mut self, now: Time) -> Option<Job> {
-        self.supervisor.as_mut()?.next_job(now)
+    fn next_disk_op(&mut self, now: Time) -> Option<DiskOp> {
+        self.supervisor.as_mut()?.next_disk_op(now)
     }
 
     fn end_batch(&mut self) {

@@ -130,16 +130,16 @@ impl Found {
         let cluster = join::found(&self.founders, authorities, self.faults)?;
         let members = self.own_members()?;
         let certificate = self.files.certificate()?;
-        let holder = certificate
+        let subject = certificate
             .as_deref()
             .and_then(|pem| Identity::from_pem(pem).ok());
-        let is_holder = |member: &&Member| {
-            holder
+        let is_subject = |member: &&Member| {
+            subject
                 .as_ref()
                 .is_some_and(|own| own.key == member.code.key.0)
         };
         // If the certificate is that of no member, the first one reports this.
-        let certified = members.iter().find(is_holder).unwrap_or(&members[0]);
+        let certified = members.iter().find(is_subject).unwrap_or(&members[0]);
         enter(certified, &cluster, certificate.as_deref(), output)?;
         for member in &members {
             enter(member, &cluster, None, output)?;

@@ -13,7 +13,7 @@ use crate::output::Output;
 const CONCURRENT: usize = 64;
 
 #[derive(Clone, Copy)]
-pub(super) enum Change {
+pub(super) enum Intervention {
     Cancel,
     Retry,
     Remove,
@@ -26,7 +26,7 @@ enum Effect {
     Unchanged(String),
 }
 
-impl Change {
+impl Intervention {
     /// Changes all tasks that qualify, and reports the others.
     pub(super) async fn apply(
         self,
@@ -102,12 +102,14 @@ impl Change {
 
 pub(super) async fn retry_all(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
     let retried = queue.retry_failed().await?;
-    Change::Retry.report_all(queue, retried, output).await
+    Intervention::Retry.report_all(queue, retried, output).await
 }
 
 pub(super) async fn clear(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
     let removed = queue.clear().await?;
-    Change::Remove.report_all(queue, removed, output).await
+    Intervention::Remove
+        .report_all(queue, removed, output)
+        .await
 }
 
 pub(super) async fn remove_job(queue: &Queue, job: &str, output: &Output) -> Result<Exit, Failure> {
@@ -119,6 +121,10 @@ pub(super) async fn remove_job(queue: &Queue, job: &str, output: &Output) -> Res
             );
             Err(Failure::new(Exit::Usage, message))
         }
-        removed => Change::Remove.report_all(queue, removed, output).await,
+        removed => {
+            Intervention::Remove
+                .report_all(queue, removed, output)
+                .await
+        }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) use args::Command;
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use manage::Change;
+use manage::Intervention;
 
 /// A queue of `bts tasks`. The command writes tasks and results as text, or as bytes if they are not UTF-8.
 type Queue = Tasks<Field, Field>;
@@ -75,14 +75,10 @@ pub(crate) async fn run(
             id,
             output_of: Some(attester),
         } => {
-            let (task, attester) = (named(queue).task(id), authors::resolve(client, attester)?);
-            let result = Ok(task.output_of(attester).await?);
-            output.write(&results::printed(
-                output,
-                ("id", &id.as_str().into()),
-                &result,
-                None,
-            ))?;
+            let attester = authors::resolve(client, attester)?;
+            let result = Ok(named(queue).task(id).output_of(attester).await?);
+            let printed = results::printed(output, ("id", &id.as_str().into()), &result, None);
+            output.write(&printed)?;
             Ok(Exit::Done)
         }
         Command::Show { queue, id, .. } => show::run(client, &named(queue), id, output).await,
@@ -91,17 +87,23 @@ pub(crate) async fn run(
             (Some(queue), None) => list::queue(client, space, &named(queue), output).await,
             (Some(queue), Some(state)) => list::tasks(client, &named(queue), *state, output).await,
         },
-        Command::Cancel { queue, ids } => Change::Cancel.apply(&named(queue), ids, output).await,
+        Command::Cancel { queue, ids } => {
+            Intervention::Cancel.apply(&named(queue), ids, output).await
+        }
         Command::Retry { queue, ids } if ids.is_empty() => {
             manage::retry_all(&named(queue), output).await
         }
-        Command::Retry { queue, ids } => Change::Retry.apply(&named(queue), ids, output).await,
+        Command::Retry { queue, ids } => {
+            Intervention::Retry.apply(&named(queue), ids, output).await
+        }
         Command::Rm {
             queue,
             job: Some(job),
             ..
         } => manage::remove_job(&named(queue), job, output).await,
-        Command::Rm { queue, ids, .. } => Change::Remove.apply(&named(queue), ids, output).await,
+        Command::Rm { queue, ids, .. } => {
+            Intervention::Remove.apply(&named(queue), ids, output).await
+        }
         Command::Clear { queue } => manage::clear(&named(queue), output).await,
     }
 }

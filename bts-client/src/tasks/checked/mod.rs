@@ -33,7 +33,7 @@ pub(crate) use push::{push, retry};
 pub use receipt::Receipt;
 #[cfg(feature = "checked")]
 pub use receipt::{ReceiptError, Scope, Verified};
-pub(crate) use record::{CHECKED, Checked, DISPUTED, Decision, FIELDS, PROPOSAL};
+pub(crate) use record::{CHECKED, Checked, Conclusion, DISPUTED, FIELDS, PROPOSAL};
 pub(crate) use runs::CheckedRuns;
 pub(crate) use tally::{Tally, settle_all};
 pub use verdict::{Stance, Verdict, Vote};

@@ -145,7 +145,7 @@ impl Candidate for New<'_> {
         large::write_task(self.queue.entries(), draft, uploads).await
     }
 
-    async fn holder(&self) -> Result<Option<Entry>, Error> {
+    async fn find_existing(&self) -> Result<Option<Entry>, Error> {
         let template = entry::own(self.queue, [(Position::Id, self.task.id.as_str().into())]);
         entry::find(self.queue, template).await
     }

@@ -60,13 +60,13 @@ pub(crate) struct Round {
     /// The recorded answers, encrypted by the submitter for itself, and their number.
     pub(super) answers: Vec<u8>,
     pub(super) answered: u64,
-    pub(crate) decision: Decision,
+    pub(crate) conclusion: Conclusion,
     /// When it has ended, or when a job has last used its result. In Unix milliseconds.
     pub(crate) ended: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Decision {
+pub(crate) enum Conclusion {
     /// No attester has begun.
     #[default]
     Waiting,
@@ -137,27 +137,27 @@ impl Checked {
     }
 
     pub(crate) fn state(&self) -> TaskState {
-        match self.roster.round.decision {
-            Decision::Waiting => TaskState::Waiting,
-            Decision::Running => TaskState::Running,
-            Decision::Agreed => TaskState::Done,
-            Decision::Disputed => TaskState::Failed,
-            Decision::Cancelled => TaskState::Cancelled,
+        match self.roster.round.conclusion {
+            Conclusion::Waiting => TaskState::Waiting,
+            Conclusion::Running => TaskState::Running,
+            Conclusion::Agreed => TaskState::Done,
+            Conclusion::Disputed => TaskState::Failed,
+            Conclusion::Cancelled => TaskState::Cancelled,
         }
     }
 
     pub(crate) fn failure_reason(&self) -> Option<FailureReason> {
-        match self.roster.round.decision {
-            Decision::Disputed => Some(FailureReason::Disputed),
-            Decision::Cancelled => Some(FailureReason::Cancelled),
-            Decision::Waiting | Decision::Running | Decision::Agreed => None,
+        match self.roster.round.conclusion {
+            Conclusion::Disputed => Some(FailureReason::Disputed),
+            Conclusion::Cancelled => Some(FailureReason::Cancelled),
+            Conclusion::Waiting | Conclusion::Running | Conclusion::Agreed => None,
         }
     }
 
-    /// Returns the task with this decision, which is made now.
-    pub(crate) fn decided(&self, decision: Decision, now: u64) -> Self {
+    /// Returns the task with this conclusion, which is made now.
+    pub(crate) fn decided(&self, conclusion: Conclusion, now: u64) -> Self {
         let mut next = self.clone();
-        next.roster.round.decision = decision;
+        next.roster.round.conclusion = conclusion;
         if next.state().is_finished() {
             next.roster.round.ended.get_or_insert(now);
         }
@@ -190,9 +190,9 @@ mod tests {
 
     /// docs/compatibility.md promises that later releases read what 0.1.0 has stored.
     #[test]
-    fn frozen_decisions_keep_their_numbers() {
-        use Decision::{Agreed, Cancelled, Disputed, Running, Waiting};
-        let decisions = [Waiting, Running, Agreed, Disputed, Cancelled];
-        assert_eq!(codec::encode(&decisions), [0, 1, 2, 3, 4]);
+    fn frozen_conclusions_keep_their_numbers() {
+        use Conclusion::{Agreed, Cancelled, Disputed, Running, Waiting};
+        let conclusions = [Waiting, Running, Agreed, Disputed, Cancelled];
+        assert_eq!(codec::encode(&conclusions), [0, 1, 2, 3, 4]);
     }
 }

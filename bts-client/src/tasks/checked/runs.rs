@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::record::Decision;
+use super::record::Conclusion;
 use super::{answer, entry};
 use crate::error::Error;
 use crate::tasks::record::Fingerprint;
@@ -60,7 +60,8 @@ async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
     let mut seats = task.roster.attesters.iter().zip(&round.runs);
     let is_listed =
         seats.any(|(attester, entry)| *attester == queue.me() && *entry == run.version.at(0));
-    if is_listed && run.task.run_of() == Some(&task.id) && round.decision != Decision::Cancelled {
+    if is_listed && run.task.run_of() == Some(&task.id) && round.conclusion != Conclusion::Cancelled
+    {
         Ok(Wanted::Yes)
     } else {
         Ok(Wanted::No)

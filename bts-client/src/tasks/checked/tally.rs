@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::answer::{self, Answer, Secret};
 use super::entry::{self, Entry};
-use super::record::{Checked, Decision};
+use super::record::{Checked, Conclusion};
 use crate::access::now_ms;
 use crate::calls;
 use crate::error::{Error, Unusable};
@@ -185,19 +185,19 @@ impl Tally {
     /// Returns the version that records what is new, if anything is.
     fn news(&self, now: u64) -> Option<Checked> {
         let task = &self.entry.task;
-        let decision = self.decision(now);
+        let conclusion = self.conclusion(now);
         let answered = self.answers.iter().flatten().count() as u64;
-        if (decision, answered) == (task.roster.round.decision, task.roster.round.answered) {
+        if (conclusion, answered) == (task.roster.round.conclusion, task.roster.round.answered) {
             return None;
         }
         let answers = Secret::Answers.encrypt(&self.entry.version, &codec::encode(&self.answers));
-        let mut next = task.decided(decision, now);
+        let mut next = task.decided(conclusion, now);
         next.roster.round.answers = answers.expect("this client has a valid key");
         next.roster.round.answered = answered;
         Some(next)
     }
 
-    fn decision(&self, now: u64) -> Decision {
+    fn conclusion(&self, now: u64) -> Conclusion {
         let task = &self.entry.task;
         let (_, most) = leader(
             self.answers
@@ -211,11 +211,11 @@ impl Tally {
             .filter(|answer| answer.is_none())
             .count();
         let has_begun = silent < self.answers.len() || self.has_running_run();
-        match task.roster.round.decision {
+        match task.roster.round.conclusion {
             last if task.state().is_finished() => last,
-            _ if most >= task.roster.agree => Decision::Agreed,
-            _ if most + silent < task.roster.agree || now >= self.end_ms() => Decision::Disputed,
-            _ if has_begun => Decision::Running,
+            _ if most >= task.roster.agree => Conclusion::Agreed,
+            _ if most + silent < task.roster.agree || now >= self.end_ms() => Conclusion::Disputed,
+            _ if has_begun => Conclusion::Running,
             last => last,
         }
     }
@@ -292,7 +292,7 @@ pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
         let round = &entry.task.roster.round;
         // An attester can remove a run whose answer is recorded, so any difference counts.
         let differs =
-            |answered: &u64| *answered != round.answered || round.decision == Decision::Waiting;
+            |answered: &u64| *answered != round.answered || round.conclusion == Conclusion::Waiting;
         ready(
             finished.get(&round.run_id).is_some_and(differs) || now_ms() > entry.task.deadline_ms(),
         )

@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 
 use super::answer::{Answer, Reply};
 use super::receipt::{Receipt, Statement};
-use super::record::Decision;
+use super::record::Conclusion;
 use super::tally::{Tally, leader};
 use crate::tasks::record::TaskState;
 use crate::tasks::store::Queue;
@@ -101,9 +101,9 @@ impl fmt::Display for Verdict {
 impl Tally {
     pub(crate) fn verdict(&self, queue: &Queue) -> Verdict {
         let task = &self.entry.task;
-        let decision = task.roster.round.decision;
+        let conclusion = task.roster.round.conclusion;
         let (leader, most) = leader(self.answers.iter().flatten());
-        let agreed = leader.filter(|_| most > 1 || decision == Decision::Agreed);
+        let agreed = leader.filter(|_| most > 1 || conclusion == Conclusion::Agreed);
         let is_compared = task.state().is_finished() && (agreed.is_some() || leader.is_none());
         let mut votes = Vec::new();
         let mut signatures = Vec::new();
@@ -140,11 +140,11 @@ impl Tally {
         }
         let statement =
             |result| Statement::new(queue, &task.id, queue.me(), task.roster.input, result);
-        let result = agreed.filter(|_| decision == Decision::Agreed);
+        let result = agreed.filter(|_| conclusion == Conclusion::Agreed);
         Verdict {
             agree: task.roster.agree,
             deadline: task.deadline_ms() / 1000,
-            is_disputed: decision == Decision::Disputed,
+            is_disputed: conclusion == Conclusion::Disputed,
             votes,
             receipt: result.map(|output| Receipt::new(&statement(output), &signatures)),
         }

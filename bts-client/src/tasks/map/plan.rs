@@ -54,7 +54,7 @@ pub struct JobPlan {
 
 /// What this run knows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
+pub(super) struct JobRun {
     /// A run without a command accepts the results of any.
     pub(super) command: Option<u32>,
     /// Only the client that has begun a job changes it.
@@ -117,12 +117,12 @@ pub(super) struct Planned {
     /// The number of successes that stay, but are no results of this run.
     pub(super) other_successes: u64,
     pub(super) summary: JobPlan,
-    /// See [`Run::command`].
+    /// See [`JobRun::command`].
     pub(super) command: Option<u32>,
 }
 
 /// `inputs` are distinct, and have the form of [`Older::input`].
-pub(super) fn plan(run: Run, inputs: &[String], older: Vec<Older>) -> Planned {
+pub(super) fn plan(run: JobRun, inputs: &[String], older: Vec<Older>) -> Planned {
     let mut by_input = BTreeMap::<String, Vec<Older>>::new();
     for task in older {
         by_input.entry(task.input.clone()).or_default().push(task);
@@ -161,7 +161,7 @@ pub(super) fn collect(ids: &[String], older: Vec<Older>) -> Planned {
     planned
 }
 
-impl Run {
+impl JobRun {
     fn has_command_of(self, task: &Older) -> bool {
         self.command.is_none() || task.command == self.command
     }
@@ -188,7 +188,7 @@ impl Run {
 }
 
 impl Planned {
-    fn course_of(&mut self, run: Run, input: &str, mut older: Vec<Older>) -> Course {
+    fn course_of(&mut self, run: JobRun, input: &str, mut older: Vec<Older>) -> Course {
         older.sort_by_key(|task| task.place);
         let is_forced = run.reuse == Reuse::Nothing && !older.is_empty();
         let round = older.iter().map(|task| task.round).max().unwrap_or(0);
@@ -234,7 +234,7 @@ impl Planned {
     }
 
     /// Notes tasks that this run does not use. Returns the successes among them, if it may remove these.
-    fn set_aside(&mut self, run: Run, tasks: impl IntoIterator<Item = Older>) -> Vec<Queued> {
+    fn set_aside(&mut self, run: JobRun, tasks: impl IntoIterator<Item = Older>) -> Vec<Queued> {
         let mut successes = Vec::new();
         for task in tasks {
             self.other_successes += u64::from(task.state == TaskState::Done);
@@ -252,7 +252,7 @@ impl LocalFiles {
     /// Compares these files with those that a task has brought. A file that it has also returned may have either version.
     pub(super) fn compare(
         &self,
-        run: Run,
+        run: JobRun,
         brought: Option<&Manifest>,
         returned: Option<&Manifest>,
     ) -> Likeness {
@@ -319,7 +319,7 @@ mod tests {
     use super::*;
     use crate::tasks::found::Target;
 
-    const OWN: Run = Run {
+    const OWN: JobRun = JobRun {
         command: Some(1),
         is_own: true,
         reuse: Reuse::UpToDate,
@@ -360,7 +360,7 @@ mod tests {
         Course::Push(recipe, replaces.iter().copied().map(queued).collect())
     }
 
-    fn plan_for(run: Run, inputs: &str, older: &[Older]) -> Planned {
+    fn plan_for(run: JobRun, inputs: &str, older: &[Older]) -> Planned {
         plan(
             run,
             &Vec::from_iter(inputs.chars().map(String::from)),
@@ -405,7 +405,7 @@ mod tests {
             older("b", 2, 1, TaskState::Done),
             older("c", 3, 2, TaskState::Failed),
         ];
-        let plan_with = |reuse| plan_for(Run { reuse, ..OWN }, "abc", &tasks);
+        let plan_with = |reuse| plan_for(JobRun { reuse, ..OWN }, "abc", &tasks);
         let keeping = plan_with(Reuse::AllDone);
         assert_eq!(
             keeping.courses,
@@ -426,7 +426,7 @@ mod tests {
             older("a", 1, 2, TaskState::Waiting),
             older("a", 0, 1, TaskState::Done),
         ];
-        let collector = Run {
+        let collector = JobRun {
             command: None,
             ..OWN
         };
@@ -461,7 +461,7 @@ mod tests {
             older("a", 1, 1, TaskState::Failed),
             older("x", 2, 1, TaskState::Waiting),
         ];
-        let stranger = Run {
+        let stranger = JobRun {
             is_own: false,
             ..OWN
         };

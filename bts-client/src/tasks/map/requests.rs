@@ -11,7 +11,7 @@ use super::submitter::{Destination, Queued, Removal, Report};
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::tasks::checked::{self, Tally};
-use crate::tasks::found::{Change, Ended, Found, Target, failure};
+use crate::tasks::found::{Ended, Found, Intervention, Target, failure};
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::parts::Layout;
 use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState};
@@ -137,7 +137,7 @@ pub(super) async fn remove(
         Removal::UnlessDone => state != TaskState::Done,
         Removal::IfFailed => state == TaskState::Failed,
     };
-    match found.change(queue, qualifies, Change::Remove).await {
+    match found.change(queue, qualifies, Intervention::Remove).await {
         // A task that is not removed here ends with its heartbeat, or in the next run. Another client may have protected it.
         Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(()),
         Err(error) => Err(error),
@@ -149,7 +149,7 @@ pub(super) async fn withdraw(queue: &Queue, task: &Queued) -> Result<bool, Error
     let Some(found) = task.target.find(queue, &task.id).await? else {
         return Ok(false);
     };
-    match found.change(queue, is_waiting, Change::Remove).await {
+    match found.change(queue, is_waiting, Intervention::Remove).await {
         Ok(is_removed) => Ok(is_removed == Some(true)),
         // Another client may have protected it.
         Err(Error::Refused { .. }) => Ok(false),
@@ -162,7 +162,7 @@ pub(super) async fn withdraw(queue: &Queue, task: &Queued) -> Result<bool, Error
 pub(super) async fn renew(queue: &Queue, task: &Queued) -> Result<(), Error> {
     if let Some(found) = task.target.find(queue, &task.id).await? {
         let is_done = |state| state == TaskState::Done;
-        found.change(queue, is_done, Change::Reuse).await?;
+        found.change(queue, is_done, Intervention::Reuse).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use data_encoding::BASE64_NOPAD;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
-use super::plan::{self, Course, Likeness, LocalFiles, Older, Planned, Reuse, Run};
+use super::plan::{self, Course, JobRun, Likeness, LocalFiles, Older, Planned, Reuse};
 use super::requests::ID_HASH_BYTES;
 use super::submitter::Queued;
 use crate::access::{millis, now_ms};
@@ -78,7 +78,7 @@ impl Survey {
         let invalid = Error::invalid("job");
         let name = &self.name;
         let queue = &self.tasks.queue.without_timeout();
-        let mut run = Run {
+        let mut run = JobRun {
             command: None,
             is_own: self.is_own(),
             reuse,
@@ -226,7 +226,7 @@ impl Survey {
 /// Compares the files of a task with those that its input has on this host, if the input is still wanted.
 async fn compare(
     queue: &Queue,
-    run: Run,
+    run: JobRun,
     task: Listed,
     value: Option<&Field>,
 ) -> Result<Older, Error> {

@@ -30,7 +30,7 @@ pub(crate) use fingerprint::{Fingerprint, Kind};
 pub use placeholders::TextTemplate;
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
-    Claimant, DECLINED, ERROR_BYTES, Event, Holder, LOST_BEFORE_ALONE, Renewal, Step, Success,
+    Activity, Claimant, DECLINED, ERROR_BYTES, Event, LOST_BEFORE_ALONE, Renewal, Step, Success,
     doubled, step,
 };
 pub(crate) use task::{

@@ -47,7 +47,7 @@ pub(crate) enum Event {
     Release,
     /// Returns the task as if the claim had expired.
     Lose,
-    /// This many dependencies may be unfinished, and the last of them has this signal.
+    /// This many dependencies may be unfinished, and the last of them has this latch.
     Block(usize, VersionId),
     /// The dependencies are done, but the delay has not passed.
     Postpone,
@@ -79,7 +79,7 @@ pub(crate) struct Claimant {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Renewal {
-    pub(crate) holder: Holder,
+    pub(crate) activity: Activity,
     pub(crate) report: String,
     /// See [`History::cut`].
     pub(crate) cut: Option<u32>,
@@ -87,7 +87,7 @@ pub(crate) struct Renewal {
 
 /// What the holder of a claim does with its task. This decides whether the loss of the claim counts against the task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Holder {
+pub(crate) enum Activity {
     /// The task has not started.
     #[default]
     Waiting,
@@ -150,9 +150,9 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
             next.history.lost = next.history.lost.saturating_add(1);
             next.put_back(Waiting)
         }
-        (Running(_) | Expired(_), Event::Block(left, signal)) => {
+        (Running(_) | Expired(_), Event::Block(left, latch)) => {
             next.history.dependencies_left = *left;
-            next.put_back(Status::Blocked(signal.clone()))
+            next.put_back(Status::Blocked(latch.clone()))
         }
         (Running(_) | Expired(_), Event::Postpone) => {
             next.history.dependencies_left = 0;
@@ -229,10 +229,10 @@ impl Task {
         let last_line = renewal.report.trim_end().lines().next_back();
         self.history.report = shortened(last_line.unwrap_or_default(), RUNNING_REPORT_BYTES);
         self.history.cut = renewal.cut.or(self.history.cut);
-        let counts = match renewal.holder {
-            Holder::Waiting => claim.counts,
-            Holder::Running => true,
-            Holder::Stopping => false,
+        let counts = match renewal.activity {
+            Activity::Waiting => claim.counts,
+            Activity::Running => true,
+            Activity::Stopping => false,
         };
         Status::Running(ClaimRecord { counts, ..claim })
     }

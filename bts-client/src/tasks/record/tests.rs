@@ -52,7 +52,7 @@ fn claimed(task: &Task) -> Task {
 
 fn renewed(task: &Task, report: String) -> Task {
     let renewal = Renewal {
-        holder: Holder::Running,
+        activity: Activity::Running,
         report,
         cut: None,
     };

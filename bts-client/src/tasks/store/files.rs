@@ -64,7 +64,7 @@ pub(super) struct Listing {
 
 /// What a task will write, as far as that is known before it runs.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Claim {
+enum Footprint {
     Path(PathBuf),
     /// The matches of wildcards, which are the same for equal inputs.
     Matches(Fingerprint),
@@ -153,17 +153,17 @@ impl Files {
         for (index, input) in inputs.iter().enumerate() {
             // Only this task fails if a name is not allowed.
             for pattern in self.returns(input).unwrap_or_default() {
-                let claim = if pattern.has_wildcard() {
-                    Claim::Matches(Fingerprint::of(input))
+                let footprint = if pattern.has_wildcard() {
+                    Footprint::Matches(Fingerprint::of(input))
                 } else {
-                    Claim::Path(destination(&self.directory.join(pattern.base())))
+                    Footprint::Path(destination(&self.directory.join(pattern.base())))
                 };
-                all.push((claim, index, pattern));
+                all.push((footprint, index, pattern));
             }
         }
         all.sort();
         all.dedup_by(|next, kept| next.1 == kept.1 && kept.0.contains(&next.0));
-        let collides = |pair: &&[(Claim, _, _)]| pair[0].0.contains(&pair[1].0);
+        let collides = |pair: &&[(Footprint, _, _)]| pair[0].0.contains(&pair[1].0);
         let Some([(_, one, name), (_, other, _)]) = all.windows(2).find(collides) else {
             return Ok(());
         };
@@ -348,7 +348,7 @@ impl Files {
     }
 }
 
-impl Claim {
+impl Footprint {
     fn contains(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Path(outer), Self::Path(inner)) => inner.starts_with(outer),

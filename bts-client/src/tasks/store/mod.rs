@@ -6,7 +6,7 @@
 //! | `files`, `parcels`, `unpack`, `returned`, `disk` | the files that tasks bring and return |
 //! | `command`, `job_list` | what a job asks its workers to run, and which tasks its latest run has used |
 //! | `trust`, `junk` | who has submitted a task or delivered a result, and how to skip all other tuples |
-//! | `signal` | the entries that tell dependants how a task has ended |
+//! | `latch` | the entries that tell dependants how a task has ended |
 //! | `presence`, `drops` | what workers say about themselves, and about the results that they have dropped |
 
 mod command;
@@ -15,11 +15,11 @@ pub(crate) mod drops;
 pub(crate) mod files;
 pub(crate) mod job_list;
 pub(crate) mod junk;
+pub(crate) mod latch;
 pub(crate) mod parcels;
 pub(crate) mod presence;
 mod queue;
 mod returned;
-pub(crate) mod signal;
 #[cfg(test)]
 mod tests;
 mod trust;

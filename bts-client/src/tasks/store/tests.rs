@@ -6,7 +6,7 @@ use bts_cluster::Cluster;
 use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 
-use super::signal::{Awaited, Dependencies};
+use super::latch::{Awaited, Dependencies};
 use super::{Queue, Stored};
 use crate::access::Access;
 use crate::tasks::Outcome;
@@ -89,19 +89,19 @@ async fn worker_fetches_only_the_large_values_of_the_submitter() -> Tested {
 }
 
 #[tokio::test]
-async fn worker_removes_only_the_signals_of_the_submitter() -> Tested {
+async fn worker_removes_only_the_latches_of_the_submitter() -> Tested {
     let cluster = Cluster::start(4, &["alice", "eve"])?;
     let (alice, eve) = start(&cluster).await?;
     let tuple = Tuple(vec![1.into(), 2.into(), 3.into(), 4.into()]);
     only_for(&alice).out(&tuple).await?;
     let template = Template::from(tuple);
     let victim = alice.entries.find(template.clone(), false).await?;
-    let signal = victim.ok_or("a tuple")?.id;
+    let latch = victim.ok_or("a tuple")?.id;
     let mut task = eve.new_task(false.into(), Terms::default());
     let awaited = Awaited {
         id: "a".into(),
-        digest: eve.digest_of(&signal, &task),
-        signal,
+        digest: eve.digest_of(&latch, &task),
+        latch,
     };
     let dependencies = Dependencies {
         list: vec![awaited],

@@ -1,11 +1,11 @@
-//! Lets new tasks wait for others, by means of [signals](crate::tasks::store::signal).
+//! Lets new tasks wait for others, by means of [latches](crate::tasks::store::latch).
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::calls;
 use crate::error::Error;
 use crate::tasks::record::{Event, Status, Task, TaskState};
-use crate::tasks::store::signal::{Awaited, Dependencies, Progress};
+use crate::tasks::store::latch::{Awaited, Dependencies, Progress};
 use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored};
 use crate::tuple::Field;
 
@@ -69,7 +69,7 @@ pub(crate) async fn await_all(
     // Workers look at the last dependency first.
     let status = match (failed.is_empty(), list.last()) {
         (false, _) => Status::Waiting,
-        (true, Some(last)) => Status::Blocked(last.signal.clone()),
+        (true, Some(last)) => Status::Blocked(last.latch.clone()),
         (true, None) => return Ok(Prerequisites::None),
     };
     list.extend(failed);
@@ -97,8 +97,8 @@ async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, Error> {
     if stored.task.state() == TaskState::Done {
         return Ok(Marked::Done);
     }
-    let awaited = queue.write_signal(&stored).await?;
-    // The client that ends the task must see the signal. So a step or a read must find the task unfinished after this write.
+    let awaited = queue.write_latch(&stored).await?;
+    // The client that ends the task must see the latch. So a step or a read must find the task unfinished after this write.
     let mut is_fresh = false;
     loop {
         match queue.apply(&mut stored, &Event::Await).await? {
@@ -115,7 +115,7 @@ async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, Error> {
     Ok(match stored.task.state() {
         TaskState::Done => {
             check(queue, &stored)?;
-            queue.remove_signal(&awaited).await?;
+            queue.remove_latch(&awaited).await?;
             Marked::Done
         }
         TaskState::Failed | TaskState::Cancelled => Marked::Failed(awaited),
@@ -123,10 +123,10 @@ async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, Error> {
     })
 }
 
-/// The task has left the queue during the push. Its signal may show that it had succeeded.
+/// The task has left the queue during the push. Its latch may show that it had succeeded.
 async fn when_gone(queue: &Queue, awaited: &Awaited) -> Result<Marked, Error> {
     let progress = queue.progress_of(awaited).await?;
-    queue.remove_signal(awaited).await?;
+    queue.remove_latch(awaited).await?;
     match progress {
         Progress::Done => Ok(Marked::Done),
         _ => Err(Error::TaskGone {

@@ -33,7 +33,7 @@ impl Rivals {
     }
 
     /// Returns the task that has this id.
-    async fn holder(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
+    async fn find_existing(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
         let is_rival = |task: &Stored| self.include(task);
         queue.find_among(queue.with_id(id), is_rival).await
     }
@@ -60,7 +60,10 @@ pub(crate) async fn write_ephemeral(
             Err(error) if is_temporary(&error) => {}
             written => return written,
         }
-        if let Some(written) = Rivals::Only(queue.me()).holder(queue, &task.id).await? {
+        if let Some(written) = Rivals::Only(queue.me())
+            .find_existing(queue, &task.id)
+            .await?
+        {
             return Ok(written.version);
         }
     }
@@ -167,8 +170,8 @@ impl Candidate for Ordinary<'_> {
         write_as(self.queue, self.task.clone(), self.files, Task::proposal).await
     }
 
-    async fn holder(&self) -> Result<Option<Stored>, Error> {
-        self.rivals.holder(self.queue, &self.task.id).await
+    async fn find_existing(&self) -> Result<Option<Stored>, Error> {
+        self.rivals.find_existing(self.queue, &self.task.id).await
     }
 
     async fn accepted(&self, proposal: Stored) -> Result<NewTuple, Error> {

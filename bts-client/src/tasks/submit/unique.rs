@@ -31,7 +31,7 @@ pub(crate) trait Candidate {
     /// Writes a proposal.
     async fn propose(&self) -> Result<VersionId, Error>;
     /// Returns the task that has the id.
-    async fn holder(&self) -> Result<Option<Self::Task>, Error>;
+    async fn find_existing(&self) -> Result<Option<Self::Task>, Error>;
     /// Returns the content that turns a proposal into a task.
     async fn accepted(&self, proposal: Self::Task) -> Result<NewTuple, Error>;
 }
@@ -53,7 +53,7 @@ pub(crate) async fn push_once<C: Candidate>(
         if settle(entries, new, &own).await? {
             return Ok(Pushed::New(own));
         }
-        match new.holder().await? {
+        match new.find_existing().await? {
             Some(found) if C::entry_of(&found).at(0) == own.at(0) => return Ok(Pushed::New(own)),
             Some(found) => return Ok(Pushed::Existing(Box::new(found))),
             // The proposal has expired, or the task that beat it has left the queue.
@@ -89,7 +89,7 @@ async fn settle(entries: &Entries, new: &impl Candidate, own: &VersionId) -> Res
         };
         let removals = stream::iter(Vec::from_iter(others.map(remove)));
         let _: Vec<_> = removals.buffer_unordered(CONCURRENT).try_collect().await?;
-        let task = match new.holder().await? {
+        let task = match new.find_existing().await? {
             Some(_) => None,
             None => Some(new.accepted(proposal).await?),
         };

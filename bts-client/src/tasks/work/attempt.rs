@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::mutex::lock;
 use crate::tasks::record::log::Log;
-use crate::tasks::record::{Failure, FailureKind, Holder, InputId, Renewal, batch};
+use crate::tasks::record::{Activity, Failure, FailureKind, InputId, Renewal, batch};
 use crate::tasks::store::Stored;
 use crate::tuple::Field;
 
@@ -39,7 +39,7 @@ pub(super) struct Execution {
     is_line: bool,
     inputs: u32,
     submitter: PublicKey,
-    place: OnceLock<Place>,
+    start: OnceLock<Start>,
     progress: Mutex<Progress>,
     report: Mutex<String>,
     log: Mutex<Log>,
@@ -48,7 +48,7 @@ pub(super) struct Execution {
 
 /// When and where a task has started.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Start {
     pub(super) since: Instant,
     pub(super) slot: usize,
     /// The directory of a task with files, and the files that it has brought.
@@ -99,7 +99,7 @@ impl Attempt {
     /// Returns the number of the worker's slot, beginning with 0. No other input of this worker runs with this number until
     /// this one has ended. So the number can choose a GPU or a directory. It is 0 after [`claim`](super::Worker::claim).
     pub fn slot(&self) -> usize {
-        self.execution.place.get().map_or(0, |place| place.slot)
+        self.execution.start.get().map_or(0, |start| start.slot)
     }
 
     /// Returns whether the input was pushed as a [line](crate::tasks::Tasks::lines).
@@ -205,7 +205,7 @@ impl Execution {
             is_line: task.terms.is_line,
             inputs: task.inputs(),
             submitter: claimed.submitter(),
-            place: OnceLock::new(),
+            start: OnceLock::new(),
             progress: Mutex::default(),
             report: Mutex::default(),
             log: Mutex::default(),
@@ -213,23 +213,23 @@ impl Execution {
         }
     }
 
-    pub(super) fn start(&self, place: Place) {
-        self.place.get_or_init(|| place);
+    pub(super) fn start(&self, start: Start) {
+        self.start.get_or_init(|| start);
     }
 
     pub(super) fn has_started(&self) -> bool {
-        self.place.get().is_some()
+        self.start.get().is_some()
     }
 
     pub(super) fn files(&self) -> Option<&(PathBuf, Vec<PathBuf>)> {
-        self.place.get()?.files.as_ref()
+        self.start.get()?.files.as_ref()
     }
 
     /// Returns the time since the start.
     pub(super) fn elapsed(&self) -> Duration {
-        self.place
+        self.start
             .get()
-            .map_or(Duration::ZERO, |place| place.since.elapsed())
+            .map_or(Duration::ZERO, |start| start.since.elapsed())
     }
 
     /// Begins the attempt at the next input.
@@ -335,11 +335,11 @@ impl Execution {
     }
 
     /// Returns what the next renewal of the claim is to record.
-    pub(super) fn renewal(&self, holder: Holder) -> Renewal {
+    pub(super) fn renewal(&self, activity: Activity) -> Renewal {
         let begun = lock(&self.progress).begun;
         let is_overrun = self.elapsed() >= OVERRUN_TIME && (1..self.inputs).contains(&begun);
         Renewal {
-            holder,
+            activity,
             report: self.reported(),
             cut: is_overrun.then_some(begun),
         }

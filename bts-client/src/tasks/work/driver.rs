@@ -14,10 +14,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::assignment::Assignment;
 use super::claim;
 use super::context::Context;
 use super::mailbox::{FreeSlot, Mailbox, Message, Order};
-use super::offer::Offer;
 use super::requests;
 use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, SlotId, Time};
 use super::stopper::Stopper;
@@ -117,20 +117,20 @@ impl Handle {
     }
 
     /// Waits for a task for the slot with this number. If the future is dropped, the task that was meant for it returns to the queue.
-    pub(super) async fn offer_for(&self, number: usize) -> Result<Offer, Error> {
+    pub(super) async fn assignment_for(&self, number: usize) -> Result<Assignment, Error> {
         loop {
             let slot = SlotId(self.next_slot.fetch_add(1, Ordering::Relaxed));
-            let (offer, offered) = oneshot::channel();
-            let free = Message::SlotFree(slot, FreeSlot { number, offer });
+            let (assignment, assigned) = oneshot::channel();
+            let free = Message::SlotFree(slot, FreeSlot { number, assignment });
             self.mailbox.send(free).or(Err(Error::Closed))?;
             let mut waiting = Waiting {
                 mailbox: &self.mailbox,
                 slot: Some(slot),
             };
-            let offered = offered.await;
+            let assigned = assigned.await;
             waiting.slot.take();
-            if let Ok(offer) = offered {
-                return offer;
+            if let Ok(assignment) = assigned {
+                return assignment;
             }
         }
     }
@@ -276,7 +276,7 @@ impl Driver {
             Effect::Forgive(claim) => self.order(claim, Order::Forgive),
             Effect::Refuse(slot) => {
                 if let Some((slot, error)) = self.slots.remove(&slot).zip(worker.report().error) {
-                    let _ = slot.offer.send(Err(error));
+                    let _ = slot.assignment.send(Err(error));
                 }
             }
             Effect::Enter(mode) => worker.enter(mode),

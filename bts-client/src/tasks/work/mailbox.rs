@@ -2,7 +2,7 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::offer::Offer;
+use super::assignment::Assignment;
 use super::scheduler::{Event, SlotId};
 use super::stopper::Stopper;
 use crate::error::Error;
@@ -21,7 +21,7 @@ pub(super) enum Message {
 #[derive(Debug)]
 pub(super) struct FreeSlot {
     pub(super) number: usize,
-    pub(super) offer: oneshot::Sender<Result<Offer, Error>>,
+    pub(super) assignment: oneshot::Sender<Result<Assignment, Error>>,
 }
 
 /// What a claim receives: the [effects](super::scheduler::Effect) with these names.

@@ -5,8 +5,8 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::assignment::Assignment;
 use super::attempt::{Attempt, Ending};
-use super::offer::Offer;
 use super::outcome::Outcome;
 use crate::error::Error;
 
@@ -18,15 +18,15 @@ use crate::error::Error;
 pub struct Claim<T, R> {
     input: T,
     attempt: Attempt,
-    offer: Offer,
+    assignment: Assignment,
     result: PhantomData<fn(R)>,
 }
 
 impl<T: DeserializeOwned, R> Claim<T, R> {
     /// Returns `None` after it has declined a task whose input it cannot convert.
-    pub(super) async fn accept(mut offer: Offer) -> Result<Option<Self>, Error> {
-        let Some((input, attempt)) = offer.begin_input() else {
-            return match offer.end().await {
+    pub(super) async fn accept(mut assignment: Assignment) -> Result<Option<Self>, Error> {
+        let Some((input, attempt)) = assignment.begin_input() else {
+            return match assignment.end().await {
                 Ok(()) | Err(Error::ClaimLost { .. }) => Ok(None),
                 Err(error) => Err(error),
             };
@@ -34,7 +34,7 @@ impl<T: DeserializeOwned, R> Claim<T, R> {
         Ok(Some(Self {
             input,
             attempt,
-            offer,
+            assignment,
             result: PhantomData,
         }))
     }
@@ -61,8 +61,8 @@ impl<T, R: Serialize> Claim<T, R> {
         mut self,
         outcome: Outcome<R>,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
-        self.offer.end_input(outcome);
-        self.offer.end()
+        self.assignment.end_input(outcome);
+        self.assignment.end()
     }
 
     /// Returns the task to the queue, like dropping the claim. The future waits for that.
@@ -71,12 +71,12 @@ impl<T, R: Serialize> Claim<T, R> {
     ///
     /// Fails like [`finish`](Self::finish).
     pub fn release(self) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
-        self.offer.end()
+        self.assignment.end()
     }
 
     /// Returns the task to the queue as if the claim had expired, in the background. Call this if you have passed the task to
     /// another process that no longer responds. A task that kills all such processes then fails in the end.
     pub fn lose(self) {
-        self.offer.execution.end_otherwise(Ending::Lose);
+        self.assignment.execution.end_otherwise(Ending::Lose);
     }
 }

@@ -8,19 +8,19 @@
 //! | `scheduler` | when to claim how many tasks, which slot gets which, and when to stop |
 //! | `outcome`, `stopper`, `parts`, `workspace` | how an attempt ends, how a program stops a worker, and the inputs and files that it keeps |
 //! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
-//! | `offer`, `runner`, `requests` | the loop over the inputs of a task, what runs one input, and the reads of the scheduler |
+//! | `assignment`, `runner`, `requests` | the loop over the inputs of a task, what runs one input, and the reads of the scheduler |
 //! | `mailbox`, `manual` | the messages to and from the driver, and a claim as the program sees it |
 //! | `claim` | the I/O of one claim: take, prepare, renew, record |
 //! | `driver` | passes events to the scheduler, and executes its effects |
 //! | `worker`, `slots` | the settings of a worker, and the loop of its slots |
 
+mod assignment;
 mod attempt;
 mod claim;
 mod context;
 mod driver;
 mod mailbox;
 mod manual;
-mod offer;
 mod outcome;
 mod parts;
 mod requests;

@@ -13,9 +13,9 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::sleep;
 use tracing::Instrument;
 
+use super::assignment::Assignment;
 use super::attempt::Attempt;
 use super::driver::Handle;
-use super::offer::Offer;
 use super::outcome::{Outcome, TaskOutput};
 use super::runner::{Blocking, Function, Runner, panicked};
 use super::scheduler::{Mode, Worked};
@@ -125,40 +125,40 @@ impl<S> Slot<S> {
         loop {
             let claiming = async {
                 self.runner.ready().await;
-                self.driver.offer_for(self.number).await
+                self.driver.assignment_for(self.number).await
             };
-            let offer = tokio::select! {
+            let assignment = tokio::select! {
                 biased;
                 () = self.driver.context.reached(Mode::Finishing) => break,
-                offer = claiming => offer,
+                assignment = claiming => assignment,
             };
-            match offer {
-                Ok(offer) => self.run_task(offer).await,
+            match assignment {
+                Ok(assignment) => self.run_task(assignment).await,
                 Err(_) => break,
             }
         }
         self.runner.close().await;
     }
 
-    async fn run_task<T: DeserializeOwned, R: Serialize>(&mut self, mut offer: Offer)
+    async fn run_task<T: DeserializeOwned, R: Serialize>(&mut self, mut assignment: Assignment)
     where
         S: Runner<T, R>,
     {
         loop {
-            let Some((input, attempt)) = offer.begin_input() else {
+            let Some((input, attempt)) = assignment.begin_input() else {
                 return;
             };
             if !self.runner.is_ahead() {
-                self.runner.look_ahead(offer.later_inputs());
+                self.runner.look_ahead(assignment.later_inputs());
             }
-            let Some(outcome) = self.run_input(input, &attempt, &offer).await else {
+            let Some(outcome) = self.run_input(input, &attempt, &assignment).await else {
                 return;
             };
-            offer.end_input(outcome);
+            assignment.end_input(outcome);
             if self.runner.is_ahead() {
                 continue;
             }
-            if !offer.goes_on() || self.stopper.is_stopping() {
+            if !assignment.goes_on() || self.stopper.is_stopping() {
                 return;
             }
             tokio::select! {
@@ -167,7 +167,7 @@ impl<S> Slot<S> {
                 () = self.driver.context.reached(Mode::Stopping) => return,
             }
             // Meanwhile `map` may have taken back the further inputs.
-            if !offer.goes_on() {
+            if !assignment.goes_on() {
                 return;
             }
         }
@@ -178,7 +178,7 @@ impl<S> Slot<S> {
         &mut self,
         input: T,
         attempt: &Attempt,
-        offer: &Offer,
+        assignment: &Assignment,
     ) -> Option<Outcome<R>>
     where
         S: Runner<T, R>,
@@ -201,7 +201,7 @@ impl<S> Slot<S> {
             biased;
             outcome = &mut running => return Some(outcome),
             () = attempt.stopped() => {}
-            () = worker.reached(Mode::Stopped) => offer.execution.stop(),
+            () = worker.reached(Mode::Stopped) => assignment.execution.stop(),
         }
         // No other worker should get the task while it cleans up.
         let giving_up = async {

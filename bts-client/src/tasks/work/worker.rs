@@ -164,8 +164,8 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     /// Fails like [`run`](Self::run).
     pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
         loop {
-            let offer = self.driver()?.offer_for(0).await?;
-            if let Some(claim) = Claim::accept(offer).await? {
+            let assignment = self.driver()?.assignment_for(0).await?;
+            if let Some(claim) = Claim::accept(assignment).await? {
                 return Ok(claim);
             }
         }

@@ -155,12 +155,7 @@ async fn dependency_that_has_succeeded_stays_so_without_its_result() -> Tested {
         .run(async |input, _| input)
         .await?;
     assert_eq!(last.wait().await?, 2);
-    assert!(
-        space
-            .rdp(template!["task signal", _, _, _])
-            .await?
-            .is_none()
-    );
+    assert!(space.rdp(template!["task latch", _, _, _]).await?.is_none());
     Ok(())
 }
 

@@ -123,8 +123,8 @@ async fn forged_or_old_result_ends_no_dependency() -> Outcome {
 }
 
 #[tokio::test]
-async fn signal_of_another_task_ends_no_dependency() -> Outcome {
-    let (queue, bob) = start("forged-signal").await;
+async fn latch_of_another_task_ends_no_dependency() -> Outcome {
+    let (queue, bob) = start("forged-latch").await;
     let other = queue.push(0).await?;
     queue
         .push_with(1, id("later").delay(LONG).after([&other]))
@@ -136,13 +136,13 @@ async fn signal_of_another_task_ends_no_dependency() -> Outcome {
         .finish(tasks::Outcome::Done(0))
         .await?;
     let proof = bob
-        .rd(bts_client::template!["task signal", _, _, _].template())
+        .rd(bts_client::template!["task latch", _, _, _].template())
         .await?
         .0
         .remove(3);
     let test = queue.push_with(1, id("test").delay(LONG)).await?;
     let deploy = queue.push_with(2, id("deploy").after([&test])).await?;
-    let pending = bts_client::template!["task signal", _, _, false].template();
+    let pending = bts_client::template!["task latch", _, _, false].template();
     bob.swap(pending, move |task| with(task, vec![(3, proof.clone())]))
         .await?;
     let error = runs_nothing(&queue, deploy.wait())

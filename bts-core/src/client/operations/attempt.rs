@@ -23,7 +23,7 @@ const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
 /// A take request that was sent, and the replies to it.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct TakeAttempt {
     /// The content of the version to take, for replicas that lack it.
     content: Option<UnverifiedContent>,
     take: Verified<TakeRequest>,
@@ -52,7 +52,7 @@ pub(super) enum AttemptOutcome {
     Refused(Refused),
 }
 
-impl Attempt {
+impl TakeAttempt {
     /// Sends a signed take request to all replicas. The request comes from [`Step::begin_take`]. Replicas that are not among the
     /// `holders` also get the content.
     pub(super) fn begin(

@@ -1,6 +1,6 @@
 //! Replaces or removes one known version of an entry, with a single take request. All writes of keys use this operation.
 
-use super::attempt::{Attempt, AttemptOutcome};
+use super::attempt::{AttemptOutcome, TakeAttempt};
 use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::step::Step;
@@ -17,14 +17,14 @@ pub(super) enum CompareAndSwap {
     /// The take request waits to be signed.
     Signing(Box<TakeRequest>),
     /// The take request was sent, so it may win.
-    Taking(Box<Attempt>),
+    Taking(Box<TakeAttempt>),
 }
 
 impl Operation for CompareAndSwap {
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
         if let Self::Signing(take) = self {
             // Replicas that lack the version fetch it from their peers.
-            let attempt = Attempt::begin(step, TakeRequest::clone(take), signed, None, &[]);
+            let attempt = TakeAttempt::begin(step, TakeRequest::clone(take), signed, None, &[]);
             *self = Self::Taking(Box::new(attempt));
         }
     }

@@ -45,7 +45,7 @@ pub(super) struct Reading {
 
 /// The state of a read while it has no usable candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ReadState {
     Pending,
     /// Nothing matched at one instant.
     Absent,
@@ -282,16 +282,16 @@ impl Reading {
     }
 
     /// Continues the search. The caller has found no candidate that it can use.
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Verdict {
+    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> ReadState {
         if !self.is_asked {
             self.candidates.clear(step);
             self.ask(step);
         }
         if let Some(refused) = &self.refused {
-            return Verdict::Refused(refused.clone());
+            return ReadState::Refused(refused.clone());
         }
         if !self.mode.waits() && self.absence.advance(step, &self.answers, wake) {
-            return Verdict::Absent;
+            return ReadState::Absent;
         }
         let (timing, request, answers) = (&mut self.timing, self.request, &self.answers);
         timing.extend_quorum(step, request, answers, wake);
@@ -301,7 +301,7 @@ impl Reading {
                 self.has_reported = ReplicaSet::default();
             }
         }
-        Verdict::Pending
+        ReadState::Pending
     }
 
     /// Repeats the read under the same request id, without the earlier reports.
@@ -430,9 +430,9 @@ impl Operation for Read {
         let outcome = match self.reading.candidates.first_present(step, wake) {
             Some(found) => Outcome::Found(found),
             None => match self.reading.advance(step, wake) {
-                Verdict::Pending => return None,
-                Verdict::Absent => Outcome::None,
-                Verdict::Refused(refused) => Outcome::Refused(refused),
+                ReadState::Pending => return None,
+                ReadState::Absent => Outcome::None,
+                ReadState::Refused(refused) => Outcome::Refused(refused),
             },
         };
         self.reading.close(step);

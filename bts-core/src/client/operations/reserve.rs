@@ -1,7 +1,7 @@
 //! Reads several versions, and lets the replicas reserve them (R-4.3d). So one read serves many take requests, and these can share a
 //! signature.
 
-use super::read::{Reading, Verdict};
+use super::read::{ReadState, Reading};
 use super::{Cancelled, Operation};
 use crate::client::op::{Outcome, Reserved, Wanted};
 use crate::client::optimizations::prefetch::Query;
@@ -101,9 +101,9 @@ impl Operation for Reserve {
             );
         }
         match self.reading.advance(step, wake) {
-            Verdict::Pending => None,
-            Verdict::Absent => self.finish(step, Outcome::None),
-            Verdict::Refused(refused) => self.finish(step, Outcome::Refused(refused)),
+            ReadState::Pending => None,
+            ReadState::Absent => self.finish(step, Outcome::None),
+            ReadState::Refused(refused) => self.finish(step, Outcome::Refused(refused)),
         }
     }
 

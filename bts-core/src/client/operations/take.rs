@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::attempt::{Attempt, AttemptOutcome};
-use super::read::{Reading, Verdict};
+use super::attempt::{AttemptOutcome, TakeAttempt};
+use super::read::{ReadState, Reading};
 use super::take_prefetch::TakePrefetch;
 use super::{Cancelled, Operation};
 use crate::client::op::{Op, Outcome, TakeCallback};
@@ -38,7 +38,7 @@ enum Stage {
     /// The take request for this version waits to be signed.
     Signing(Box<TakeRequest>, Box<FoundVersion>),
     /// The take request for this version was sent, so it may win.
-    Taking(Box<Attempt>, Box<FoundVersion>),
+    Taking(Box<TakeAttempt>, Box<FoundVersion>),
     /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks that it is present.
     Declining(Box<Reading>),
 }
@@ -73,9 +73,9 @@ impl Take {
             self.reading.reissue(step, CANDIDATES_MAX);
         }
         let outcome = match self.reading.advance(step, wake) {
-            Verdict::Refused(refused) => Outcome::Refused(refused),
-            Verdict::Absent => Outcome::None,
-            Verdict::Pending => return None,
+            ReadState::Refused(refused) => Outcome::Refused(refused),
+            ReadState::Absent => Outcome::None,
+            ReadState::Pending => return None,
         };
         self.finish(step, outcome)
     }
@@ -144,7 +144,7 @@ impl Take {
     fn on_won(
         &mut self,
         step: &mut Step<'_>,
-        attempt: &Attempt,
+        attempt: &TakeAttempt,
         choice: FoundVersion,
         at_once: bool,
     ) -> Option<Outcome> {
@@ -190,7 +190,7 @@ impl Operation for Take {
         };
         let holders: Vec<_> = view.holders(choice.hash).collect();
         let content = view.contents.get(&choice.hash).cloned();
-        let attempt = Attempt::begin(step, *take, signed, content, &holders);
+        let attempt = TakeAttempt::begin(step, *take, signed, content, &holders);
         self.stage = Stage::Taking(Box::new(attempt), choice);
         self.prefetch.on_sent(step);
     }
@@ -228,11 +228,11 @@ impl Operation for Take {
                         return self.finish(step, Outcome::Declined(found));
                     }
                     match reading.advance(step, wake) {
-                        Verdict::Pending => return None,
-                        Verdict::Refused(refused) => {
+                        ReadState::Pending => return None,
+                        ReadState::Refused(refused) => {
                             return self.finish(step, Outcome::Refused(refused));
                         }
-                        Verdict::Absent => {}
+                        ReadState::Absent => {}
                     }
                     reading.close(step);
                     self.stage = Stage::Choosing;

@@ -1,7 +1,7 @@
 //! Lets a take begin with a prefetched version, and request candidates for the next takes while the replicas vote (R-4.3c). This
 //! only saves time. The candidates are kept in `client/optimizations/prefetch.rs`.
 
-use super::attempt::Attempt;
+use super::attempt::TakeAttempt;
 use super::read::Reading;
 use crate::client::candidates::Candidates;
 use crate::client::candidates::view::VersionView;
@@ -110,7 +110,7 @@ impl TakePrefetch {
         &mut self,
         step: &mut Step<'_>,
         unused: (Time, Candidates),
-        attempt: &Attempt,
+        attempt: &TakeAttempt,
         keeps_replacement: bool,
     ) {
         let (now, was_prefetched) = (step.now, self.began_with.is_some());
@@ -128,7 +128,7 @@ impl TakePrefetch {
     }
 
     /// Returns the replacement of a swap, if it matches, has no rank, and this client may take it.
-    fn own_replacement(&self, step: &Step<'_>, attempt: &Attempt) -> Option<ReadyVersion> {
+    fn own_replacement(&self, step: &Step<'_>, attempt: &TakeAttempt) -> Option<ReadyVersion> {
         let (take, hash) = (attempt.take(), attempt.replacement_hash());
         let replacement = take.replacement.as_ref()?;
         let (id, (_, template)) = (take.id.next(), &self.query);

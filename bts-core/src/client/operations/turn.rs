@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::read::{Reading, Verdict};
+use super::read::{ReadState, Reading};
 use super::{Cancelled, Operation};
 use crate::client::op::{KeyVersion, Outcome};
 use crate::client::step::Step;
@@ -67,8 +67,8 @@ impl Operation for Turn {
                 }
                 Some(other) => self.reading.candidates.drop_refused(step, &other.id),
                 None => match self.reading.advance(step, wake) {
-                    Verdict::Refused(refused) => break Outcome::Refused(refused),
-                    Verdict::Pending | Verdict::Absent => return None,
+                    ReadState::Refused(refused) => break Outcome::Refused(refused),
+                    ReadState::Pending | ReadState::Absent => return None,
                 },
             }
         };

@@ -29,19 +29,19 @@ const EXTENSIONS: &str = "Have it issued with the extensions of the signing requ
 #[error("{0}")]
 pub struct ChainError(String);
 
-/// Checks that one of the policy's authorities has issued a chain for the key of `holder`, and that it is valid now. Any chain is
+/// Checks that one of the policy's authorities has issued a chain for the key of `subject`, and that it is valid now. Any chain is
 /// good if the policy has no authorities.
 pub(crate) fn verify(
     policy: &Policy,
     chain: &[CertificateDer<'_>],
-    holder: &Identity,
+    subject: &Identity,
     role: Role,
 ) -> Result<(), ChainError> {
     if policy.authorities.is_empty() {
         return Ok(());
     }
-    let verified = verify_chain(policy, chain, holder, role);
-    verified.map_err(|error| ChainError(explain(error, policy, chain, holder, role)))
+    let verified = verify_chain(policy, chain, subject, role);
+    verified.map_err(|error| ChainError(explain(error, policy, chain, subject, role)))
 }
 
 /// Returns the certificates in a PEM text as DER. The error says why they are not those of authorities.
@@ -96,14 +96,14 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 fn verify_chain(
     policy: &Policy,
     chain: &[CertificateDer<'_>],
-    holder: &Identity,
+    subject: &Identity,
     role: Role,
 ) -> Result<(), Error> {
     let (leaf, intermediates) = chain.split_first().ok_or(Error::BadDer)?;
     let leaf = EndEntityCert::try_from(leaf)?;
-    // `holder` comes from another parser, and a crafted certificate might show a different key to each.
+    // `subject` comes from another parser, and a crafted certificate might show a different key to each.
     let key = VerifyingKey::from_public_key_der(&leaf.subject_public_key_info());
-    if !key.is_ok_and(|key| key.to_bytes() == holder.key) {
+    if !key.is_ok_and(|key| key.to_bytes() == subject.key) {
         return Err(Error::BadDer);
     }
     let roots = policy.authorities.iter();
@@ -123,20 +123,20 @@ fn explain(
     error: Error,
     policy: &Policy,
     chain: &[CertificateDer<'_>],
-    holder: &Identity,
+    subject: &Identity,
     role: Role,
 ) -> String {
     let parsed = chain
         .iter()
         .map_while(|der| parse_x509_certificate(der).ok());
     let chain = Vec::from_iter(parsed.map(|(_, certificate)| certificate));
-    let own = format!("the certificate of {}", holder.name);
+    let own = format!("the certificate of {}", subject.name);
     let title = |index: usize| match index {
         0 => own.clone(),
         _ => format!(
             "the intermediate certificate {} of {}",
             shown(chain[index].subject()),
-            holder.name
+            subject.name
         ),
     };
     let invalid = chain

@@ -1,4 +1,4 @@
-//! The holder of a certificate: its public key, and its name in the cluster file.
+//! The subject of a certificate: its public key, and its name in the cluster file.
 //!
 //! [`Identity::from_der`] reads the key and the validity of a certificate, and ignores what it says about its subject. It refuses weak
 //! Ed25519 keys, because anybody can forge their signatures.
@@ -41,12 +41,12 @@ impl Role {
     }
 }
 
-/// The holder of a certificate.
+/// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The name in the cluster file, or else the first digits of the key.
     pub name: String,
-    /// The Ed25519 public key, which identifies the holder in the protocol.
+    /// The Ed25519 public key, which identifies the subject in the protocol.
     pub key: [u8; 32],
     pub not_before: SystemTime,
     /// When the certificate expires. Links that exist at this time stay open.
@@ -67,7 +67,7 @@ pub enum CertificateError {
 }
 
 impl Identity {
-    /// Reads the holder from a certificate in DER. Checks neither the signature nor the validity.
+    /// Reads the subject from a certificate in DER. Checks neither the signature nor the validity.
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let (rest, certificate) =
             X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;

@@ -59,7 +59,7 @@ pub struct ReplicaDialer {
 /// A connection whose peer has proved that it has the key of its certificate, and nothing else.
 pub(crate) struct Handshaken {
     pub(crate) closer: Closer,
-    pub(crate) holder: Identity,
+    pub(crate) subject: Identity,
     pub(crate) chain: Vec<CertificateDer<'static>>,
 }
 
@@ -103,7 +103,7 @@ impl ReplicaDialer {
         self.renew(cluster)?;
         let peer = self.reach(&replica.address, Some(replica.key), deadline);
         let peer = Box::pin(peer).await?;
-        let identity = peer.holder.named(Some(&replica.name));
+        let identity = peer.subject.named(Some(&replica.name));
         let policy = cluster.configuration().policy();
         authority::verify(policy, &peer.chain, &identity, Role::Replica)
             .inspect_err(|error| peer.closer.close(&error.to_string()))?;
@@ -242,7 +242,7 @@ impl Dial<'_> {
     ) -> Result<Handshaken, LinkError> {
         let connection = connecting.await.map_err(|error| route.error(error))?;
         let peer = Handshaken::of(connection, route)?;
-        let shown = PublicKey(peer.holder.key);
+        let shown = PublicKey(peer.subject.key);
         if self.key.is_some_and(|key| key != shown) {
             let reason = "your public key is not the one in the cluster file";
             peer.closer.close(reason);
@@ -259,7 +259,7 @@ impl Handshaken {
         let chain = *chain.unwrap_or_default();
         Ok(Self {
             closer: Closer::new(connection, route),
-            holder: Identity::from_der(chain.first().map_or(&[], |leaf| leaf.as_ref()))?,
+            subject: Identity::from_der(chain.first().map_or(&[], |leaf| leaf.as_ref()))?,
             chain,
         })
     }

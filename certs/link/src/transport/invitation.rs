@@ -55,7 +55,7 @@ pub enum InvitationError {
 
 /// What a replica gives to newcomers.
 #[derive(Debug)]
-pub(crate) struct Offer {
+pub(crate) struct ServedFile {
     hash: [u8; 32],
     file: String,
 }
@@ -117,7 +117,7 @@ impl Invitation {
         let text = recv.read_to_end(FILE_BYTES_MAX as usize).await;
         let text = text.map_err(|_| failed_greeting(&peer.closer))?;
         let file = TomlFile::given("cluster.toml", String::from_utf8_lossy(&text));
-        let sender = PublicKey(peer.holder.key);
+        let sender = PublicKey(peer.subject.key);
         let is_genuine = |cluster: &Cluster| {
             hash_of(cluster) == self.hash && cluster.configuration().replica_of(&sender).is_some()
         };
@@ -154,7 +154,7 @@ impl FromStr for Invitation {
     }
 }
 
-impl Offer {
+impl ServedFile {
     pub(crate) fn of(cluster: &Cluster) -> Self {
         Self {
             hash: hash_of(cluster),

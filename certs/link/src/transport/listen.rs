@@ -24,7 +24,7 @@ use crate::transport::dial::{
 use crate::transport::error::LinkError;
 use crate::transport::greeting::{MAGIC, Versions};
 use crate::transport::handshake_limiter::{Admission, HandshakeLimiter, HandshakeSlot};
-use crate::transport::invitation::{self, Offer};
+use crate::transport::invitation::{self, ServedFile};
 use crate::transport::link::{Link, LinkLimits};
 use crate::transport::members::Members;
 use crate::transport::reset::endpoint_config;
@@ -58,7 +58,7 @@ pub struct Listener {
 struct Terms {
     server: ServerConfig,
     members: Members,
-    offer: Offer,
+    served_file: ServedFile,
 }
 
 /// Number of refused connections, and when one was last logged.
@@ -153,7 +153,7 @@ impl Terms {
         Ok(Arc::new(Self {
             server: server_config(local)?,
             members: members.clone(),
-            offer: Offer::of(members.cluster()),
+            served_file: ServedFile::of(members.cluster()),
         }))
     }
 }
@@ -294,7 +294,7 @@ impl AcceptLoop {
         let greeting = read_word(&closer, &mut recv).await?;
         let terms = Arc::clone(&self.terms.borrow());
         if greeting == invitation::GREETING {
-            terms.offer.serve(&closer, send, recv).await?;
+            terms.served_file.serve(&closer, send, recv).await?;
             return Ok(Arrival::Newcomer);
         }
         if greeting != MAGIC {
@@ -302,7 +302,7 @@ impl AcceptLoop {
         }
         let theirs = Versions::decode(read_word(&closer, &mut recv).await?);
         check_versions(theirs, Versions::OURS)?;
-        let identity = terms.members.admit(peer.holder, &peer.chain)?;
+        let identity = terms.members.admit(peer.subject, &peer.chain)?;
         let window = ACCEPTED_WINDOW_BYTES.into();
         closer.connection.set_receive_window(window);
         let written = send.write_all(&Versions::OURS.greeting()).await;

@@ -34,16 +34,16 @@ impl Members {
         &self.cluster
     }
 
-    /// Returns the member that has shown this chain, and has proved by TLS that it has the key of `holder`.
+    /// Returns the member that has shown this chain, and has proved by TLS that it has the key of `subject`.
     pub(crate) fn admit(
         &self,
-        holder: Identity,
+        subject: Identity,
         chain: &[CertificateDer<'_>],
     ) -> Result<Identity, LinkError> {
-        let key = PublicKey(holder.key);
+        let key = PublicKey(subject.key);
         // This comes first, so that strangers cannot make the listener verify chains.
         let role = *self.roles.get(&key).ok_or(LinkError::NotListed(key))?;
-        let member = holder.named(self.cluster.name_of(&key));
+        let member = subject.named(self.cluster.name_of(&key));
         authority::verify(self.cluster.configuration().policy(), chain, &member, role)?;
         Ok(member.limited_by(chain))
     }

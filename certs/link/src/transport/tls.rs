@@ -148,8 +148,8 @@ fn verify_handshake(
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let holder = Identity::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let key = VerifyingKey::from_bytes(&holder.key);
+    let subject = Identity::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let key = VerifyingKey::from_bytes(&subject.key);
     let signature = Signature::from_slice(signed.signature());
     match (signed.scheme, key, signature) {
         (SignatureScheme::ED25519, Ok(key), Ok(signature))

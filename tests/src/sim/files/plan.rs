@@ -143,7 +143,7 @@ fn draw_files(rng: &mut Rng) -> FileSetup {
             total_bytes: TOTAL_BYTES,
             client_bytes: TOTAL_BYTES,
         },
-        job_us: rng.one_of([100, 2_000, 80_000]),
+        disk_op_us: rng.one_of([100, 2_000, 80_000]),
         failures_per_mille: rng.sometimes(150, 10, 100),
         block_us: rng.one_of([1_000, 100_000, 600_000]),
         audit_us: rng.one_of([300_000, 2_000_000]),

@@ -32,7 +32,7 @@ mod unix {
     use tokio::signal::unix::signal;
 
     use super::Placement;
-    use super::watchdog::{Watch, children, terminate_groups};
+    use super::watchdog::{Registration, children, terminate_groups};
 
     /// How long descendants may clean up after a signal has ended the program.
     const GRACE: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ mod unix {
         signalled: Vec<Pid>,
         was_signalled: bool,
         placement: Placement,
-        watch: Watch,
+        watch: Registration,
     }
 
     impl Drop for ProcessTree {
@@ -73,7 +73,7 @@ mod unix {
             if placement == Placement::Isolated || !has_terminal() {
                 command.process_group(0);
             }
-            let mut watch = Watch::begin(command);
+            let mut watch = Registration::begin(command);
             let child = command.spawn()?;
             let root = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
             let root = root.expect("a new process has an id");

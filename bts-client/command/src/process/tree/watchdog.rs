@@ -46,7 +46,7 @@ static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
 });
 
 /// Keeps a program in the watchdog's list until it is dropped.
-pub(super) struct Watch {
+pub(super) struct Registration {
     mark: String,
     root: Option<Pid>,
 }
@@ -88,7 +88,7 @@ impl Descendants {
     }
 }
 
-impl Watch {
+impl Registration {
     /// Marks a program that is about to start.
     pub(super) fn begin(command: &mut tokio::process::Command) -> Self {
         let mark = format!("{MARK_PREFIX}{:016X}", rand::random::<u64>());
@@ -108,7 +108,7 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for Registration {
     fn drop(&mut self) {
         tell('-', &self.mark);
         if let Some(root) = self.root {

@@ -16,7 +16,7 @@ use crate::error::{Error, Unusable};
 use crate::large::{self, Attached, transfer};
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, FailureReason, Holder, Parent, Renewal, Step, Success, Task,
+    Activity, Event, Failure, FailureKind, FailureReason, Parent, Renewal, Step, Success, Task,
     batch, step,
 };
 use crate::tasks::store::files::Scanned;
@@ -101,7 +101,7 @@ impl Held {
             tokio::select! {
                 biased;
                 () = tokio::time::sleep(pause) => {}
-                () = self.worker.until_stopping(), if last.holder != Holder::Stopping => {}
+                () = self.worker.until_stopping(), if last.activity != Activity::Stopping => {}
             }
             last = self.renewal();
             match self.apply(&Event::Renew(last.clone())).await {
@@ -119,9 +119,9 @@ impl Held {
 
     fn renewal(&self) -> Renewal {
         self.execution.renewal(match self.worker.mode() {
-            Mode::Stopping | Mode::Stopped => Holder::Stopping,
-            _ if self.execution.has_started() => Holder::Running,
-            _ => Holder::Waiting,
+            Mode::Stopping | Mode::Stopped => Activity::Stopping,
+            _ if self.execution.has_started() => Activity::Running,
+            _ => Activity::Waiting,
         })
     }
 

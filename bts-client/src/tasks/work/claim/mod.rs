@@ -1,4 +1,4 @@
-//! The I/O of one claim. One future takes a task, prepares it, offers it to a slot, and records how it has ended. It tells the scheduler
+//! The I/O of one claim. One future takes a task, prepares it, assigns it to a slot, and records how it has ended. It tells the scheduler
 //! of each step, and waits for its orders. It runs on the client's thread, and renews the claim all the while.
 //!
 //! | module | contents |
@@ -23,10 +23,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::attempt::{Ending, Place};
+use super::assignment::Assignment;
+use super::attempt::{Ending, Start};
 use super::context::{Context, Token};
 use super::mailbox::{FreeSlot, Mailbox, Message, Order};
-use super::offer::Offer;
 use super::scheduler::{self, ClaimId, End, Ran, Won, Worked};
 use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
@@ -57,7 +57,7 @@ struct Orders {
 
 /// Why a task has left its slot.
 enum Left {
-    /// The slot has dropped its offer.
+    /// The slot has dropped its assignment.
     Dropped,
     TimeLimit,
     /// The entry with which the task ends no longer wants it.
@@ -206,7 +206,7 @@ impl ClaimDriver {
             }
             Err(Obstacle::Failed(error)) => return Err(error),
         };
-        held.execution.start(Place {
+        held.execution.start(Start {
             since: Instant::now(),
             slot: slot.number,
             files: ready
@@ -254,22 +254,22 @@ impl ClaimDriver {
     ) -> Result<(), Error> {
         let Ready { inputs, means, .. } = ready;
         let size_limit = held.worker.queue().space.size_limit();
-        let (offer, offered) = Offer::new(
+        let (assignment, assigned) = Assignment::new(
             &held.execution,
             inputs,
             means.workspace.clone(),
             size_limit,
             time_limit(held),
         );
-        self.recorded = Some(offered.recorded);
-        // If the slot is gone, this drops the offer.
-        let _ = slot.offer.send(Ok(offer));
+        self.recorded = Some(assigned.recorded);
+        // If the slot is gone, this drops the assignment.
+        let _ = slot.assignment.send(Ok(assignment));
         let log_end = CancellationToken::new();
         let running = async {
-            let left = self.until_left(held, &offered.dropped).await;
+            let left = self.until_left(held, &assigned.dropped).await;
             let ending = held.execution.finish();
             if let Ok(Left::TimeLimit) = left {
-                let _ = timeout(LAST_OUTPUT_TIME, offered.dropped.cancelled()).await;
+                let _ = timeout(LAST_OUTPUT_TIME, assigned.dropped.cancelled()).await;
             }
             log_end.cancel();
             self.settle(held, left?, ending).await
@@ -418,24 +418,24 @@ async fn until_unwanted(held: &Held) -> Result<(), Error> {
 async fn tidy_up(queue: &Queue, state: State) -> Result<Option<u64>, Error> {
     let mut written = match state {
         State::Ended(written) => written,
-        State::Discarded(stored) => return remove_signals(queue, &stored).await.map(|()| None),
+        State::Discarded(stored) => return remove_latches(queue, &stored).await.map(|()| None),
         State::Holding(_) | State::Removed | State::Lost(_) => return Ok(None),
     };
     let announced = queue.announce(&mut written).await?;
     if written.task.state() == TaskState::Done {
-        remove_signals(queue, &written).await?;
+        remove_latches(queue, &written).await?;
     }
     Ok((announced != Applied::Removed).then(|| written.task.size(written.extra_bytes)))
 }
 
-/// Removes the signals that only this task has used.
-async fn remove_signals(queue: &Queue, succeeded: &Stored) -> Result<(), Error> {
+/// Removes the latches that only this task has used.
+async fn remove_latches(queue: &Queue, succeeded: &Stored) -> Result<(), Error> {
     if !succeeded.task.has_dependencies() {
         return Ok(());
     }
     let all = queue.dependencies_of(succeeded).await?;
     let own = all.filter(|all| !all.are_shared).map(|all| all.list);
-    let remove = |awaited| async move { patiently(|| queue.remove_signal(&awaited)).await };
-    let signals = stream::iter(own.unwrap_or_default()).map(Ok);
-    signals.try_for_each_concurrent(CONCURRENT, remove).await
+    let remove = |awaited| async move { patiently(|| queue.remove_latch(&awaited)).await };
+    let latches = stream::iter(own.unwrap_or_default()).map(Ok);
+    latches.try_for_each_concurrent(CONCURRENT, remove).await
 }

@@ -11,7 +11,7 @@ use crate::large::reference::Reference;
 use crate::tasks::record::parcel::{Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
 use crate::tasks::store::Stored;
-use crate::tasks::store::signal::Progress;
+use crate::tasks::store::latch::Progress;
 use crate::tasks::work::context::{Context, Scope, Wanted};
 use crate::tasks::work::parts::Input;
 use crate::tasks::work::workspace::Workspace;
@@ -248,8 +248,8 @@ async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Ob
     while let Some((index, progress)) = reads.next().await {
         match progress? {
             Progress::Done => {}
-            Progress::Unfinished(signal) => {
-                return Err(Obstacle::Event(Event::Block(index + 1, signal)));
+            Progress::Unfinished(latch) => {
+                return Err(Obstacle::Event(Event::Block(index + 1, latch)));
             }
             Progress::Failed(how) => {
                 return Err(failed(format!(

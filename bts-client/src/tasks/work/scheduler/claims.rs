@@ -122,8 +122,8 @@ impl Scheduler {
 
     /// Returns the newest of the tasks for which neither a slot waits nor the worker claims ahead.
     pub(super) fn release_surplus(&mut self, reason: &'static str) {
-        let places = self.usable_slots() + self.ahead();
-        for id in self.ids(Stage::lacks_slot).into_iter().skip(places) {
+        let capacity = self.usable_slots() + self.ahead();
+        for id in self.ids(Stage::lacks_slot).into_iter().skip(capacity) {
             self.release(id, reason);
         }
     }

@@ -75,8 +75,8 @@ impl Scheduler {
 
     /// Returns how many further tasks the worker should claim, or why it should claim none.
     fn wanted(&self) -> Result<usize, &'static str> {
-        let places = self.usable_slots() + self.ahead();
-        match places.saturating_sub(self.count(Stage::lacks_slot)) {
+        let capacity = self.usable_slots() + self.ahead();
+        match capacity.saturating_sub(self.count(Stage::lacks_slot)) {
             _ if self.mode != Mode::Working => Err("it is ending"),
             _ if self.alone.is_some() => Err("a task runs alone"),
             0 if self.usable_slots() < self.free_slots.len() => {

@@ -137,11 +137,11 @@ impl Present {
             arity,
             expires,
         } = written;
-        let place = (&**entry.session(), entry.seq());
-        if self.get(entry.id_parts(), place, entry.hash()).is_some() {
+        let location = (&**entry.session(), entry.seq());
+        if self.get(entry.id_parts(), location, entry.hash()).is_some() {
             return None;
         }
-        let others = match self.all_of(entry.id_parts(), place).next() {
+        let others = match self.all_of(entry.id_parts(), location).next() {
             Some(_) => self.count(&entry.id()),
             None => 0,
         };
@@ -307,8 +307,8 @@ impl Present {
             Bound::Excluded(at)
         });
         let others = self.others.range::<dyn IdKey, _>((from, Bound::Unbounded));
-        let place = after.map(CreatorSession::of);
-        let rest = place.as_ref().and_then(|(session, seq)| {
+        let location = after.map(CreatorSession::of);
+        let rest = location.as_ref().and_then(|(session, seq)| {
             let (seq, version) = (*seq, after?.version());
             let rest = self.sessions.get(session)?.range(seq..=Seq(u64::MAX));
             let is_after = move |held: &&Arc<PresentContent>| {
@@ -316,7 +316,7 @@ impl Present {
             };
             Some(rest.filter(is_after))
         });
-        let sessions = match &place {
+        let sessions = match &location {
             Some((session, _)) => self
                 .sessions
                 .range::<CreatorSession, _>((Bound::Excluded(session), Bound::Unbounded)),

@@ -42,7 +42,7 @@ pub(super) struct ShapeIndex<T: Positioned> {
     /// since the build began are in the index already.
     missing: Option<Bound<HashPosition>>,
     /// The client key to whose share of the group the index counts.
-    pub(super) holder: PublicKey,
+    pub(super) sponsor: PublicKey,
     /// Whether it evicted another index.
     has_evicted: bool,
     last_use: Time,
@@ -232,14 +232,14 @@ impl<T: Positioned> Group<T> {
         if self.is_scanned(chunk) {
             return Build::Complete { has_evicted: false };
         }
-        let holder = self.next_holder(shape, client);
+        let sponsor = self.next_sponsor(shape, client);
         if !self.shapes.contains_key(shape) {
             self.begin(shape, client);
         }
         let Some(index) = self.shapes.get_mut(shape) else {
             return Build::Incomplete;
         };
-        (index.holder, index.last_use) = (holder, now);
+        (index.sponsor, index.last_use) = (sponsor, now);
         // Only the step that completes an index reports the eviction.
         let has_evicted = index.has_evicted && !index.is_complete();
         index.extend(&self.all, shape, chunk);
@@ -250,19 +250,19 @@ impl<T: Positioned> Group<T> {
         }
     }
 
-    /// Returns the holder of an index after this client has used it. The index passes to a user with a smaller share. Otherwise a
+    /// Returns the sponsor of an index after this client has used it. The index passes to a user with a smaller share. Otherwise a
     /// client could build the indexes that others need, and then evict them as its own.
-    fn next_holder(&self, shape: &Shape, user: PublicKey) -> PublicKey {
-        let holder = self.shapes.get(shape).map(|index| index.holder);
+    fn next_sponsor(&self, shape: &Shape, user: PublicKey) -> PublicKey {
+        let sponsor = self.shapes.get(shape).map(|index| index.sponsor);
         let keeps =
-            |holder: &_| *holder == user || self.share_of(holder) <= self.share_of(&user) + 1;
-        holder.filter(keeps).unwrap_or(user)
+            |sponsor: &_| *sponsor == user || self.share_of(sponsor) <= self.share_of(&user) + 1;
+        sponsor.filter(keeps).unwrap_or(user)
     }
 
     /// Returns the number of indexes that a client key owns.
     fn share_of(&self, client: &PublicKey) -> usize {
         let indexes = self.shapes.values();
-        indexes.filter(|index| index.holder == *client).count()
+        indexes.filter(|index| index.sponsor == *client).count()
     }
 
     /// Adds an empty index. If the group is full, the client key with the largest share first loses its least recently used
@@ -272,7 +272,7 @@ impl<T: Positioned> Group<T> {
         if has_evicted {
             let complete = self.shapes.iter().filter(|(_, index)| index.is_complete());
             let evicted = complete.max_by_key(|(_, index)| {
-                let share = self.share_of(&index.holder) + usize::from(index.holder == client);
+                let share = self.share_of(&index.sponsor) + usize::from(index.sponsor == client);
                 (share, Reverse(index.last_use))
             });
             let Some(evicted) = evicted.map(|(shape, _)| shape.clone()) else {
@@ -304,12 +304,12 @@ impl<T: Positioned> Group<T> {
 }
 
 impl<T: Positioned> ShapeIndex<T> {
-    fn new(shape: &Shape, holder: PublicKey, has_evicted: bool) -> Self {
+    fn new(shape: &Shape, sponsor: PublicKey, has_evicted: bool) -> Self {
         Self {
             positions: BTreeSet::new(),
             counters: shape.by.as_ref().map(|_| Counters::default()),
             missing: Some(Unbounded),
-            holder,
+            sponsor,
             has_evicted,
             last_use: Time::ZERO,
         }

@@ -352,7 +352,7 @@ fn index_h3_clients_share_a_bounded_number_of_shapes() {
         group
             .shapes
             .values()
-            .filter(|index| index.holder == client)
+            .filter(|index| index.sponsor == client)
             .count()
     };
     assert_eq!([modest, greedy, late].map(share), [2, 7, 7]);

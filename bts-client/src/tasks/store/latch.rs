@@ -1,12 +1,12 @@
-//! Signals, which tell dependants how a task has ended.
+//! Latches, which tell dependants how a task has ended.
 //!
 //! A blocked task names a version of another entry as the parent of its timer, so the replicas wake it. That entry cannot be
 //! the dependency itself: each renewal of a claim replaces it, and its result may be removed before the dependant looks. So a push
-//! writes a *signal* for each unfinished dependency, and marks the dependency as awaited. Only three things change a signal:
+//! writes a *latch* for each unfinished dependency, and marks the dependency as awaited. Only three things change a latch:
 //!
-//! - The dependency succeeds. Its worker puts the proof into the signal, which then stays without the dependency.
-//! - The dependency fails or is cancelled. The signal gets an equal new version, which wakes the dependants.
-//! - The dependency is removed before it has succeeded. The signal ends with it.
+//! - The dependency succeeds. Its worker puts the proof into the latch, which then stays without the dependency.
+//! - The dependency fails or is cancelled. The latch gets an equal new version, which wakes the dependants.
+//! - The dependency is removed before it has succeeded. The latch ends with it.
 //!
 //! An awaited task stays until this is done. If the client that has ended it dies first, the task becomes claimable.
 
@@ -28,12 +28,12 @@ use crate::tasks::record::tuple::{ending_after, ending_with};
 use crate::tasks::record::{Event, TaskState};
 use crate::tuple::{Field, Tuple};
 
-/// The first field of a signal. The queue, the digest of the dependency, and its proof or `false` follow.
-pub(crate) const SIGNAL: &str = "task signal";
+/// The first field of a latch. The queue, the digest of the dependency, and its proof or `false` follow.
+pub(crate) const LATCH: &str = "task latch";
 pub(crate) const FIELDS: usize = 4;
 const DIGEST: usize = 2;
 const PROOF: usize = 3;
-/// How long a signal stays after its dependency has succeeded, unless its only dependant succeeds first.
+/// How long a latch stays after its dependency has succeeded, unless its only dependant succeeds first.
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The contents of [`Task::dependencies`](crate::tasks::record::Task::dependencies).
@@ -43,7 +43,7 @@ pub(crate) struct Dependencies {
     pub(crate) list: Vec<Awaited>,
     /// The clients that the submitter trusts. The workers of a queue need not trust each other.
     pub(crate) trusted: Option<Vec<PublicKey>>,
-    /// Whether other tasks use the same signals.
+    /// Whether other tasks use the same latches.
     pub(crate) are_shared: bool,
 }
 
@@ -51,14 +51,14 @@ pub(crate) struct Dependencies {
 pub(crate) struct Awaited {
     pub(crate) id: String,
     pub(crate) digest: Digest,
-    pub(crate) signal: VersionId,
+    pub(crate) latch: VersionId,
 }
 
 /// How far a dependency is.
 #[derive(Clone, Debug)]
 pub(crate) enum Progress {
     Done,
-    /// Its end will replace this version of its signal.
+    /// Its end will replace this version of its latch.
     Unfinished(VersionId),
     /// The text completes the sentence "its dependency X".
     Failed(&'static str),
@@ -75,18 +75,18 @@ impl Dependencies {
 }
 
 impl Queue {
-    /// Returns the template for all signals of this queue.
-    pub(crate) fn signals(&self) -> Template {
-        let mut template = Template::from(Tuple(vec![SIGNAL.into(), self.name.as_str().into()]));
+    /// Returns the template for all latches of this queue.
+    pub(crate) fn latches(&self) -> Template {
+        let mut template = Template::from(Tuple(vec![LATCH.into(), self.name.as_str().into()]));
         template.patterns.resize(FIELDS, Pattern::Any);
         template
     }
 
-    /// Writes a signal for a task. It is useless until the task is marked as awaited.
-    pub(crate) async fn write_signal(&self, dependency: &Stored) -> Result<Awaited, Error> {
+    /// Writes a latch for a task. It is useless until the task is marked as awaited.
+    pub(crate) async fn write_latch(&self, dependency: &Stored) -> Result<Awaited, Error> {
         let digest = self.digest_of(&dependency.version, &dependency.task);
         let tuple = Tuple(vec![
-            SIGNAL.into(),
+            LATCH.into(),
             self.name.as_str().into(),
             Field::Bytes(digest.0.into()),
             false.into(),
@@ -96,19 +96,19 @@ impl Queue {
             expiry: Some(ending_with(&dependency.version)),
             ..Attributes::default()
         });
-        let (signal, _) = self.entries().write(NewTuple { tuple, attributes }).await?;
+        let (latch, _) = self.entries().write(NewTuple { tuple, attributes }).await?;
         let id = dependency.task.id.clone();
-        Ok(Awaited { id, digest, signal })
+        Ok(Awaited { id, digest, latch })
     }
 
-    pub(crate) async fn remove_signal(&self, awaited: &Awaited) -> Result<(), Error> {
-        match self.signal_of(awaited).await? {
-            Some(signal) => self.replace_signal(&signal, None).await.map(drop),
+    pub(crate) async fn remove_latch(&self, awaited: &Awaited) -> Result<(), Error> {
+        match self.latch_of(awaited).await? {
+            Some(latch) => self.replace_latch(&latch, None).await.map(drop),
             None => Ok(()),
         }
     }
 
-    /// Returns the dependencies of a task, or `None` if they cannot be read. Their signals must be entries of its submitter, because a
+    /// Returns the dependencies of a task, or `None` if they cannot be read. Their latches must be entries of its submitter, because a
     /// worker removes them with its own rights.
     pub(crate) async fn dependencies_of(
         &self,
@@ -117,7 +117,7 @@ impl Queue {
         let field = self.download_submitted(&stored.version, &stored.task.dependencies);
         let field = if_usable(field.await)?;
         let all = field.as_ref().and_then(Dependencies::parse);
-        let is_own = |awaited: &Awaited| awaited.signal.creator() == stored.version.creator();
+        let is_own = |awaited: &Awaited| awaited.latch.creator() == stored.version.creator();
         Ok(all.filter(|all| all.list.iter().all(is_own)))
     }
 
@@ -130,15 +130,15 @@ impl Queue {
                 Progress::Failed("lacks the signature of a client that the submitter trusts")
             }
         };
-        // A dependency that has succeeded may be removed between the two reads, but only after its signal has the proof.
+        // A dependency that has succeeded may be removed between the two reads, but only after its latch has the proof.
         for _ in 0..2 {
-            let Some(signal) = self.signal_of(awaited).await? else {
+            let Some(latch) = self.latch_of(awaited).await? else {
                 break;
             };
-            if let Field::Bytes(proof) = &signal.tuple.0[PROOF] {
+            if let Field::Bytes(proof) = &latch.tuple.0[PROOF] {
                 return Ok(judge(codec::decode_payload(proof).ok()));
             }
-            let Some(entry) = parent_of(&signal) else {
+            let Some(entry) = parent_of(&latch) else {
                 break;
             };
             let current = self.current(entry).await?.map(|stored| stored.task);
@@ -150,7 +150,7 @@ impl Queue {
                 TaskState::Done => judge(Some(Proof::of(&task))),
                 TaskState::Failed => Progress::Failed("has failed"),
                 TaskState::Cancelled => Progress::Failed("was cancelled"),
-                _ => Progress::Unfinished(signal.id),
+                _ => Progress::Unfinished(latch.id),
             });
         }
         Ok(Progress::Failed(
@@ -164,20 +164,20 @@ impl Queue {
             return Ok(Applied::Impossible);
         }
         let digest = self.digest_of(&ended.version, &ended.task);
-        let mut template = self.signals();
+        let mut template = self.latches();
         template.patterns[DIGEST] = Pattern::Exact(Field::Bytes(digest.0.into()));
         template.patterns[PROOF] = Pattern::Exact(false.into());
-        let tell = |signal| self.tell(signal, ended);
-        let signals = self.entries().list(template);
-        Box::pin(signals.try_for_each_concurrent(CONCURRENT, tell)).await?;
+        let tell = |latch| self.tell(latch, ended);
+        let latches = self.entries().list(template);
+        Box::pin(latches.try_for_each_concurrent(CONCURRENT, tell)).await?;
         self.apply(ended, &Event::Announced).await
     }
 
-    async fn tell(&self, mut signal: FoundVersion, ended: &Stored) -> Result<(), Error> {
+    async fn tell(&self, mut latch: FoundVersion, ended: &Stored) -> Result<(), Error> {
         let entry = ended.version.at(u64::MAX);
         let is_done = ended.task.state() == TaskState::Done;
-        while parent_of(&signal) == Some(&entry) {
-            let mut tuple = signal.tuple.clone();
+        while parent_of(&latch) == Some(&entry) {
+            let mut tuple = latch.tuple.clone();
             let mut attributes = Attributes {
                 take: ended.access.take.clone(),
                 expiry: Some(ending_with(&entry)),
@@ -189,12 +189,12 @@ impl Queue {
             }
             let attributes = Some(attributes);
             let next = NewTuple { tuple, attributes };
-            if self.replace_signal(&signal, Some(next)).await? {
+            if self.replace_latch(&latch, Some(next)).await? {
                 break;
             }
             // A client that announces an earlier failure may have been faster.
-            match self.entries().find_entry(&signal.id, FIELDS).await? {
-                Some(later) => signal = later,
+            match self.entries().find_entry(&latch.id, FIELDS).await? {
+                Some(later) => latch = later,
                 None => break,
             }
         }
@@ -202,27 +202,27 @@ impl Queue {
         Ok(())
     }
 
-    /// Returns false if the version was gone. Leaves a signal that another client has protected.
-    async fn replace_signal(
+    /// Returns false if the version was gone. Leaves a latch that another client has protected.
+    async fn replace_latch(
         &self,
-        signal: &FoundVersion,
+        latch: &FoundVersion,
         next: Option<NewTuple>,
     ) -> Result<bool, Error> {
         let entries = self.entries();
-        if !entries.may_take(signal) {
+        if !entries.may_take(latch) {
             return Ok(true);
         }
-        let swapped = entries.compare_and_swap(&signal.id, signal.hash, next);
+        let swapped = entries.compare_and_swap(&latch.id, latch.hash, next);
         Ok(swapped.await?.is_some())
     }
 
-    async fn signal_of(&self, awaited: &Awaited) -> Result<Option<FoundVersion>, Error> {
-        self.entries().find_entry(&awaited.signal, FIELDS).await
+    async fn latch_of(&self, awaited: &Awaited) -> Result<Option<FoundVersion>, Error> {
+        self.entries().find_entry(&awaited.latch, FIELDS).await
     }
 }
 
-fn parent_of(signal: &FoundVersion) -> Option<&VersionId> {
-    signal
+fn parent_of(latch: &FoundVersion) -> Option<&VersionId> {
+    latch
         .attributes
         .as_ref()?
         .expiry

@@ -28,7 +28,7 @@ const SHORT_INPUT_BYTES: usize = 16 << 10;
 
 /// What a slot gets. Dropping it lets the claim record the outcomes so far.
 #[derive(Debug)]
-pub(super) struct Offer {
+pub(super) struct Assignment {
     pub(super) execution: Arc<Execution>,
     /// The inputs that have not begun.
     inputs: VecDeque<Input>,
@@ -40,26 +40,26 @@ pub(super) struct Offer {
     recorded: oneshot::Receiver<Result<(), Error>>,
 }
 
-/// The claim's end of an [`Offer`].
+/// The claim's end of an [`Assignment`].
 #[derive(Debug)]
-pub(super) struct Offered {
-    /// Is cancelled when the slot has dropped the offer.
+pub(super) struct Assigned {
+    /// Is cancelled when the slot has dropped the assignment.
     pub(super) dropped: CancellationToken,
     /// Tells the slot whether the outcomes were recorded.
     pub(super) recorded: oneshot::Sender<Result<(), Error>>,
 }
 
-impl Offer {
+impl Assignment {
     pub(super) fn new(
         execution: &Arc<Execution>,
         inputs: Vec<Input>,
         workspace: Option<Arc<Workspace>>,
         size_limit: u64,
         time_limit: Option<Duration>,
-    ) -> (Self, Offered) {
+    ) -> (Self, Assigned) {
         let dropped = CancellationToken::new();
         let (record, recorded) = oneshot::channel();
-        let offer = Self {
+        let assignment = Self {
             execution: Arc::clone(execution),
             inputs: inputs.into(),
             bytes_left: BATCH_BYTES.min(size_limit / 2),
@@ -69,8 +69,8 @@ impl Offer {
             recorded,
         };
         (
-            offer,
-            Offered {
+            assignment,
+            Assigned {
                 dropped,
                 recorded: record,
             },
