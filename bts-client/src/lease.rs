@@ -1,6 +1,8 @@
 //! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for a new
 //! version with the same tuple. The replicas start the TTL when they store a version, so a version lives for at least one TTL
 //! after it is sent.
+//!
+//! See Gray and Cheriton, "Leases", SOSP 1989. Fencing tokens are the sequencers of Chubby (Burrows, OSDI 2006).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Evidence that a replica or a client is faulty: two conflicting statements with its signature.
+//!
+//! PeerReview calls this a proof of misbehaviour (Haeberlen, Kouznetsov and Druschel, SOSP 2007).
 
 use std::fmt;
 

@@ -1,4 +1,6 @@
 //! The quorum sizes of a cluster, with tests of the lemmas that they rest on.
+//!
+//! These are the dissemination quorums of Malkhi and Reiter, "Byzantine quorum systems", 1998.
 
 use thiserror::Error;
 

@@ -29,6 +29,8 @@
 //! about 1,000 times.
 //!
 //! The [guide](crate::guide::sealed) says what replicas and former members can still learn.
+//!
+//! The three protections are the public, comparable and private fields of DepSpace (Bessani et al., EuroSys 2008).
 
 pub(crate) mod cipher;
 pub(crate) mod keyring;

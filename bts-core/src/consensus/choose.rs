@@ -2,6 +2,9 @@
 //! and the replicas that check its proposal run the same code.
 //!
 //! The section "Agreement" in docs/protocol.md says why this is safe.
+//!
+//! Abraham, Gueta, Malkhi and Martin, "Revisiting fast practical Byzantine fault tolerance: Thelma, Velma, and Zelma", 2018, show
+//! how to weigh the votes of a fast round against prepared certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Merkle trees. The signature of a root covers all messages in the tree. The leaf of a single message is its own root.
+//!
+//! The tree is that of Merkle, "A digital signature based on a conventional encryption function", 1987. Basil signs its replies
+//! in the same way (Suri-Payer et al., SOSP 2021).
 
 use serde::{Deserialize, Serialize};
 

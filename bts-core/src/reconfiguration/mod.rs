@@ -13,6 +13,8 @@
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
 //! knows little about changes: after a full one, the driver stops the old `Replica`, and starts a new one.
+//!
+//! One configuration stops before the next one begins, as in Lamport, Malkhi and Zhou, "Reconfiguring a state machine", 2010.
 
 mod agreement;
 mod approvals;

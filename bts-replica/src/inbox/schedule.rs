@@ -4,6 +4,8 @@
 //! The flow that has used the least time is next. The *virtual time* is the time that the last served flow had used when its turn
 //! began. After an idle period, a flow counts as having used at least the virtual time, so it earns no credit while it is idle. A
 //! flow that has used more keeps this debt, even if it disconnects.
+//!
+//! The algorithm is that of Goyal, Vin and Cheng, "Start-time fair queueing", SIGCOMM 1996.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

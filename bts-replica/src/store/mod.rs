@@ -1,6 +1,9 @@
 //! The store: the write-ahead log of a replica on disk (docs/storage.md). The store appends records in batches, and deletes
 //! obsolete records in the background.
 //!
+//! Compaction follows the segment cleaning of Rosenblum and Ousterhout, "The design and implementation of a log-structured file
+//! system", 1992.
+//!
 //! # File format
 //!
 //! The store appends batches to *segments* (`log-*`). A compaction copies the live records of old files to `kept-*` files. Each

@@ -17,6 +17,8 @@
 //! | `entry`, `push` | reads and replaces tasks, and adds them with their runs |
 //! | `runs`, `answer` | what the worker of an attester does |
 //! | `tally`, `verdict`, `receipt` | what the submitter makes of the answers |
+//!
+//! This is the redundant computing of BOINC (Anderson, 2004), with signed results instead of a trusted server.
 
 mod answer;
 mod check;

@@ -3,6 +3,8 @@
 //! A task stands for its *recipe*: its input, its program, the files that it brings, and the names of those that it returns. Its
 //! position and its limits are no part of that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
 //! has grown, a corrected script and a crash need no rules of their own. This is the rule of make, with hashes instead of times.
+//!
+//! Mokhov, Mitchell and Peyton Jones call such records constructive traces ("Build systems à la carte", 2018).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,5 +1,8 @@
 //! `rdp` and `rd` (R-4.2), and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it can
 //! return a version (R-4.2a), or has proved that nothing matches (R-4.2c). Replicas report later matches to `rd` and `in`.
+//!
+//! A reader writes back what too few replicas have, as in Attiya, Bar-Noy and Dolev, "Sharing memory robustly in message-passing
+//! systems", 1995.
 
 use std::sync::Arc;
 

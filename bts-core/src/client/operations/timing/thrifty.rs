@@ -1,5 +1,7 @@
 //! Thrifty quorums, as in EPaxos (R-4.2e). A client with many open requests sends an `rdp` to only `q` replicas first, and to the
 //! others if these do not suffice. Several reads use the same quorum, so that their requests can be batched.
+//!
+//! See Moraru, Andersen and Kaminsky, "There is more consensus in egalitarian parliaments", 2013.
 
 use crate::client::optimizations::rtt::LeftOut;
 use crate::client::replies::Answers;

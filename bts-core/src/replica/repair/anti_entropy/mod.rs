@@ -6,6 +6,8 @@
 //! verifies each content and decision that it fetches.
 //!
 //! This file handles the messages and timers. `pass.rs` holds the state of a pass, and `range.rs` computes digests.
+//!
+//! This is the pulling form of anti-entropy in Demers et al., "Epidemic algorithms for replicated database maintenance", 1987.
 
 mod pass;
 mod range;
