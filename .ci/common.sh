@@ -16,6 +16,20 @@ skip() {
     echo "skipped $*" | tee -a "${SKIPPED:-/dev/null}"
 }
 
+# The programs that `install_crate` installs.
+TOOLS=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
+PATH=$PATH:$TOOLS/bin
+
+# Installs the program of a crate, unless it exists: `install_crate NAME [OPTIONS]`.
+install_crate() {
+    command -v "$1" >/dev/null || CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --root "$TOOLS" "$@"
+}
+
+# Without its default features, cargo-deb calls the program xz instead of compiling the library.
+install_cargo_deb() {
+    install_crate cargo-deb --version ^3.8 --no-default-features
+}
+
 # Repeats a command until it succeeds, for at most two minutes.
 eventually() {
     local deadline=$((SECONDS + 120))
