@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::ids::VersionId;
 
@@ -13,6 +14,14 @@ pub(in crate::replica) struct IdMap<V> {
     by_hash: BTreeMap<u64, (VersionId, V)>,
     /// The ids whose short hash was in use when they were inserted. Creators can choose such ids.
     others: BTreeMap<VersionId, V>,
+}
+
+/// A position in the order of a map's keys. It stays valid while the map changes.
+#[derive(Debug)]
+pub(in crate::replica) enum Cursor {
+    Start,
+    AfterHash(u64),
+    AfterOther(VersionId),
 }
 
 /// An id that is compared by its short hash first.
@@ -107,6 +116,25 @@ impl<V> IdMap<V> {
         let ids = self.by_hash.values().map(|(id, _)| id);
         ids.chain(self.others.keys())
     }
+
+    /// Returns the first key after a cursor, and moves the cursor past it.
+    pub(in crate::replica) fn next_key(&self, cursor: &mut Cursor) -> Option<VersionId> {
+        let by_hash = match cursor {
+            Cursor::Start => self.by_hash.first_key_value(),
+            Cursor::AfterHash(hash) => self.by_hash.range((Excluded(*hash), Unbounded)).next(),
+            Cursor::AfterOther(_) => None,
+        };
+        if let Some((hash, (id, _))) = by_hash {
+            *cursor = Cursor::AfterHash(*hash);
+            return Some(id.clone());
+        }
+        let (id, _) = match cursor {
+            Cursor::AfterOther(id) => self.others.range((Excluded(&*id), Unbounded)).next()?,
+            _ => self.others.first_key_value()?,
+        };
+        *cursor = Cursor::AfterOther(id.clone());
+        Some(id.clone())
+    }
 }
 
 #[cfg(test)]
@@ -153,6 +181,30 @@ mod tests {
                 .eq(twin.iter().map(|(id, n)| (id, Some(n))))
         );
         assert_eq!(map.keys().count(), twin.len());
+    }
+
+    #[test]
+    fn id_map_cursor_visits_each_key_once_while_keys_are_removed() {
+        let mut map = IdMap::default();
+        // Ids that differ only in their space have equal hashes.
+        for space in ["a", "b", "c"] {
+            let space = SpaceName::new(space).expect("legal");
+            for seq in 0..4 {
+                map.insert(
+                    VersionId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq)),
+                    (),
+                );
+            }
+        }
+        let all = Vec::from_iter(map.keys().cloned());
+        let mut cursor = Cursor::Start;
+        for (number, id) in all.iter().enumerate() {
+            assert_eq!(map.next_key(&mut cursor).as_ref(), Some(id));
+            if number % 2 == 0 {
+                map.remove(id);
+            }
+        }
+        assert_eq!(map.next_key(&mut cursor), None);
     }
 
     /// Creators can choose ids with equal short hashes. The map must still tell these ids apart.

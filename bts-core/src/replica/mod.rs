@@ -458,10 +458,7 @@ impl Replica {
     fn on_peer_connected(&mut self, peer: ReplicaId, next: u64) {
         self.ctx.connected.insert(peer);
         self.repair.on_peer_connected(&mut self.ctx, peer, next);
-        let pending: Vec<_> = self.instances.ids().cloned().collect();
-        for id in pending {
-            self.instances.repeat(&mut self.ctx, &id, peer.into());
-        }
+        self.instances.on_peer_connected(&mut self.ctx, peer);
     }
 
     fn on_client_disconnected(&mut self, client: ClientId) {
@@ -521,6 +518,7 @@ impl Replica {
                 Timer::StaleInstances => self.close_stale_instances(),
                 Timer::Pass(peer) => self.repair.anti_entropy.on_pass_timer(ctx, peer),
                 Timer::Refetch(peer) => ctx.on_refetch_timer(peer),
+                Timer::Repeat(peer) => self.instances.on_repeat_timer(ctx, peer),
                 Timer::Announce => self.repair.streams.on_announce_timer(ctx),
                 Timer::Votes => {}
             }

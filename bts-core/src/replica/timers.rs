@@ -43,6 +43,8 @@ pub(super) enum Timer {
     Pass(ReplicaId),
     /// Repeats further fetches to a peer that has connected.
     Refetch(ReplicaId),
+    /// Repeats the messages of further instances to a peer that has connected.
+    Repeat(ReplicaId),
     /// Announces the decisions that the replica has applied, and resumes the paused streams of peers.
     Announce,
     /// Sends first votes. This timer only wakes the replica, which sends due votes after every input.
@@ -65,6 +67,7 @@ impl Timer {
             Self::StaleInstances => "stale instances",
             Self::Pass(_) => "anti-entropy with a peer",
             Self::Refetch(_) => "fetches for a new peer",
+            Self::Repeat(_) => "instances for a new peer",
             Self::Announce => "applied decisions",
             Self::Votes => "votes to send",
         }

@@ -239,6 +239,27 @@ fn peers_open_fetches_are_repeated_to_a_new_peer_in_several_steps() {
     assert!(fetched(&world) >= count);
 }
 
+/// A step must stay short, however many instances are pending.
+#[test]
+fn peers_pending_instances_are_repeated_to_a_new_peer_in_several_steps() {
+    let (mut world, client) = World::with_client(&[0]);
+    let count = 200;
+    for seq in 0..count {
+        let target = world.out(&client, seq, task(seq), &[0]);
+        world.promises(&[2, 3], 0, 1, &client.take(&target, seq));
+    }
+    let promised = |world: &World| {
+        let to_new = world.wire.iter().filter(|(_, to, _)| *to == 1);
+        let promises = to_new.filter(|sent| matches!(sent.2, PeerMessage::Promise { .. }));
+        promises.count() as u64
+    };
+    world.wire.clear();
+    world.step(0, Input::PeerConnected(ReplicaId(1), 0));
+    assert!((1..count / 2).contains(&promised(&world)));
+    world.pass_ms(1);
+    assert_eq!(promised(&world), count);
+}
+
 /// A peer sends more promises than the replica may keep while their content is missing. The replica still fetches the content.
 #[test]
 fn peers_content_is_fetched_for_more_promises_than_are_kept() {

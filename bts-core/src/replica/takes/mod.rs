@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::collections::Usage;
 use super::context::{Context, QUEUES_IN_A_ROW};
-use super::id_map::IdMap;
+use super::id_map::{Cursor, IdMap};
 use super::kernel::DurableState;
 use super::quota::weight_of;
 use super::timers::Timer;
@@ -43,6 +43,8 @@ const REPEAT_AFTER_MIN: Span = Span::from_millis(30);
 /// In a higher ballot, the time between repetitions is at least this long for each undecided take request. So all repetitions
 /// together have a limited rate, and cannot keep a slow peer from catching up.
 const REPEAT_AFTER_PER_TAKE: Span = Span::from_millis(50);
+/// Number of instances whose messages one step repeats to a peer that has connected.
+const REPEATED_AT_ONCE: usize = 32;
 /// Time after which the shortest time of a decision no longer counts.
 const FASTEST_FOR: Span = Span::from_millis(10_000);
 
@@ -60,6 +62,8 @@ pub(super) struct Instances {
     /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
     unsent: UnsentVotes,
+    /// How far the replica is with repeating its messages to each peer that has just connected.
+    to_repeat: BTreeMap<ReplicaId, Cursor>,
     /// How long it takes to decide an instance without a recovery.
     decision_time: Estimate,
     fastest_decision: WindowedMin,
@@ -233,8 +237,28 @@ impl Instances {
         self.pending.keys()
     }
 
+    /// Repeats the messages of all instances to a peer that has just connected, a few in each tick.
+    pub(super) fn on_peer_connected(&mut self, ctx: &mut Context, peer: ReplicaId) {
+        self.to_repeat.insert(peer, Cursor::Start);
+        self.on_repeat_timer(ctx, peer);
+    }
+
+    pub(super) fn on_repeat_timer(&mut self, ctx: &mut Context, peer: ReplicaId) {
+        let Some(mut cursor) = self.to_repeat.remove(&peer) else {
+            return;
+        };
+        for _ in 0..REPEATED_AT_ONCE {
+            let Some(id) = self.pending.next_key(&mut cursor) else {
+                return;
+            };
+            self.repeat(ctx, &id, peer.into());
+        }
+        self.to_repeat.insert(peer, cursor);
+        ctx.effects.arm(Timer::Repeat(peer), ctx.now);
+    }
+
     /// Resends this replica's promise and proposal in an instance to peers. Its votes go to all peers with the next batch.
-    pub(super) fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: ReplicaSet) {
+    fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: ReplicaSet) {
         ctx.kernel.send_promise(id, to);
         self.repeat_proposal(ctx, id, to);
         ctx.kernel.requeue_votes(id);
