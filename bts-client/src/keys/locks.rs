@@ -232,9 +232,10 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::Invalid`] if there are no permits.
     pub async fn acquire(&self) -> Result<Lease, Error> {
-        let (permits, holder) = (self.permits.into(), holder(&self.keys));
+        let permits = self.permits()?;
+        let holder = holder(&self.keys);
         Ok(calls::run(self.keys.hold(permits, &holder))
             .await?
             .without_token())
@@ -244,11 +245,11 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Fails like [`Mutex::try_lock`].
+    /// Fails like [`Mutex::try_lock`], or with [`Error::Invalid`] if there are no permits.
     pub async fn try_acquire(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let holder = holder(&self.keys);
-            let indexes = stream::iter(0..self.permits.into());
+            let indexes = stream::iter(0..self.permits()?);
             let reads = indexes.map(|index| self.keys.entries.get(self.keys.id(index)));
             let mut versions = pin!(reads.buffered(READS_AT_ONCE as usize));
             while let Some(version) = versions.try_next().await? {
@@ -261,6 +262,16 @@ impl Semaphore {
             Ok(None)
         })
         .await
+    }
+
+    fn permits(&self) -> Result<u64, Error> {
+        if self.permits == 0 {
+            return Err(Error::Invalid {
+                what: "semaphore",
+                reason: "it needs at least one permit".into(),
+            });
+        }
+        Ok(self.permits.into())
     }
 }
 

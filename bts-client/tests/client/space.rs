@@ -13,6 +13,16 @@ use tokio::task::JoinSet;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
+async fn semaphore_without_permits_is_invalid() {
+    let (_client, space) = open(&CLUSTER, "alice", "no-permits").await;
+    let semaphore = space.semaphore("gpu", 0);
+    let tried = semaphore.try_acquire().await;
+    assert!(matches!(tried, Err(Error::Invalid { .. })), "{tried:?}");
+    let waited = semaphore.acquire().await;
+    assert!(matches!(waited, Err(Error::Invalid { .. })), "{waited:?}");
+}
+
+#[tokio::test]
 async fn space_out_read_take_and_none() {
     let (client, jobs) = open(&CLUSTER, "alice", "out-read-take").await;
     let any = || template!["task", ?u64, _];
