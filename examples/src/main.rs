@@ -10,5 +10,5 @@ fn main() {
             println!("{name:8} {}", summary.trim().replace('`', ""));
         }
     }
-    println!("\nRun one with: cargo run --release -p bts-examples --bin NAME");
+    println!("\nRun one with: cargo run --bin NAME");
 }
