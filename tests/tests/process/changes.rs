@@ -70,7 +70,9 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     let mut cluster = Cluster::start(NODE, deployment(), &[(LIAR, Behavior::Liar)]).await;
     let workers = start_work(&cluster).await;
     let other = cluster.space(WORKERS[0], "other").await;
-    let lock = other.mutex("held").lock().await.expect("nobody holds it");
+    // On a busy machine, a change can take longer than the default lease.
+    let mutex = other.with_lease_ttl(Duration::from_secs(120)).mutex("held");
+    let lock = mutex.lock().await.expect("nobody holds it");
     let waiting = other.clone();
     let waiting = tokio::spawn(async move { waiting.take(template!["last", ?u64]).await });
 

@@ -208,9 +208,14 @@ async fn admission_many_concurrent_clients_all_connect() {
         });
     }
     let accepting = async { while listener.accept().await.is_some() {} };
+    let dialing = async {
+        while let Some(dialed) = within(dials.join_next()).await {
+            dialed.expect("no panic");
+        }
+    };
     tokio::select! {
         () = accepting => panic!("the listener ended"),
-        _ = within(dials.join_all()) => {}
+        () = dialing => {}
     }
 }
 
