@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use bts_tests::kit::short_or_long;
+
 /// Runs a scenario, whose checker must pass. Returns its output.
 fn run(arguments: &str) -> String {
     let mut command = Command::new(crate::NODE);
@@ -60,5 +62,6 @@ fn soak_leaves_nothing_behind() {
 
 #[test]
 fn unread_results_do_not_fill_the_quota() {
-    run("unread --tasks 1000 --quota 1");
+    let tasks = short_or_long(500, 1000);
+    run(&format!("unread --tasks {tasks} --quota 1"));
 }

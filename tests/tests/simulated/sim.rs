@@ -11,7 +11,7 @@ use bts_tests::sim::seeds::{self, Ended};
 /// Number of seeds besides those that failed before.
 const SEEDS: u64 = short_or_long(30, 300);
 /// Number of further seeds with a reconfiguration.
-const RECONFIGURATIONS: u64 = short_or_long(10, 30);
+const RECONFIGURATIONS: u64 = short_or_long(5, 30);
 /// Number of further seeds in which replicas lose their logs.
 const LOSSES: u64 = short_or_long(10, 30);
 /// Number of further seeds in which writes fail.

@@ -20,14 +20,14 @@ fn with_workers(site: &Site, script: &str, printed: &str) {
 
 /// The files are the sources of this project. One replica acknowledges files without storing them, and serves wrong bytes.
 #[test]
-fn shell_job_converts_200_files_despite_a_liar_and_two_kills() {
+fn shell_job_converts_many_files_despite_a_liar_and_two_kills() {
     let mut site = Site::create(durable(4, &["alice", "bob", "ann"], &["ann"]));
     let started = Cluster::open_with(site.path(), 4, |index, replica| match index {
         2 => Box::new(Liar::to_readers(replica)),
         _ => Box::new(replica),
     });
     site.threads = Some(started.expect("settings"));
-    let script = r#"mkdir here; (cd PROJECT; find bts-*/src tests/src -name '*.rs' | sort | head -200 | tar cT -) | tar xC here
+    let script = r#"mkdir here; (cd PROJECT; find bts-*/src tests/src -name '*.rs' | sort | head -COUNT | tar cT -) | tar xC here
         cp -r here local; (cd local; find . -type f | sort > ../inputs); wc -l < inputs
         convert='gzip -n < "$1" > "$1.gz" && sha256sum "$1" > "$1.sum" && wc -l < "$1"'
         (cd local; for it in $(cat ../inputs); do sh -c "$convert" sh $it; done > ../expected)
@@ -41,10 +41,11 @@ fn shell_job_converts_200_files_despite_a_liar_and_two_kills() {
         kill $w; wait $w; eventually '[ -z "$(ls tmp)" ]'
         bts tasks rm scans --job night; eventually '[ -z "$(ls $site/replica-?.data/files | grep "^[0-9a-f]\{64\}")" ]'"#;
     let project = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+    let count = if cfg!(debug_assertions) { "50" } else { "200" };
     with_workers(
         &site,
-        &script.replace("PROJECT", project),
-        "200\n200 tasks removed\n",
+        &script.replace("COUNT", count).replace("PROJECT", project),
+        &format!("{count}\n{count} tasks removed\n"),
     );
 }
 

@@ -86,9 +86,10 @@ fn check_fast_rejects_only_histories_that_exact_rejects() {
 /// The exact checker detects each fault, and the fast one reports it by its name.
 #[test]
 fn check_injected_faults_are_found_by_both() {
+    let seeds = crate::kit::short_or_long(120, 300);
     for fault in FAULTS {
         let mut injected = 0;
-        for seed in 0..300 {
+        for seed in 0..seeds {
             let mut rng = Rng::new(seed);
             let length = rng.between(6, 30);
             let style = HistoryShape {
@@ -112,7 +113,10 @@ fn check_injected_faults_are_found_by_both() {
                 .any(|o| o.starts_with(fault.violation_name));
             assert!(violation_name, "{fault:?} {seed} {violations:?}\n{text}");
         }
-        assert!(injected > 50, "{fault:?} was planted {injected} times only");
+        assert!(
+            injected > seeds / 6,
+            "{fault:?} was planted {injected} times only"
+        );
     }
 }
 

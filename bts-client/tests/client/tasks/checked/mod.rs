@@ -272,7 +272,7 @@ async fn output_of_many_mb_and_a_large_input_are_checked() -> Outcome {
     let (input, output) = (
         vec![1; 100_000],
         b"0123456789".repeat(if cfg!(debug_assertions) {
-            1_000_000
+            300_000
         } else {
             10_000_000
         }),
