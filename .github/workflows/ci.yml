@@ -1,4 +1,4 @@
-# Runs `.ci/run` for each change. As root, it installs the programs that some tests need.
+# Runs `.ci/run` and `.ci/oldest-rust` for each change. As root, the first installs the programs that some tests need.
 name: CI
 
 on:
@@ -28,3 +28,12 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
+
+  oldest-rust:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: .ci/oldest-rust
