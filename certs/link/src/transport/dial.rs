@@ -53,6 +53,8 @@ pub struct Authenticated {
 pub struct ReplicaDialer {
     sockets: Sockets,
     local: Mutex<(LocalIdentity, quinn::ClientConfig)>,
+    /// Replaces the usual QUIC settings.
+    transport: Option<Arc<quinn::TransportConfig>>,
     limits: LinkLimits,
 }
 
@@ -83,12 +85,13 @@ impl ReplicaDialer {
         Ok(Self {
             sockets: Sockets::new(endpoint),
             local: Mutex::new((local.clone(), client_config(local)?)),
+            transport: None,
             limits,
         })
     }
 
-    pub(crate) fn for_files(self) -> Self {
-        self.local().1.transport_config(file_transport());
+    pub(crate) fn for_files(mut self) -> Self {
+        self.transport = Some(file_transport());
         self
     }
 
@@ -130,10 +133,9 @@ impl ReplicaDialer {
         key: Option<PublicKey>,
         deadline: Instant,
     ) -> Result<Handshaken, LinkError> {
-        let config = self.local().1.clone();
         let dial = Dial {
             sockets: &self.sockets,
-            config,
+            config: self.config(),
             address,
             key,
             deadline,
@@ -153,6 +155,14 @@ impl ReplicaDialer {
             *config = client_config(local)?;
         }
         Ok(())
+    }
+
+    fn config(&self) -> quinn::ClientConfig {
+        let mut config = self.local().1.clone();
+        if let Some(transport) = &self.transport {
+            config.transport_config(Arc::clone(transport));
+        }
+        config
     }
 
     fn local(&self) -> MutexGuard<'_, (LocalIdentity, quinn::ClientConfig)> {
@@ -401,6 +411,23 @@ mod tests {
             first_of([1, 3].map(attempt).into(), never).await,
             Err(vec![1, 3])
         );
+    }
+
+    #[tokio::test]
+    async fn settings_for_files_outlast_a_new_certificate() -> Result<(), Box<dyn std::error::Error>>
+    {
+        let key = bts_certs::PrivateKey::generate();
+        let local =
+            LocalIdentity::from_pem(key.self_signed("a").as_bytes(), key.to_pem().as_bytes())?;
+        let dialer = ReplicaDialer::bind(&local, LinkLimits::default())?.for_files();
+        dialer.local().1 = client_config(&local)?;
+        // quinn shows its settings only as text.
+        let shown = format!("{:?}", dialer.config());
+        assert!(
+            shown.contains(&format!("{:?}", file_transport())),
+            "{shown}"
+        );
+        Ok(())
     }
 
     #[test]
