@@ -17,7 +17,7 @@ tokio::task_local! {
 }
 
 /// Makes all calls within a future one call. Their timeouts count from now, and after one of them has written, the errors of the
-/// others report [`Effect::Possible`].
+/// others report [`Effect::Possible`]. Within another call, they become steps of that call, and share its start.
 pub fn as_one_call<F: Future>(calls: F) -> impl Future<Output = F::Output> {
     CallState::current().scope(calls)
 }

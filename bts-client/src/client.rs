@@ -25,7 +25,7 @@ use crate::calls::CallState;
 use crate::combining::Queues;
 use crate::config::{Config, Timeout};
 use crate::driver::Driver;
-use crate::driver::call::{Call, Command, Commands, Ended, Overdue, WatchEvents};
+use crate::driver::call::{Command, Commands, Ended, Operation, Overdue, WatchEvents};
 use crate::driver::connection::printable;
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
@@ -395,7 +395,7 @@ impl Shared {
         text.parse().ok().or(named)
     }
 
-    pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Call {
+    pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Operation {
         self.call_with_events(op, timeout, None)
     }
 
@@ -404,9 +404,9 @@ impl Shared {
         op: Op,
         timeout: Timeout,
         events: Option<WatchEvents>,
-    ) -> Call {
+    ) -> Operation {
         let handle = Handle(self.next_handle.fetch_add(1, Ordering::Relaxed));
-        Call::start(&self.commands, handle, op, timeout, events)
+        Operation::start(&self.commands, handle, op, timeout, events)
     }
 
     /// Fails if the process was forked after the client had been created.

@@ -495,7 +495,8 @@ impl Entries {
         is_news
     }
 
-    /// Returns the call whose effect the writes of this handle are. Anchors are no effect, because they disappear without their tuple.
+    /// Returns the call that counts the writes of this handle. The current call does not count anchors, because they disappear
+    /// without their tuple.
     fn accountable_call(&self) -> CallState {
         if self.name.holds_files() {
             CallState::begin()

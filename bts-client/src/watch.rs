@@ -8,7 +8,7 @@ use bts_core::template::Template;
 use tokio::sync::mpsc;
 
 use crate::client::Shared;
-use crate::driver::call::Call;
+use crate::driver::call::Operation;
 use crate::entries::{Entries, unexpected};
 use crate::error::Error;
 
@@ -36,7 +36,7 @@ pub(crate) enum Observed {
 #[derive(Debug)]
 pub(crate) struct Watch {
     shared: Arc<Shared>,
-    call: Call,
+    call: Operation,
     events: mpsc::UnboundedReceiver<WatchEvent>,
     unacknowledged: usize,
 }

@@ -164,7 +164,7 @@ impl Backup {
     }
 
     /// Writes the initial state of the restored cluster to `target`, and returns its cluster file. `new` says which replicas and which
-    /// policy it has. `bts_replica::RestoredDir` provides a target.
+    /// policy it has: read it from a cluster file with `bts_link::cluster::Cluster::load`. `bts_replica::RestoredDir` provides a target.
     ///
     /// # Errors
     ///

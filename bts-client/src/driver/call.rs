@@ -141,14 +141,14 @@ impl Drop for Commands {
 
 /// The caller's side of an operation.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct Operation {
     handle: Handle,
     commands: Commands,
     answer: oneshot::Receiver<Ended>,
     ended: bool,
 }
 
-impl Call {
+impl Operation {
     pub(crate) fn start(
         commands: &Commands,
         handle: Handle,
@@ -198,7 +198,7 @@ impl Call {
     }
 }
 
-impl Drop for Call {
+impl Drop for Operation {
     fn drop(&mut self) {
         if self.ended {
             return;
@@ -264,12 +264,12 @@ mod tests {
     fn started(
         op: Op,
     ) -> (
-        Call,
+        Operation,
         oneshot::Sender<Ended>,
         mpsc::UnboundedReceiver<Command>,
     ) {
         let (commands, mut received) = Commands::channel();
-        let call = Call::start(&commands, Handle(7), op, Timeout::Never, None);
+        let call = Operation::start(&commands, Handle(7), op, Timeout::Never, None);
         match received.try_recv() {
             Ok(Command::Invoke(invocation)) => (call, invocation.answer, received),
             _ => panic!("the first command invokes"),
@@ -329,11 +329,11 @@ mod tests {
     #[tokio::test]
     async fn call_in_a_forked_process_fails_at_once() {
         let (mut commands, mut received) = Commands::channel();
-        let mut begun_before = Call::start(&commands, Handle(1), take(), Timeout::Never, None);
+        let mut begun_before = Operation::start(&commands, Handle(1), take(), Timeout::Never, None);
         assert!(matches!(received.try_recv(), Ok(Command::Invoke(_))));
         begun_before.commands.fork();
         commands.fork();
-        let begun_after = Call::start(&commands, Handle(2), take(), Timeout::Never, None);
+        let begun_after = Operation::start(&commands, Handle(2), take(), Timeout::Never, None);
         for call in [begun_before, begun_after] {
             let Ended::Forked(forked) = call.ended().await else {
                 panic!("a forked process has no driver");
@@ -341,7 +341,7 @@ mod tests {
             let message = format!("this client was created by process {}; ", forked.created_by);
             assert!(forked.to_string().starts_with(&message), "{forked}");
         }
-        drop(Call::start(
+        drop(Operation::start(
             &commands,
             Handle(3),
             take(),

@@ -4,11 +4,11 @@
 
 pub(crate) mod call;
 pub(crate) mod connection;
-mod network;
 mod pacer;
 pub(crate) mod process;
 pub(crate) mod replicas;
 mod spans;
+mod threads;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet};

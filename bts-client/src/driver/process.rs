@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bts_core::verified::VerifiedRoots;
 use tokio::sync::Semaphore;
 
-use super::network::Threads;
+use super::threads::Threads;
 use crate::mutex::lock;
 
 /// Maximum number of attempts of one process to connect to one address at the same time. Without a limit, the handshakes of many

@@ -35,7 +35,7 @@ use crate::transport::tunnel::Tunnel;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one attempt may be silent before the dialer also begins the next one (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// The head start of UDP once TCP has shown that the replica is up. It may have started after the first packets.
+/// The head start of UDP once TCP has shown that the replica is up. The replica may have started after the first UDP packets.
 const SECOND_CHANCE: Duration = Duration::from_millis(100);
 /// The server name for TLS, which replicas ignore.
 const SERVER_NAME: &str = "bts";

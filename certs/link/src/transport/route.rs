@@ -29,7 +29,7 @@ pub enum Route {
 }
 
 impl Route {
-    /// Converts the error of a connection that this side has given no reason to close.
+    /// Converts the error of a connection. Use it only if the caller has not closed the connection itself.
     pub(crate) fn error(self, error: ConnectionError) -> LinkError {
         match (self, error) {
             (Self::Tcp | Self::Proxy | Self::Forward, ConnectionError::LocallyClosed) => {

@@ -89,7 +89,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[test]
-    fn network_many_clients_share_few_threads_evenly() {
+    fn many_clients_share_few_threads_evenly() {
         let threads = Threads::default();
         let slots: Vec<_> = (0..7).map(|_| slot(&threads, 3)).collect();
         assert_eq!(clients(&threads), [2, 2, 3]);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn network_thread_ends_with_its_last_client() {
+    fn thread_ends_with_its_last_client() {
         let threads = Threads::default();
         let slot = slot(&threads, 1);
         let kept = Arc::new(());
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn network_panic_ends_one_client_and_frees_its_slot() {
+    fn panic_ends_one_client_and_frees_its_slot() {
         let threads = Threads::default();
         let (one, other) = (slot(&threads, 1), slot(&threads, 1));
         one.run(async { panic!("this is meant to happen") });
