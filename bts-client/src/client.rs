@@ -178,13 +178,15 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error::Start`] if the operating system refuses a thread or a socket, or if TLS cannot be set up.
+    /// [`Error::Start`] if the operating system refuses a thread or a socket, or if TLS cannot be set up. [`Error::Config`] if the
+    /// environment variable `BTS_FORWARD` is malformed.
     pub fn start(config: Config) -> Result<Self, Error> {
         if host::simulated().is_some() {
             let (client, driving) = Self::start_here(config)?;
             client.shared.spawn(driving)?;
             return Ok(client);
         }
+        bts_link::check_forwards().map_err(Error::Config)?;
         // Otherwise processes that were forked from the same parent could choose the same session.
         rand::rng().reseed().map_err(cannot_start)?;
         let thread = Process::current().threads.assign().map_err(cannot_start)?;

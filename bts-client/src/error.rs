@@ -66,7 +66,7 @@ use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The settings, the cluster file, a certificate or the private key cannot be used. The text names the file.
+    /// The settings, the cluster file, a certificate or the private key cannot be used. The text names the file or the variable.
     #[error("{0}")]
     Config(String),
     /// The operating system refused a thread or a socket, or TLS could not be set up.
@@ -551,7 +551,11 @@ impl fmt::Display for ReplicaAnswers {
             [] => "none answered".into(),
             some => format!("{} answered ({})", some.len(), some.join(", ")),
         };
-        write!(f, "{} replicas are required, {answered}", self.needed)?;
+        if self.answered.len() < self.needed {
+            write!(f, "{} replicas are required, {answered}", self.needed)?;
+        } else {
+            write!(f, "enough replicas answered ({})", self.answered.join(", "))?;
+        }
         self.silent.iter().try_for_each(|silent| {
             write!(
                 f,

@@ -36,5 +36,5 @@ pub use transport::link::{Closer, FrameReader, Link, LinkLimits};
 pub use transport::listen::Listener;
 pub use transport::members::Members;
 pub use transport::outbox::{FrameWriter, SendError};
-pub use transport::route::Route;
+pub use transport::route::{Route, check_forwards};
 pub use transport::tls::{TlsError, client_config, server_config};

@@ -39,12 +39,11 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 #[derive(Debug, Parser)]
 #[command(name = "bts", version, next_help_heading = "Global options")]
 pub(crate) struct Args {
-    /// Settings of this client: cluster file, certificate, private key [default: client.toml or the settings of `bts up`
-    /// in the current directory, or else ~/.config/bts/client.toml]
+    /// Settings of this client: cluster file, certificate, private key [default: $BTS_CONFIG, or else client.toml or the settings
+    /// of `bts up` in the current directory, or else ~/.config/bts/client.toml]
     #[arg(
         long,
         global = true,
-        env = "BTS_CONFIG",
         default_value_os_t = default_settings(),
         hide_default_value = true,
         value_name = "FILE"
@@ -459,8 +458,11 @@ impl Args {
 
 fn default_settings() -> PathBuf {
     let usual = Config::default_path();
-    let of_up = up::settings_here().filter(|_| usual.is_absolute());
-    of_up.unwrap_or(usual)
+    let is_named = std::env::var_os("BTS_CONFIG").is_some_and(|path| path == usual);
+    if is_named || usual.is_relative() {
+        return usual;
+    }
+    up::settings_here().unwrap_or(usual)
 }
 
 fn timeout(text: &str) -> Result<Timeout, String> {

@@ -52,7 +52,7 @@ fn shell_commands_return_tuples_and_exit_codes() {
     assert!(stderr(&beyond).contains("the new tuple refers to $1, but the old one has 1 fields"));
     let late = site.bts(&["in", r#"("task", _)"#, "--timeout", "2.5"]);
     expect(&late, 3, "");
-    assert!(stderr(&late).contains("bts: not done within 2.5s; in the last step, 3 replicas"));
+    assert!(stderr(&late).contains("bts: not done within 2.5s; in the last step, enough replicas"));
     expect(&site.bts(&["out", "(1)", "--space", ""]), 2, "");
 }
 
@@ -375,4 +375,19 @@ fn shell_closed_output_is_not_an_error() {
     assert_eq!(stderr(&output), "");
     site.expect("echo '(2)' | bts load - > /dev/null", 0, "");
     expect(&site.bts(&["inp", "(2)"]), 0, "(2)\n");
+}
+
+#[test]
+fn shell_ignores_an_empty_variable_and_refuses_a_malformed_one() {
+    let site = Site::start();
+    site.expect(
+        "cp alice.toml client.toml; BTS_CONFIG= bts count '(_)'",
+        0,
+        "0\n",
+    );
+    site.expect(
+        "BTS_FORWARD=node0 bts count '(_)'",
+        2,
+        "BTS_FORWARD: `node0`",
+    );
 }

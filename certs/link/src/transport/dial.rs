@@ -173,7 +173,7 @@ impl ReplicaDialer {
 impl Dial<'_> {
     async fn by_any_route(&self) -> Result<Handshaken, LinkError> {
         let mut routes = Vec::new();
-        if let Some(local) = forward_to(self.address)? {
+        if let Some(local) = forward_to(self.address).map_err(LinkError::Unreachable)? {
             let forwarded = async move {
                 let stream = TcpStream::connect(local).await?;
                 self.through(stream, Route::Forward).await

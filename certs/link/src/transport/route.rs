@@ -51,10 +51,15 @@ impl fmt::Display for Route {
     }
 }
 
+/// Checks the form of the environment variable `BTS_FORWARD`. The error is a sentence for the user.
+pub fn check_forwards() -> Result<(), String> {
+    forward_to("").map(drop)
+}
+
 /// Returns the address of the port that is forwarded to a replica's address, if there is one.
-pub(crate) fn forward_to(address: &str) -> Result<Option<String>, LinkError> {
+pub(crate) fn forward_to(address: &str) -> Result<Option<String>, String> {
     find_forward(&env::var(FORWARD).unwrap_or_default(), address)
-        .map_err(|why| LinkError::Unreachable(format!("{FORWARD}: {why}")))
+        .map_err(|why| format!("{FORWARD}: {why}"))
 }
 
 /// Returns the proxy for an address, as curl would choose it for HTTPS. Loopback addresses have none.
