@@ -146,7 +146,7 @@ impl Found {
         }
         output.lines(statements(&cluster.unchanged()))?;
         output.line(&format!("cluster {}", hex(&cluster.id().0)))?;
-        output.message("continue only if you expect exactly these members in these roles, and all founders see the same last line");
+        output.message("continue only if you expect exactly these members in these roles, and all founders see the same hash after `cluster`");
         for member in &members {
             output.message(&match member.code.role.kind() {
                 Role::Replica => format!("start the replica with `{}`", start_command(member)),

@@ -82,7 +82,7 @@ impl Hosts {
         self.run("eve", &found, 2, "run `bts join --new` first");
         self.certify("ann", "client")?;
         let found = format!("{found} --certificate new.crt");
-        let shown = self.run("ann", &found, 0, "the same last line");
+        let shown = self.run("ann", &found, 0, "the same hash after");
         assert!(shown.contains("\noperator ann, key "), "{shown}");
         for host in REPLICAS {
             self.certify(host, "replica")?;
