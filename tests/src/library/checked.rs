@@ -100,7 +100,13 @@ async fn run_one(program: &Program) -> Result<(), Error> {
         lab.ledger()
             .violate(format!("a task has one outcome: input {number}"));
     }
-    task.remove().await.map(drop)
+    loop {
+        match task.remove().await {
+            // The submitter has slept through two checkpoints. A removal is safe to repeat.
+            Err(error) if matches!(error.reason(), Error::Forgotten) => {}
+            removed => return removed.map(drop),
+        }
+    }
 }
 
 /// Checks the result of a task, or that it had to be disputed. Its deadline lies between these two times.
