@@ -22,7 +22,8 @@ pub struct SpaceInfo {
     pub tuples: u64,
     /// The number of its keys, including deleted ones, locks, and the values of logs.
     pub keys: u64,
-    /// The bytes that clients are charged for the space, with its keys. The bytes of large values have a [quota of their own](Client::file_usage).
+    /// The bytes that clients are charged for the space, with its keys. The bytes of large values have a [quota of their
+    /// own](Client::file_usage).
     pub bytes: u64,
     /// The part of `bytes` that is charged to this client. Operators see all clients, or the 256 with the most bytes.
     pub clients: BTreeMap<PublicKey, u64>,

@@ -46,8 +46,8 @@ fn file_settings(stem: &str) -> String {
     )
 }
 
-/// Returns the address on which a replica listens. This is the port on all interfaces of both families, because a host may be reached under an
-/// address that none of its interfaces has. Loopback IP addresses stay as they are.
+/// Returns the address on which a replica listens. This is the port on all interfaces of both families, because a host may be
+/// reached under an address that none of its interfaces has. Loopback IP addresses stay as they are.
 fn listen_address(address: &str) -> String {
     match address.parse::<SocketAddr>() {
         Ok(socket) if socket.ip().is_loopback() => address.into(),

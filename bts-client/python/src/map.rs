@@ -78,8 +78,8 @@ impl Job {
 
 #[pymethods]
 impl Map {
-    /// Waits until there are results, or room for inputs. The call returns the results, the verdicts with their indexes, whether to call `feed`, and the numbers
-    /// of inputs that are done and that have failed. It returns `None` after the last result.
+    /// Waits until there are results, or room for inputs. The call returns the results, the verdicts with their indexes, whether to
+    /// call `feed`, and the numbers of inputs that are done and that have failed. It returns `None` after the last result.
     fn next(&self) -> Call {
         let (map, inputs) = (self.map.clone(), lock(&self.inputs).clone());
         self.runtime.call(async move {

@@ -21,10 +21,12 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 impl Operator {
     /// Waits until the replicas have copied their files after a [repair](Self::repair), or after an
-    /// [approved](Self::approve) change of the replicas. Only then may you turn off a replica that was removed, or erase a disk. Clients do not wait for this.
+    /// [approved](Self::approve) change of the replicas. Only then may you turn off a replica that was removed, or erase a disk.
+    /// Clients do not wait for this.
     ///
-    /// The call waits for a quorum, and for each new replica. After a repair, it waits for each replica that answers. It returns the other replicas that have
-    /// not copied all files. `show` gets the bytes that each replica has left, by its name, several times a second.
+    /// The call waits for a quorum, and for each new replica. After a repair, it waits for each replica that answers. It returns
+    /// the other replicas that have not copied all files. `show` gets the bytes that each replica has left, by its name, several
+    /// times a second.
     ///
     /// # Errors
     ///

@@ -81,7 +81,8 @@ impl Pacer {
         Some((handle, op))
     }
 
-    /// Notes that an operation has its outcome. Within one round trip, the window at most doubles or halves. It grows only while it holds operations back.
+    /// Notes that an operation has its outcome. Within one round trip, the window at most doubles or halves. It grows only while it
+    /// holds operations back.
     pub(super) fn on_done(&mut self, handle: Handle, now: Time) {
         let Some((began, bytes)) = self.end(handle) else {
             return;

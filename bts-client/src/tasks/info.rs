@@ -71,8 +71,8 @@ pub struct TaskInfo {
 }
 
 impl TaskInfo {
-    /// Returns a JSON object with the names of these fields, but `task` for the input, and without the files. Times are seconds, and dates are Unix time.
-    /// `client` describes a client.
+    /// Returns a JSON object with the names of these fields, but `task` for the input, and without the files. Times are seconds,
+    /// and dates are Unix time. `client` describes a client.
     pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
         let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
         json!({

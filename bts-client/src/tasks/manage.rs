@@ -72,7 +72,8 @@ impl<T, R> Tasks<T, R> {
         )
     }
 
-    /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not. Unlike [`list`](Self::list), this reads no ordinary task.
+    /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not. Unlike [`list`](Self::list),
+    /// this reads no ordinary task.
     ///
     /// # Errors
     ///

@@ -23,10 +23,10 @@
 //! - If a worker stops responding, the replicas return its tasks to the queue after the [TTL](Worker::claim_ttl) of its claims.
 //! - Once another worker has claimed a task, the earlier one cannot deliver a result ([`Error::ClaimLost`](crate::Error::ClaimLost)).
 //!
-//! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add its own tasks, remove others, and deliver wrong
-//! results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each space. With
-//! [`Tasks::trusting`], other clients can still stop tasks, but cannot forge results. With
-//! [`Tasks::checked`], several attesters run each task, and you need to trust none of them alone.
+//! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add its own tasks, remove
+//! others, and deliver wrong results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights
+//! for each space. With [`Tasks::trusting`], other clients can still stop tasks, but cannot forge results. With [`Tasks::checked`],
+//! several attesters run each task, and you need to trust none of them alone.
 //!
 //! # Submitters
 //!

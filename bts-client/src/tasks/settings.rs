@@ -22,9 +22,10 @@ use crate::space::Space;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](super).
 ///
-/// Text, numbers, booleans and bytes are stored as such, everything else as JSON, in which bytes take about their own size. A value that JSON would change, such as a NaN in
-/// a struct, is an error. Wrap a `serde_json::Value` in a struct, because a reader could not tell its objects from its strings.
-/// Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the workers and readers.
+/// Text, numbers, booleans and bytes are stored as such, everything else as JSON, in which bytes take about their own size. A value
+/// that JSON would change, such as a NaN in a struct, is an error. Wrap a `serde_json::Value` in a struct, because a reader could
+/// not tell its objects from its strings. Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the
+/// workers and readers.
 ///
 /// A task carries the settings of the handle that pushed it. Those of the worker's handle apply where the task has none.
 #[derive(Debug)]
@@ -98,12 +99,14 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh [directory](super::Attempt::directory) with the
-    /// files, and whoever reads a result through this handle saves the returned ones. The files go when their tasks go.
+    /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh
+    /// [directory](super::Attempt::directory) with the files, and whoever reads a result through this handle saves the returned
+    /// ones. The files go when their tasks go.
     ///
     /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trusting), unless it accepts
-    /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can reach nothing outside the task's directory.
-    /// The [size limit](Space::with_size_limit) applies to the files of one task together. [`map`](Self::map) makes no batches.
+    /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can
+    /// reach nothing outside the task's directory. The [size limit](Space::with_size_limit) applies to the files of one task
+    /// together. [`map`](Self::map) makes no batches.
     ///
     /// ```
     /// use bts_client::tasks::{Attempt, Files};
@@ -134,8 +137,8 @@ impl<T, R> Tasks<T, R> {
     /// Names the code that the workers of this handle run, for example by a command line or a version. Other clients see only a short
     /// hash. This detects mistakes, but a malicious worker can lie.
     ///
-    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers with another one, or with none, decline its
-    /// tasks. Other maps, and checked jobs, only [report](super::Map::unexpected_worker) such a worker.
+    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers with another one, or with none,
+    /// decline its tasks. Other maps, and checked jobs, only [report](super::Map::unexpected_worker) such a worker.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
         let program = self.command.and_then(|known| known.program());
@@ -169,8 +172,8 @@ impl<T, R> Tasks<T, R> {
     /// The dependencies of this handle's tasks count as done only with a result that this handle would accept.
     ///
     /// Other clients of the space can still read, delay, cancel and remove a task, forge its errors, and let it run again. An
-    /// [ephemeral](Self::ephemeral) task cannot run again once its heartbeat has been gone for a few seconds. Because its submitter waits for it,
-    /// such a task fails when all workers of the queue have declined it.
+    /// [ephemeral](Self::ephemeral) task cannot run again once its heartbeat has been gone for a few seconds. Because its submitter
+    /// waits for it, such a task fails when all workers of the queue have declined it.
     #[must_use]
     pub fn trusting(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
         self.queue.trusted = Some(clients.into_iter().chain([self.queue.me()]).collect());
@@ -183,9 +186,9 @@ impl<T, R> Tasks<T, R> {
     /// *disputed* when that has become impossible, or at its deadline.
     ///
     /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer attesters collude than must agree.
-    /// Only this client key can read results, and learn from the [`Verdict`](super::Verdict) who agrees. So a task ends only when a client with this
-    /// key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a
-    /// cheat can get their result by pushing the same input.
+    /// Only this client key can read results, and learn from the [`Verdict`](super::Verdict) who agrees. So a task ends only when a
+    /// client with this key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a cheat can get
+    /// their result by pushing the same input.
     ///
     /// ```
     /// use bts_client::tasks::Check;

@@ -180,7 +180,8 @@ impl Directory {
     }
 }
 
-/// Adds a file to a data directory that no replica uses. `stored` has the bytes that a replica stores. Fails with [`StoreError::Other`] if they are wrong.
+/// Adds a file to a data directory that no replica uses. `stored` has the bytes that a replica stores. Fails with
+/// [`StoreError::Other`] if they are wrong.
 pub fn restore_file(
     data_dir: &Path,
     file: &FileRef,

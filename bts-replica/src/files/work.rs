@@ -1,5 +1,5 @@
-//! Runs the disk operations and the fetches of the replicator. Two more loops show it what is on the disk: the *audit* lists the directory, and the
-//! *scrub* reads all files again.
+//! Runs the disk operations and the fetches of the replicator. Two more loops show it what is on the disk: the *audit* lists the
+//! directory, and the *scrub* reads all files again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

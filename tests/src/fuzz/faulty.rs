@@ -79,7 +79,8 @@ impl Faulty {
         self.random(rng).peer_message().expect(HAS_KEYS)
     }
 
-    /// Returns an operation for a correct client. Listings, counts, reservations, watches and operations on keys occur only if `of_any_kind` is true.
+    /// Returns an operation for a correct client. Listings, counts, reservations, watches and operations on keys occur only if
+    /// `of_any_kind` is true.
     pub(super) fn operation(&self, of_any_kind: bool, rng: &mut Rng) -> Op {
         let mut random = self.random(rng);
         match random.rng.below(if of_any_kind { 12 } else { 6 }) {

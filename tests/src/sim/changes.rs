@@ -88,7 +88,8 @@ impl Run {
         });
     }
 
-    /// Plans changes, a checkpoint or a backup, or several of them, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
+    /// Plans changes, a checkpoint or a backup, or several of them, and runs until a process knows the next configuration. Then
+    /// adds a [`StaleClient`].
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);

@@ -155,9 +155,10 @@ pub(crate) enum Command {
     /// in the cluster file, or its certificate is refused). VIA is the way from this client: `UDP`, `TCP`, `proxy` or `forward`. Replicas
     /// reach each other by UDP, unless a line names TCP. The lines below the table say what to do.
     ///
-    /// DATA says whether a replica has caught up with the others, and holds all files. UP is its uptime. ENTRIES counts its stored tuples, including
-    /// those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS and PEERS count the
-    /// connected client sessions and replicas. REFUSED counts the requests that the replica has refused since its start.
+    /// DATA says whether a replica has caught up with the others, and holds all files. UP is its uptime. ENTRIES counts its stored
+    /// tuples, including those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS
+    /// and PEERS count the connected client sessions and replicas. REFUSED counts the requests that the replica has refused since
+    /// its start.
     Status {
         /// Exit with 0 if all replicas are ready, even if there are warnings. One replica may then be stopped
         #[arg(long)]

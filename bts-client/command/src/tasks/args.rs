@@ -43,9 +43,10 @@ pub(crate) enum Command {
     ///
     /// Example: bts tasks work hashes -- sha256sum {}
     ///
-    /// The task replaces each {} in the arguments; `map --help` has the other placeholders. No shell sees it, but the program may take a task that begins with - for an
-    /// option. Without a placeholder, the program reads the task from its standard input: with a line feed if the task was pushed as a line,
-    /// and otherwise byte for byte. Its standard output is the result, byte for byte.
+    /// The task replaces each {} in the arguments; `map --help` has the other placeholders. No shell sees it, but the program may
+    /// take a task that begins with - for an option. Without a placeholder, the program reads the task from its standard input:
+    /// with a line feed if the task was pushed as a line, and otherwise byte for byte. Its standard output is the result, byte for
+    /// byte.
     ///
     /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
     /// program's standard error on, and stores it for `bts tasks logs`. Three exit codes of sysexits.h mean more: with 65, the task
@@ -61,8 +62,9 @@ pub(crate) enum Command {
     /// Python module. So the worker declines such a task unless its own client or one of --from has pushed it.
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
-    /// return to the queue. From the first signal on, no failure counts against them, nor does the death of the worker. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
-    /// the worker dies, even by SIGKILL, its programs and their children are killed too. This needs /bin/sh.
+    /// return to the queue. From the first signal on, no failure counts against them, nor does the death of the worker. To stop a
+    /// program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If the worker dies, even by SIGKILL,
+    /// its programs and their children are killed too. This needs /bin/sh.
     ///
     /// The settings of a task take precedence over --attempts, --backoff and --keep-results. Of two time limits, the shorter one
     /// applies.

@@ -130,8 +130,8 @@ fn print_drops(queue: &QueueInfo, output: &Output) {
     }
 }
 
-/// Returns the queue with the command line of a program, unless there is none. A program that is named by a path also counts with its bytes.
-/// Others do not, because `gzip` differs between distributions.
+/// Returns the queue with the command line of a program, unless there is none. A program that is named by a path also counts with
+/// its bytes. Others do not, because `gzip` differs between distributions.
 fn with_command(queue: Queue, words: &[OsString]) -> Queue {
     let Some(program) = words.first().map(Path::new) else {
         return queue;

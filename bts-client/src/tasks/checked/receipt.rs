@@ -95,7 +95,8 @@ pub enum ReceiptError {
     /// The signatures are valid, but too few.
     #[error("only {signed} of the attesters have signed the receipt, but {agree} must agree")]
     TooFew { signed: usize, agree: usize },
-    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task, the output or a list of files, with SHA-256 hashes.
+    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task, the output or a list of files, with
+    /// SHA-256 hashes.
     #[error("the receipt is for another {what}: it has {signed:?}, but you gave {given:?}")]
     Mismatch {
         what: &'static str,

@@ -30,7 +30,8 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
-    /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [ephemeral](Self::ephemeral), and each is removed once `map` has its result.
+    /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [ephemeral](Self::ephemeral), and
+    /// each is removed once `map` has its result.
     ///
     /// Once the call has returned, outages only delay the results, and so does a sleep of this process of up to an hour. For longer
     /// ones, use a [job](Self::map_job).

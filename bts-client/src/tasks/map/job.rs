@@ -122,8 +122,8 @@ impl<T: Serialize, R> Tasks<T, R> {
 
 impl<T, R> Tasks<T, R> {
     /// Finds the latest run of a [job](Self::map_job) by its name alone, or by `CLIENT/NAME`. [Starting](Job::start) it waits for
-    /// the results, and changes nothing. Unless this handle names [files](Self::with_files), that saves those for which a run of this client
-    /// key has asked.
+    /// the results, and changes nothing. Unless this handle names [files](Self::with_files), that saves those for which a run of
+    /// this client key has asked.
     ///
     /// # Errors
     ///

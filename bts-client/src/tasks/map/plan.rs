@@ -28,7 +28,8 @@ pub enum Reuse {
     Nothing,
 }
 
-/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in one field. It displays as a sentence for people.
+/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in one field. It displays as a
+/// sentence for people.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct JobPlan {

@@ -175,7 +175,8 @@ impl<R: DeserializeOwned> Map<R> {
         self.verdict.as_ref()
     }
 
-    /// Returns the id of the task whose outcome was returned last, if it belongs to a job. Its [handle](crate::tasks::Tasks::task) has its log.
+    /// Returns the id of the task whose outcome was returned last, if it belongs to a job. Its [handle](crate::tasks::Tasks::task)
+    /// has its log.
     pub fn task_id(&self) -> Option<&str> {
         self.task_id.as_deref()
     }

@@ -284,7 +284,8 @@ impl Task {
         content
     }
 
-    /// Returns the value for [`Position::Size`], which has 3 significant bits. The author also pays for `extra_bytes` for its files and its log.
+    /// Returns the value for [`Position::Size`], which has 3 significant bits. The author also pays for `extra_bytes` for its files
+    /// and its log.
     pub(crate) fn size(&self, extra_bytes: u64) -> u64 {
         let texts = (&self.history.errors, &self.history.report);
         let fields = encoded_len(&(&self.input, &self.output, &self.dependencies, texts));

@@ -21,8 +21,8 @@ pub(crate) enum Follow {
     None,
 }
 
-/// Returns all that a pattern covers in a directory, except for directories that are not empty. A link that is not followed counts as a file, so that
-/// opening it can fail. Fails if a name is not allowed, or if there are too many.
+/// Returns all that a pattern covers in a directory, except for directories that are not empty. A link that is not followed counts
+/// as a file, so that opening it can fail. Fails if a name is not allowed, or if there are too many.
 pub(crate) fn select(
     root: &Path,
     pattern: &FilePattern,

@@ -86,8 +86,9 @@ impl Files {
     }
 
     /// Lets each task return this file or directory. The name may have the wildcards `*`, `?` and `[...]`, but those in an input stand
-    /// for themselves. A wildcard matches no file that the task has brought and not touched. The directory that is to contain it exists when the task begins. An attempt fails unless it creates at least one
-    /// such file. Reading the result saves each file, whole or not at all.
+    /// for themselves. A wildcard matches no file that the task has brought and not touched. The directory that is to contain it
+    /// exists when the task begins. An attempt fails unless it creates at least one such file. Reading the result saves each file,
+    /// whole or not at all.
     ///
     /// A push or a `map` fails before its first task if two of its tasks would return the same name. If wildcards let two tasks return
     /// different files under one name, the later result fails like one that meets a file of the user.

@@ -48,8 +48,8 @@ pub(crate) async fn write(
     write_as(queue, task, files, Task::content).await
 }
 
-/// Works like [`write`], but outlasts long pauses. An ephemeral task stays until its submitter removes it, so a read shows whether the write
-/// has happened.
+/// Works like [`write`], but outlasts long pauses. An ephemeral task stays until its submitter removes it, so a read shows whether
+/// the write has happened.
 pub(crate) async fn write_ephemeral(
     queue: &Queue,
     task: &Task,

@@ -48,8 +48,8 @@ pub trait Runner<T, R>: Send + 'static {
     /// was stopped keeps the task from other workers. But a worker that ends waits only for five seconds, and then drops the future.
     fn run(&mut self, input: T, attempt: &Attempt) -> impl Future<Output = Outcome<R>> + Send;
 
-    /// Shows the short inputs that follow the one which [`run`](Self::run) gets next, as far as its batch has them, and no time limit applies.
-    /// Most runners ignore this. It is for those that take longer to pass an input to a process than to run it.
+    /// Shows the short inputs that follow the one which [`run`](Self::run) gets next, as far as its batch has them, and no time
+    /// limit applies. Most runners ignore this. It is for those that take longer to pass an input to a process than to run it.
     ///
     /// For the next few milliseconds, the runner may begin these inputs in their order, each after the end of the previous one, unless that
     /// was declined or stopped. `run` is still called for each. It must return within 100 ms after its input has ended, because the

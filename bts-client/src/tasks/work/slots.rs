@@ -44,8 +44,8 @@ where
     /// Runs tasks until the worker is [stopped](Self::stopper), [the queue is empty](Self::until_empty), or the worker
     /// [is idle](Self::idle_timeout). Dropping the future returns the running tasks to the queue.
     ///
-    /// The function gets an input and its [`Attempt`], and returns a future of its result, of a `Result`, or of an [`Outcome`]. A panic is a
-    /// failed attempt. If the attempt is stopped, the future is dropped. It runs on the caller's runtime, so use
+    /// The function gets an input and its [`Attempt`], and returns a future of its result, of a `Result`, or of an [`Outcome`]. A
+    /// panic is a failed attempt. If the attempt is stopped, the future is dropped. It runs on the caller's runtime, so use
     /// [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a `tracing` span named `task`.
     ///
     /// # Errors

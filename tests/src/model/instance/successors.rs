@@ -1,7 +1,8 @@
 //! The agreement on a successor. The model asks a real [`Agreement`] which proposals it accepts, and what it may still do after
 //! it has taken the steps of an acceptor. It restarts before each step and each probe.
 //!
-//! The first value is to resume, and the third a backup. The stop follows one that was given up, and a liar shows everything that was signed for that one.
+//! The first value is to resume, and the third a backup. The stop follows one that was given up, and a liar shows everything that
+//! was signed for that one.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The submitter: the whole policy of a `map`, a job or an executor, as a state machine without I/O, clock or lock. docs/tasks.md has its table.
+//! The submitter: the whole policy of a `map`, a job or an executor, as a state machine without I/O, clock or lock. docs/tasks.md
+//! has its table.
 //!
 //! The driver passes events to [`Submitter::handle`], executes the result of [`Submitter::plan`], and passes on the outputs.
 //!

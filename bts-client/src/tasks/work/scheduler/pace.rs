@@ -1,7 +1,8 @@
 //! How many tasks a worker claims *ahead*, besides one for each free slot.
 //!
 //! While its tasks are *short*, it claims as many as its slots have lately needed for two round trips, which is the time to search and to
-//! claim, but at least for [`BATCH_TIME`]. Each short task raises this number by at most one, so it doubles with each batch, like the window of TCP in slow start.
+//! claim, but at least for [`BATCH_TIME`]. Each short task raises this number by at most one, so it doubles with each batch, like
+//! the window of TCP in slow start.
 
 use std::collections::VecDeque;
 use std::time::Duration;
