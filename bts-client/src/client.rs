@@ -25,8 +25,8 @@ use crate::calls::CallState;
 use crate::combining::Queues;
 use crate::config::{Config, Timeout};
 use crate::driver::Driver;
-use crate::driver::call::{Command, Commands, Ended, Operation, Overdue, WatchEvents};
 use crate::driver::connection::printable;
+use crate::driver::operation::{Command, Commands, Ended, Operation, Overdue, WatchEvents};
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
 use crate::error::{Effect, Error, Forked, LinkState};
@@ -309,8 +309,8 @@ impl Client {
     /// `within`. The result has an element for each replica, also for those that did not answer.
     #[doc(hidden)]
     pub async fn inspect(&self, within: Duration) -> Result<Vec<ReplicaStatus>, Error> {
-        let call = self.shared.call(Op::Inspect, Timeout::Total(within));
-        let ended = call.ended().await;
+        let operation = self.shared.invoke(Op::Inspect, Timeout::Total(within));
+        let ended = operation.ended().await;
         let mut reports = match ended {
             Ended::Outcome(Outcome::Inspected(reports)) => reports,
             Ended::Closed(_) => return Err(Error::Closed),
@@ -397,11 +397,11 @@ impl Shared {
         text.parse().ok().or(named)
     }
 
-    pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Operation {
-        self.call_with_events(op, timeout, None)
+    pub(crate) fn invoke(&self, op: Op, timeout: Timeout) -> Operation {
+        self.invoke_with_events(op, timeout, None)
     }
 
-    pub(crate) fn call_with_events(
+    pub(crate) fn invoke_with_events(
         &self,
         op: Op,
         timeout: Timeout,

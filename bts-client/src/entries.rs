@@ -531,7 +531,7 @@ impl Entries {
 
     async fn run(&self, op: Op) -> Result<Outcome, Error> {
         let waits = op.waits();
-        let ended = self.shared.call(op, self.timeout).ended().await;
+        let ended = self.shared.invoke(op, self.timeout).ended().await;
         if waits {
             self.note_wait();
         }

@@ -78,10 +78,10 @@ impl Client {
     pub(crate) async fn usages(&self) -> Result<Vec<SpaceUsage>, Error> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let call = self
+            let operation = self
                 .shared
-                .call(Op::Spaces { after }, self.config().timeout);
-            match self.shared.result_of(call.ended().await)? {
+                .invoke(Op::Spaces { after }, self.config().timeout);
+            match self.shared.result_of(operation.ended().await)? {
                 Outcome::Spaces(part, end) => {
                     all.extend(part);
                     after = end;

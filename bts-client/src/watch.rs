@@ -8,7 +8,7 @@ use bts_core::template::Template;
 use tokio::sync::mpsc;
 
 use crate::client::Shared;
-use crate::driver::call::Operation;
+use crate::driver::operation::Operation;
 use crate::entries::{Entries, unexpected};
 use crate::error::Error;
 
@@ -36,7 +36,7 @@ pub(crate) enum Observed {
 #[derive(Debug)]
 pub(crate) struct Watch {
     shared: Arc<Shared>,
-    call: Operation,
+    operation: Operation,
     events: mpsc::UnboundedReceiver<WatchEvent>,
     unacknowledged: usize,
 }
@@ -54,12 +54,12 @@ impl Watch {
             with_taken: options.taken,
         };
         let (sender, events) = mpsc::unbounded_channel();
-        let call = entries
+        let operation = entries
             .shared
-            .call_with_events(op, entries.timeout, Some(sender));
+            .invoke_with_events(op, entries.timeout, Some(sender));
         let mut watch = Self {
             shared: Arc::clone(&entries.shared),
-            call,
+            operation,
             events,
             unacknowledged: 0,
         };
@@ -85,11 +85,11 @@ impl Watch {
         let event = tokio::select! {
             biased;
             Some(event) = self.events.recv() => event,
-            ended = self.call.wait() => unexpected(&self.shared.result_of(ended)?),
+            ended = self.operation.wait() => unexpected(&self.shared.result_of(ended)?),
         };
         self.unacknowledged += 1;
         if self.unacknowledged == ACKNOWLEDGED_AT_ONCE {
-            self.call
+            self.operation
                 .acknowledge(std::mem::take(&mut self.unacknowledged));
         }
         Ok(event)

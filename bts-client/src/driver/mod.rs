@@ -2,8 +2,8 @@
 //! executes the outputs. The driver runs on a thread of the library. So callers can use any async runtime, and a busy program
 //! does not delay the protocol.
 
-pub(crate) mod call;
 pub(crate) mod connection;
+pub(crate) mod operation;
 mod pacer;
 pub(crate) mod process;
 pub(crate) mod replicas;
@@ -34,8 +34,8 @@ use crate::config::Timeout;
 use crate::error::Effect;
 use crate::error::Error;
 use crate::transitions::Follower;
-use call::{Command, Ended, Invocation, WatchEvents};
 use connection::{Connections, Event, Writer};
+use operation::{Command, Ended, Invocation, WatchEvents};
 use pacer::Pacer;
 use replicas::ConnectionTable;
 use spans::Spans;

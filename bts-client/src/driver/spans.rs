@@ -10,7 +10,7 @@ use bts_core::message::ClientRequest;
 use bts_link::Identity;
 use bts_link::traces::{Side, Span, Tracer, span_name};
 
-use super::call::Ended;
+use super::operation::Ended;
 
 /// Maximum number of spans of one operation.
 const REQUESTS_MAX: usize = 32;

@@ -6,7 +6,7 @@ use bts_core::client::{Handle, Input};
 use bts_core::time::{Span, Time};
 use tokio::time::Instant;
 
-use super::call::{Ended, Overdue};
+use super::operation::{Ended, Overdue};
 use super::{Driver, QuorumWaiter};
 use crate::config::Timeout;
 use crate::error::Effect;

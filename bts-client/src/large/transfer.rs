@@ -33,7 +33,7 @@ use crate::calls::{self, CallState};
 use crate::client::Shared;
 use crate::clock::uptime;
 use crate::config::Timeout;
-use crate::driver::call::Overdue;
+use crate::driver::operation::Overdue;
 use crate::entries::Entries;
 use crate::error::{Effect, Error};
 use crate::host;
