@@ -93,6 +93,7 @@ fn or_joined(given: Option<PathBuf>) -> Result<PathBuf, Failed> {
 }
 
 fn settings_of(path: &Path, data_dir: Option<&Path>) -> Result<Settings, Failed> {
+    bts_link::check_forwards().map_err(|why| (2, why.into()))?;
     let settings = TomlFile::read(path).and_then(|file| Settings::parse_with(&file, data_dir));
     settings.map_err(|error| (2, error.into()))
 }

@@ -97,6 +97,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         Command::Man(pages) => return pages.write(args::help::command()),
         _ => {}
     }
+    bts_link::check_forwards().map_err(Error::Config)?;
     // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main thread.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

@@ -385,9 +385,12 @@ fn shell_ignores_an_empty_variable_and_refuses_a_malformed_one() {
         0,
         "0\n",
     );
-    site.expect(
-        "BTS_FORWARD=node0 bts count '(_)'",
-        2,
-        "BTS_FORWARD: `node0`",
-    );
+    for command in [
+        "count '(_)'",
+        "backup copy",
+        "replica check --config none.toml",
+    ] {
+        let line = format!("BTS_FORWARD=node0 bts {command}");
+        site.expect(&line, 2, "BTS_FORWARD: `node0`");
+    }
 }
