@@ -207,6 +207,10 @@ pub enum Error {
         /// A likely cause, such as a mistyped name of the queue.
         hint: Option<String>,
     },
+    /// A different task has the [id](crate::tasks::Push::id) of a push. The push has added nothing.
+    #[cfg(feature = "tasks")]
+    #[error("the id {id} is in use, and {difference}: remove it, or choose another id")]
+    IdInUse { id: String, difference: String },
     /// The task did not finish within the [timeout](crate::Space::with_timeout) of the space. It stays in the queue.
     #[cfg(feature = "tasks")]
     #[error("task {id} has not finished within {after:?}: wait again, or cancel it")]
@@ -295,6 +299,8 @@ impl Error {
             #[cfg(feature = "tasks")]
             Self::TaskGone { .. } => ErrorKind::TaskGone,
             #[cfg(feature = "tasks")]
+            Self::IdInUse { .. } => ErrorKind::Invalid,
+            #[cfg(feature = "tasks")]
             Self::Unfinished { .. } => ErrorKind::Unfinished,
             #[cfg(feature = "tasks")]
             Self::NotSubmitter { .. } => ErrorKind::Refused,
@@ -328,6 +334,7 @@ impl Error {
             Self::TaskFailed { .. }
             | Self::InputFailed { .. }
             | Self::TaskGone { .. }
+            | Self::IdInUse { .. }
             | Self::Unfinished { .. }
             | Self::NotSubmitter { .. }
             | Self::ClaimLost { .. } => Effect::None,
@@ -373,10 +380,10 @@ impl Error {
             #[cfg(feature = "tasks")]
             Self::TaskFailed { .. }
             | Self::TaskGone { .. }
+            | Self::IdInUse { .. }
             | Self::Unfinished { .. }
             | Self::NotSubmitter { .. }
             | Self::ClaimLost { .. } => {}
-            Self::Invalid { .. } => {}
             _ => return Self::Incomplete(Box::new(self)),
         }
         self

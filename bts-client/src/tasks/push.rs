@@ -113,8 +113,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a [dependency](Push::after). Fails with
-    /// [`Error::Invalid`] if the [id](Push::id) cannot be used, if there are more than 40,000 dependencies, or if a checked task has
-    /// or is a dependency.
+    /// [`Error::IdInUse`] if a different task has the [id](Push::id). Fails with [`Error::Invalid`] if the id is malformed, if there
+    /// are more than 40,000 dependencies, or if a checked task has or is a dependency.
     pub async fn push_with(&self, task: impl Borrow<T>, options: Push) -> Result<Handle<R>, Error> {
         let mut handles = self.push_all_with([task], options).await?;
         Ok(handles.swap_remove(0))
@@ -301,11 +301,10 @@ impl<T, R> Tasks<T, R> {
         if self.queue.trusted.is_some()
             && let Comparison::Different(why) = submit::compare(&self.queue, &older, new).await?
         {
-            let reason = format!(
-                "{} is in use, and {why}: remove it, or choose another id",
-                new.id
-            );
-            return Err(Error::invalid("id")(reason));
+            return Err(Error::IdInUse {
+                id: new.id.clone(),
+                difference: why,
+            });
         }
         if let Some(changed) = self.queue.changed_file(&older, &new.input).await? {
             tracing::warn!(

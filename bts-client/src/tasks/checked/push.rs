@@ -51,10 +51,12 @@ pub(crate) async fn push(
     if let Pushed::Existing(older) = &pushed
         && !older.task.is_like(&new.task)
     {
-        return Err(Error::invalid("id")(format!(
-            "{} is in use, and the task has another input, other files, other attesters or another threshold: remove it, or choose another id",
-            new.task.id
-        )));
+        let difference =
+            "the task has another input, other files, other attesters or another threshold";
+        return Err(Error::IdInUse {
+            id: new.task.id,
+            difference: difference.into(),
+        });
     }
     Ok(pushed)
 }

@@ -68,7 +68,7 @@ pub(super) async fn push(
 /// Returns the failure of the inputs, if an error of [`push`] concerns only their task.
 pub(super) fn failure_of_push(error: Error) -> Result<Failed, Error> {
     match error.reason() {
-        reason @ (Error::File { .. } | Error::Invalid { .. }) => {
+        reason @ (Error::File { .. } | Error::Invalid { .. } | Error::IdInUse { .. }) => {
             Ok(Failed::new(FailureReason::Invalid, reason.to_string()))
         }
         _ => Err(error),

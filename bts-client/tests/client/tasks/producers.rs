@@ -1,7 +1,7 @@
 //! Results, ids, delays, order and states.
 
-use bts_client::Error;
-use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskState};
+use bts_client::tasks::{FailureReason, Files, Outcome, Priority, Push, TaskState};
+use bts_client::{Effect, Error, ErrorKind};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
@@ -269,4 +269,21 @@ async fn function_gives_up_or_chooses_the_time_of_its_retry() -> Tested {
     let info = pushed[1].info().await?;
     assert!(info.due > Some(info.pushed + LONG - SHORT));
     Ok(())
+}
+
+#[tokio::test]
+async fn invalid_task_after_valid_ones_reports_their_effect() {
+    let files = Files::default().returning("{}.out");
+    let tasks = queue::<String, String>("half-valid")
+        .await
+        .with_files(files);
+    let invalid = String::from("a\0b");
+    let alone = tasks.push(&invalid).await.expect_err("a bad name");
+    assert_eq!(alone.kind(), ErrorKind::Invalid);
+    assert_eq!(alone.effect(), Effect::None);
+
+    let pushed = tasks.push_all(["valid".into(), invalid]).await;
+    let second = pushed.expect_err("a bad name");
+    assert_eq!(second.kind(), ErrorKind::Invalid);
+    assert_eq!(second.effect(), Effect::Possible);
 }

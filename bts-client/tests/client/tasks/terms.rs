@@ -173,7 +173,7 @@ async fn old_result_does_not_answer_a_later_push() -> Outcome {
     assert!(queue.push_with(1, id("a")).await?.is_new());
     for options in [id("a"), id("a").after(["dropped"])] {
         let other = queue.push_with(2, options.clone()).await;
-        assert!(matches!(other, Err(Error::Invalid { .. })));
+        assert!(matches!(other, Err(Error::IdInUse { .. })));
         let repeated = queue.push_with(1, options).await?;
         assert_eq!(repeated.info().await?.state, TaskState::Waiting);
     }

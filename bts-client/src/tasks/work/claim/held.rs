@@ -355,8 +355,10 @@ impl Held {
         let (output, files) = if task.wants_result(limits) {
             match patiently(|| self.store(&delivery)).await {
                 Ok((output, files)) => (Some(output), files),
-                Err(error @ (Error::Invalid { .. } | Error::File { .. })) => {
-                    let why = format!("the result cannot be stored: {error}");
+                Err(error)
+                    if matches!(error.reason(), Error::Invalid { .. } | Error::File { .. }) =>
+                {
+                    let why = format!("the result cannot be stored: {}", error.reason());
                     return Err(Unusable::Defect(why));
                 }
                 Err(error) => return Err(Unusable::Failed(error)),

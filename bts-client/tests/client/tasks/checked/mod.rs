@@ -114,7 +114,7 @@ async fn majority_wins_and_late_answers_are_recorded() -> Outcome {
     assert_eq!(alice.queue.task("a").wait().await?, text("good"));
     let again = async |input| queue.push_with(text(input), Push::default().id("a")).await;
     assert!(!again("input").await?.is_new());
-    assert!(matches!(again("other").await, Err(Error::Invalid { .. })));
+    assert!(matches!(again("other").await, Err(Error::IdInUse { .. })));
     assert_eq!(task.output_of(kyoto.key).await?, text("evil"));
 
     check_sees_only_who_has_answered(&paris).await?;
