@@ -289,7 +289,7 @@ impl FrameReader {
         if let Some(from) = within(self.start).filter(|from| from + count <= self.window.len()) {
             return Ok(Some(from..from + count));
         }
-        self.window.resize(count.max(self.window_bytes), 0);
+        self.window = vec![0; count.max(self.window_bytes)];
         self.start = at;
         let read = self.blob.read(at, &mut self.window);
         self.window.truncate(*read.as_ref().unwrap_or(&0));

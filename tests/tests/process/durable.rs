@@ -94,11 +94,13 @@ async fn durable_cluster_killed_at_once_loses_nothing() {
 /// During an upgrade, replicas are stopped and started one after the other. No operation fails.
 #[tokio::test]
 async fn durable_replicas_restarted_in_turn_fail_no_operation() {
-    let (mut cluster, workers) = working(150).await;
+    let (mut cluster, workers) = working(usize::MAX).await;
     for replica in 0..4 {
         workers.operations(12).await;
         stop_and_start(&mut cluster, replica).await;
     }
+    workers.operations(12).await;
+    workers.stop();
     workers.finish().await;
     for replica in 0..4 {
         let log = cluster.node(replica).log();
