@@ -182,17 +182,15 @@ fn model_a1_finds_every_broken_rule_of_swaps() {
 }
 
 /// Replicas decide from the votes that they receive, even if a faulty replica sends its votes to only one of them.
-/// Only the long form visits all states.
 #[test]
 fn model_replicas_decide_from_votes() {
     let bounds = VoteBounds {
         deceived: 1,
         finish_every: short_or_long(400, 20),
-        states_max: short_or_long(12_000, usize::MAX),
         ..VoteBounds::default()
     };
     let verdict = votes::run(&bounds);
-    assert_eq!(verdict.violation, None);
+    assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
     assert_met(&verdict, &["decided", "finished"]);
 }
 
