@@ -70,7 +70,7 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
         ..arguments.budget
     };
     let original = mutated.test(None, short);
-    if original.is_caught() {
+    if original.is_caught() || !original.unfinished.is_empty() {
         return Err(format!("with no rule broken: {original:#?}"));
     }
     let threads = arguments.threads.unwrap_or(cores);

@@ -1,9 +1,9 @@
 //! Builds a copy of the workspace that contains the mutants, runs the checks for several mutants at once, and formats the table.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -12,7 +12,7 @@ use std::{env, fs};
 
 use serde_json::{Value, json};
 
-use super::{Findings, Mutant, Package, SearchBudget, all, mutated};
+use super::{Findings, Mutant, Package, SearchBudget, all, child, mutated};
 
 /// The parts of the workspace that the copy needs.
 const COPIED: [&str; 9] = [
@@ -29,9 +29,6 @@ const COPIED: [&str; 9] = [
 
 /// Marks the directory as a cache, so that backup programs skip it.
 const CACHE_MARK: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55\n";
-
-/// Time between two polls of a child process.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time that a child process may take beyond its time limit, before it is killed.
 const GRACE: Duration = Duration::from_secs(30);
@@ -97,45 +94,35 @@ impl Mutated {
         all
     }
 
-    /// Runs the checks against a mutant, or without any. The tests of bts-core come first, because they take the least time.
+    /// Runs the checks against a mutant, or without any. The tests of bts-core come first, and end at their first failure.
     pub fn test(&self, mutant: Option<&Mutant>, mut budget: SearchBudget) -> Findings {
         let began = Instant::now();
-        let bound = Duration::from_secs(budget.seconds) + GRACE;
-        let mut failed = Vec::new();
+        let limit = Duration::from_secs(budget.seconds) + GRACE;
+        let mut of_tests = Findings::default();
         if mutant.is_none_or(|mutant| mutant.package == Package::Core) {
-            failed = failed_tests(self.command(&self.core_tests, mutant), bound);
+            of_tests = child::run_tests(self.command(&self.core_tests, mutant), limit);
         }
-        if !failed.is_empty() {
+        if of_tests.is_caught() {
             budget.most_seeds = budget.least_seeds;
         }
         let mut findings = Findings::default();
-        if budget.most_seeds > 0 || failed.is_empty() {
-            findings = self.search(mutant, budget, bound);
+        if budget.most_seeds > 0 || !of_tests.is_caught() {
+            findings = self.search(mutant, budget, limit);
         }
-        findings.schedules.append(&mut failed);
+        findings.schedules.append(&mut of_tests.schedules);
+        findings.unfinished.append(&mut of_tests.unfinished);
         findings.took = began.elapsed();
         findings
     }
 
     /// Runs the directed tests, the models and the simulations.
-    fn search(&self, mutant: Option<&Mutant>, budget: SearchBudget, bound: Duration) -> Findings {
+    fn search(&self, mutant: Option<&Mutant>, budget: SearchBudget, limit: Duration) -> Findings {
         let mut command = self.command(&self.program, mutant);
         command.args(["mutants", "--run-checks", &json!(budget).to_string()]);
         if let Some(mutant) = mutant {
             command.args(["--only", &mutant.name]);
         }
-        let failure = match run(command, bound) {
-            Ok((status, text)) if status.success() => {
-                return serde_json::from_str(&text).expect("the checks print only their findings");
-            }
-            Ok((status, _)) => format!("dies: {status}"),
-            Err(failure) => failure,
-        };
-        // A run that hangs or dies counts as a failed check.
-        Findings {
-            seeds: Some((0, failure)),
-            ..Findings::default()
-        }
+        child::run_search(command, limit)
     }
 
     /// Returns a command that runs a built program with this mutant turned on.
@@ -150,23 +137,6 @@ impl Mutated {
     fn number(&self, mutant: &Mutant) -> Option<usize> {
         self.mutants.iter().position(|known| known == mutant)
     }
-}
-
-/// Runs a program of tests. Returns the names of those that fail, each with the reason.
-fn failed_tests(mut tests: Command, bound: Duration) -> Vec<(String, String)> {
-    tests.args(["--quiet", "--nocapture"]);
-    let (status, text) = match run(tests, bound) {
-        Ok((status, _)) if status.success() => return Vec::new(),
-        Ok(failed) => failed,
-        Err(failure) => return vec![("bts-core".to_owned(), failure)],
-    };
-    let (_, list) = text
-        .rsplit_once("failures:")
-        .unwrap_or(("", "    bts-core"));
-    let names = list.lines().filter_map(|line| line.strip_prefix("    "));
-    names
-        .map(|name| (name.to_owned(), status.to_string()))
-        .collect()
 }
 
 /// Writes the copy with the changed packages, and returns the directory in which it is built.
@@ -255,42 +225,6 @@ fn cargo(target: &Path, what: &str) -> Result<String, Failure> {
         Ok(String::from_utf8_lossy(&stdout).into_owned())
     } else {
         Err(format!("the changed code cannot be built: {status}"))
-    }
-}
-
-/// Runs a child process, and kills it after the time limit.
-fn run(mut command: Command, bound: Duration) -> Result<(ExitStatus, String), Failure> {
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .map_err(|error| format!("cannot be run: {error}"))?;
-    let began = Instant::now();
-    let status = loop {
-        match child.try_wait() {
-            Ok(Some(status)) => break status,
-            Ok(None) if began.elapsed() < bound => thread::sleep(POLL_INTERVAL),
-            Ok(None) => {
-                end(&mut child);
-                return Err(format!("hangs for {} s", bound.as_secs()));
-            }
-            Err(error) => return Err(error.to_string()),
-        }
-    };
-    let mut text = String::new();
-    if let Some(mut stdout) = child.stdout.take() {
-        stdout
-            .read_to_string(&mut text)
-            .map_err(|error| error.to_string())?;
-    }
-    Ok((status, text))
-}
-
-fn end(child: &mut Child) {
-    let ended: io::Result<_> = child.kill().and_then(|()| child.wait());
-    if let Err(error) = ended {
-        eprintln!("a child cannot be ended: {error}");
     }
 }
 

@@ -15,6 +15,8 @@ pub struct Findings {
     pub tried: u64,
     /// The number of states until the model check failed, and why.
     pub states: Option<(u64, String)>,
+    /// Why checks ended without a verdict. This proves nothing, because a busy machine can cause it.
+    pub unfinished: Vec<String>,
     #[serde(skip)]
     pub took: Duration,
 }

@@ -3,6 +3,7 @@
 //! workspace, so that an environment variable selects the mutant, builds the copy, and runs it once for each mutant.
 
 mod checks;
+mod child;
 mod driver;
 mod findings;
 mod list;
