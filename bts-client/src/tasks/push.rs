@@ -113,8 +113,9 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a [dependency](Push::after). Fails with
-    /// [`Error::IdInUse`] if a different task has the [id](Push::id). Fails with [`Error::Invalid`] if the id is malformed, if there
-    /// are more than 40,000 dependencies, or if a checked task has or is a dependency.
+    /// [`Error::Invalid`] if the id is malformed, if there are more than 40,000 dependencies, or if a checked task has or is a
+    /// dependency. A [checked](Self::checked) or [trusting](Self::trusting) handle fails with [`Error::IdInUse`] if a different task
+    /// has the [id](Push::id).
     pub async fn push_with(&self, task: impl Borrow<T>, options: Push) -> Result<Handle<R>, Error> {
         let mut handles = self.push_all_with([task], options).await?;
         Ok(handles.swap_remove(0))
