@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// The size of the file.
-const BALLAST_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
+const BALLAST_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 
 /// The ballast of one store.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub(crate) fn release_ballast(dir: &Path) {
 /// Fills a file with random bytes. Some file systems compress zeros, or do not store them.
 fn fill(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
-    let mut block = vec![0_u8; 1 << 16];
+    let mut block = vec![0_u8; BALLAST_BYTES.min(1 << 16)];
     rand::fill(&mut block[..]);
     for _ in 0..BALLAST_BYTES / block.len() {
         file.write_all(&block)?;

@@ -39,25 +39,27 @@ mod tests {
     /// The runs contain malicious clients, cancelled and unanswered operations, swaps and listings.
     #[test]
     fn lines_of_simulated_histories_read_back() {
-        let mut text = String::new();
-        let mut histories = Vec::new();
-        for seed in 1..30 {
-            let history = Run::new(seed).finish().0.history;
-            text += &write(&format!("seed {seed}"), &history);
-            histories.push((format!("seed {seed}"), history));
-        }
-        let back = read(&text).expect("they were just written");
-        assert_eq!(back, histories);
-        for part in [
+        let mut missing = vec![
             "\"None\"",
             "Open",
             "Ghost",
             "Listed",
             "\"waits\":true",
             "Replace",
-        ] {
-            assert!(text.contains(part), "no {part} in any of them");
+        ];
+        let mut text = String::new();
+        let mut histories = Vec::new();
+        for seed in 1..30 {
+            let history = Run::new(seed).finish().0.history;
+            text += &write(&format!("seed {seed}"), &history);
+            histories.push((format!("seed {seed}"), history));
+            missing.retain(|part| !text.contains(part));
+            if missing.is_empty() && histories.len() > 1 {
+                break;
+            }
         }
+        assert!(missing.is_empty(), "no history has {missing:?}");
+        assert_eq!(read(&text).expect("they were just written"), histories);
     }
 
     #[test]

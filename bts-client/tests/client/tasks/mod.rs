@@ -2,6 +2,7 @@
 
 mod checked;
 mod dependencies;
+mod inputs;
 mod jobs;
 mod junk;
 mod map;

@@ -1,16 +1,16 @@
-//! Signed tasks and results, and inputs that consist of parts. `bob` is the attacker.
+//! Signed tasks and results. `bob` is the attacker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bts_client::Error;
-use bts_client::tasks::{Batching, Part, Push, TaskState, Tasks};
+use bts_client::tasks::{Push, Tasks};
 use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
 use super::{
     ID, INPUT, KIND, OUTPUT, QUEUE, Tested, change, connect, connect_as, having, total, until,
-    until_count, until_gone, with, with_outcome_of,
+    until_gone, with, with_outcome_of,
 };
 
 /// Takes the tuple of a task.
@@ -212,33 +212,4 @@ async fn ephemeral_task_fails_when_all_workers_have_declined_it() {
         error.contains("no worker can run it: the task is signed by"),
         "{error}"
     );
-}
-
-#[tokio::test]
-async fn large_part_is_stored_once_and_ends_with_its_tasks() {
-    let (client, space) = connect("parts").await;
-    let (tasks, anchors) = (
-        space.tasks::<Field, Field>("q").trusting([]),
-        client.space("parts#files").expect("a name"),
-    );
-    let count = async || anchors.count(template![_, _, _, _]).await.expect("a count");
-    let (feed, mut map) = tasks.map_unordered().expect("a valid name");
-    let large = vec![7; 17_000];
-    let inputs = [b"a".to_vec(), b"bts-large-value:".to_vec()]
-        .map(|middle| vec![large.clone(), middle, large.clone()]);
-    let many = Vec::from_iter((0..2000u16).map(|number| number.to_le_bytes().to_vec()));
-    let inputs = [inputs.as_slice(), &[many]].concat();
-    for parts in inputs.clone() {
-        feed.send_parts(parts.into_iter().map(Part::new).collect(), Batching::Alone);
-    }
-    drop(feed);
-    until_count(&tasks, TaskState::Waiting, |count| count == 3).await;
-    assert_eq!(count().await, 2);
-
-    tokio::spawn(tasks.worker().run(async |input, _| input));
-    while let Some(result) = map.next().await {
-        let expected = inputs[map.index() as usize].concat();
-        assert_eq!(result.expect("a result"), Field::Bytes(expected));
-    }
-    until(async || count().await == 0).await;
 }
