@@ -246,6 +246,19 @@ fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
     step(&site, script, "3\n 20 60000\n1\n");
 }
 
+/// The results that stay overdraw the quota, so no drop makes room for its report.
+#[test]
+fn shell_drops_go_on_with_a_full_quota_and_are_reported_later() {
+    let site = Site::with_processes(1, "", SMALL_QUOTA);
+    let script = r#"seq 20 | push q
+        bts --timeout 3 out $(printf '("filler","%015000d") ' $(seq 70)) 2> refused || :
+        start work q -j 1 --results-max 5 -- printf %015000d {}
+        eventually 'counts q | grep "^q 0 0 0 0 [1-9] "'
+        for n in $(seq 20); do bts inp '("filler", _)' > taken || break; done
+        eventually 'bts tasks ls 2>&1 | grep -E "dropped about [1-9][0-9] "'"#;
+    step(&site, script, "");
+}
+
 #[test]
 fn shell_retries_that_fill_a_quota_do_not_wedge_their_worker() {
     let site = Site::with_processes(1, "", SMALL_QUOTA);

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::drop_reports::DropReports;
 use super::parts::PartCache;
 use super::scheduler::{Mode, Report, Settings};
 use super::workspace::Workspaces;
@@ -97,6 +98,7 @@ pub(super) struct Context {
     mode: watch::Sender<Mode>,
     report: Mutex<Report>,
     pub(super) junk_removed: AtomicU64,
+    pub(super) drop_reports: DropReports,
     pub(super) parts: PartCache,
     pub(super) workspaces: Workspaces,
     pub(super) contact: Arc<Contact>,
@@ -151,6 +153,7 @@ impl Context {
             mode: watch::Sender::new(Mode::Working),
             report: Mutex::default(),
             junk_removed: AtomicU64::new(0),
+            drop_reports: DropReports::default(),
             parts: PartCache::default(),
             workspaces: Workspaces::default(),
             contact: Arc::default(),

@@ -84,6 +84,11 @@ impl Handle {
             Arc::clone(&context.contact),
             ended.clone(),
         );
+        let reporting = context.drop_reports.clone().run(
+            context.queue().space.clone(),
+            ended.clone(),
+            entries.shared.shutdown.guard(),
+        );
         let driver = Driver {
             worker: Arc::clone(&context),
             scheduler: Scheduler::new(&context.queue().name, context.settings, host::rng()),
@@ -101,6 +106,7 @@ impl Handle {
         };
         // Only a forked process cannot spawn, and the worker has checked that.
         let _ = entries.shared.spawn(maintaining);
+        let _ = entries.shared.spawn(reporting);
         let _ = entries
             .shared
             .spawn(driver.run(messages, entries.shared.shutdown.guard()));

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `scheduler` | when to claim how many tasks, which slot gets which, and when to stop |
 //! | `outcome`, `stopper`, `parts`, `workspace` | how an attempt ends, how a program stops a worker, and the inputs and files that it keeps |
+//! | `drop_reports` | tells others of the results that the worker drops |
 //! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
 //! | `assignment`, `runner`, `requests` | the loop over the inputs of a task, what runs one input, and the reads of the scheduler |
 //! | `mailbox`, `manual` | the messages to and from the driver, and a claim as the program sees it |
@@ -19,6 +20,7 @@ mod attempt;
 mod claim;
 mod context;
 mod driver;
+mod drop_reports;
 mod mailbox;
 mod manual;
 mod outcome;

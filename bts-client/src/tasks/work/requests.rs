@@ -2,14 +2,12 @@
 
 use std::future::ready;
 use std::pin::pin;
-use std::time::Duration;
 
 use bts_core::client::{Reserved, TakeCallback};
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Pattern, Template};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::timeout;
 
 use super::context::Context;
 use super::scheduler::{Admitted, COUNTED_BY, Look, Search, Searched, Tidied, Tidy, Usage, key_in};
@@ -17,11 +15,8 @@ use crate::access::now_ms;
 use crate::entries::TakeOutcome;
 use crate::error::Error;
 use crate::tasks::record::tuple::{self, Phase, Position, Stage, VERSION};
-use crate::tasks::store::{CONCURRENT, Queue, drops, is_temporary, junk, patiently, presence};
+use crate::tasks::store::{CONCURRENT, Queue, is_temporary, junk, patiently, presence};
 use crate::tuple::Field;
-
-/// A full quota may hold up the report of a drop, which must not hold up the drop.
-const REPORT_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the answer, with the versions that it has reserved.
 pub(super) async fn search(
@@ -71,7 +66,7 @@ pub(super) async fn tidy(worker: &Context, request: Tidy) -> Result<Tidied, Erro
             results,
         } => {
             // After an interruption, the next count shows what is left to do.
-            let has_more = match drop_oldest(&Queue::new(&queue.space, &name), results).await {
+            let has_more = match drop_oldest(worker, &name, results).await {
                 Err(error) if is_temporary(&error) => true,
                 dropped => dropped?,
             };
@@ -138,9 +133,9 @@ async fn submitters(worker: &Context) -> Result<Vec<PublicKey>, Error> {
 }
 
 /// Reports and drops this many results. Returns false if there were fewer.
-async fn drop_oldest(queue: &Queue, results: u64) -> Result<bool, Error> {
-    let report = || timeout(REPORT_TIME, patiently(|| drops::report(queue, results)));
-    let reported = report().await;
+async fn drop_oldest(worker: &Context, queue: &str, results: u64) -> Result<bool, Error> {
+    worker.drop_reports.add(queue, results).await;
+    let queue = Queue::new(&worker.queue().space, queue);
     let droppable = queue.work([(Position::Stage, Stage::Droppable.into())]);
     let own = droppable.with_origin(Origin::Author(queue.me()));
     // Workers that drop results at the same time would compete for the versions of a listing. Takes avoid each other.
@@ -151,10 +146,6 @@ async fn drop_oldest(queue: &Queue, results: u64) -> Result<bool, Error> {
     };
     let takes = stream::iter(0..results).map(take);
     let taken: Vec<_> = takes.buffer_unordered(CONCURRENT / 4).try_collect().await?;
-    match reported {
-        Ok(reported) => reported?,
-        Err(_) => report().await.unwrap_or(Ok(()))?,
-    }
     Ok(!taken
         .iter()
         .any(|taken| matches!(taken, TakeOutcome::Absent)))
