@@ -6,7 +6,7 @@ use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::invalid::InvalidMessage;
 use bts_core::key;
-use bts_core::message::{ClientBody, ReplyBody};
+use bts_core::message::{ClientBody, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::reconfiguration::{InvalidChange, Selection, Successor};
 use bts_core::replica::{Input, Outputs, Record};
 use bts_core::time::Span;
@@ -236,6 +236,12 @@ fn generation_r99_forgotten_key_begins_above_all_its_versions() {
         let answer = world.ask_vote(&client, 0, &client.put(&stale, 2, None));
         assert_eq!(answer, Some(ReplyBody::Removed { id: stale.0 }));
     }
+    world.wire.clear();
+    world.peer(1, 0, PeerMessage::Fetch(FetchTarget::Decision(set.0)));
+    let spares_later_versions =
+        |message: &_| matches!(message, PeerMessage::Collected { until: 3, .. });
+    assert_eq!(world.sent(spares_later_versions), 1);
+
     let first = (unwritten(0).0.at(3), key::UNWRITTEN);
     let set = world.submit(&client, &client.put(&first, 3, None), &ALL);
     world.pass(SECOND);

@@ -101,7 +101,13 @@ impl Kernel {
         }
         let state = &self.state;
         let kept = state.next_kept(id).or_else(|| state.final_decision(id));
-        let until = kept.map_or(u64::MAX, |kept| kept.decided.id().version());
+        let current = state.current(id);
+        let until = match kept {
+            Some(kept) => kept.decided.id().version(),
+            None if state.is_removed(&current) => u64::MAX,
+            // A forgotten key has not ended. It begins again at a later version.
+            None => current.version(),
+        };
         if until > id.version() {
             let id = id.clone();
             self.outbox
