@@ -186,6 +186,8 @@ impl World {
         host.tick_us = None;
         host.started = None;
         host.disk.cut_power(rng);
+        // The next process cannot know of damage that this one has found but has not yet marked on the disk.
+        host.unnoticed.extend(host.disk.damaged());
         for Waiting(on_reply) in std::mem::take(&mut host.waiting).into_values() {
             on_reply(self, None);
         }

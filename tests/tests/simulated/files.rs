@@ -28,3 +28,8 @@ fn files_seed_always_produces_the_same_run() {
         files::run(3, Detail::Nothing)
     );
 }
+
+#[test]
+fn files_damage_is_found_again_after_a_crash_before_its_repair() {
+    assert_eq!(files::run(9_500_078, Detail::Nothing).violation, None);
+}

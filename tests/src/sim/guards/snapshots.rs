@@ -16,8 +16,18 @@ use super::view::{Checked, View, require};
 pub(super) fn check(view: &View, manifest: FileId, files: &dyn Files) -> Checked {
     let manifest = Manifest::read(manifest, files).expect("the snapshot is stored");
     check_entries(view, &items(&manifest, List::Entries, files))?;
+    if view.own.votes.keys().any(|id| decides_at_restore(view, id)) {
+        // The history lacks this decision, and all that follows from it.
+        return Ok(());
+    }
     check_decisions(view, &items(&manifest, List::Winners, files))?;
     check_notes(view, items(&manifest, List::Notes, files))
+}
+
+/// Returns whether the replica decides about this version while it restores its state for the snapshot. A single replica is a quorum,
+/// so its durable vote suffices.
+fn decides_at_restore(view: &View, id: &VersionId) -> bool {
+    view.configuration.size().replicas() == 1 && view.own.backed(id, view.durable).next().is_some()
 }
 
 fn items<T: Payload>(manifest: &Manifest, list: List, files: &dyn Files) -> Vec<T> {
@@ -32,7 +42,9 @@ fn check_entries(view: &View, entries: &[SignedBytes]) -> Checked {
     };
     let listed: BTreeSet<_> = entries.iter().map(content_of).collect();
     let held = view.own.contents.iter().filter(|((id, hash), stored)| {
-        !stored.is_replacement && view.own.held(id, *hash).contains(&view.durable)
+        !stored.is_replacement
+            && view.own.held(id, *hash).contains(&view.durable)
+            && !decides_at_restore(view, id)
     });
     require(
         "snapshot_has_entries",
