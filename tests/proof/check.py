@@ -32,7 +32,7 @@ ACTION = re.compile(r"^export action (\w+)", re.MULTILINE)
 VERDICT = re.compile(r"line \d+: (\S+) \.\.\. (PASS|FAIL)")
 
 # Far more than any check needs. It ends a prover that has lost its way.
-SECONDS_MAX = 1800
+CPU_SECONDS_MAX = 1800
 
 Files = dict[str, str]
 
@@ -53,8 +53,9 @@ def read_specification() -> Files:
 
 def ivy(files: Files, root: str, *options: str) -> Iterator[tuple[str, bool]]:
     """Yields the name of each claim, and whether Ivy has proved it. The others have counterexamples."""
+    limited = ["sh", "-c", f'ulimit -t {CPU_SECONDS_MAX} && exec "$@"', "sh"]
     # Z3 is much faster without incremental solving here. The seed of Python's hashes affects the order of the formulas.
-    command = ["timeout", str(SECONDS_MAX), "ivy_check", "incremental=false", "shrink=false", *options, root]
+    command = [*limited, "ivy_check", "incremental=false", "shrink=false", *options, root]
     environment = os.environ | {"PYTHONHASHSEED": "0", "PYTHONUNBUFFERED": "1"}
     with tempfile.TemporaryDirectory() as directory:
         for name, text in files.items():
