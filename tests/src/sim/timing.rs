@@ -4,8 +4,9 @@ use bts_core::time::Time;
 
 use super::clock::Clock;
 
-/// A machine that requests more ticks than this at one instant is stuck.
-const TICKS_AT_ONCE_MAX: u32 = 100;
+/// A machine that requests more ticks than this at one instant is stuck. A replica splits long work into many ticks, and
+/// these take no virtual time.
+const TICKS_AT_ONCE_MAX: u32 = 1000;
 
 /// The clock, the pauses and the next tick of one machine. Values that end in `_us` are virtual time, and [`Time`] is what the
 /// machine's clock shows.
