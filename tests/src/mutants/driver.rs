@@ -115,14 +115,34 @@ impl Mutated {
         findings
     }
 
-    /// Runs the directed tests, the models and the simulations.
+    /// Runs the directed tests, the models and the simulations. A failed seed counts only if it passes without the mutant.
     fn search(&self, mutant: Option<&Mutant>, budget: SearchBudget, limit: Duration) -> Findings {
-        let mut command = self.command(&self.program, mutant);
-        command.args(["mutants", "--run-checks", &json!(budget).to_string()]);
-        if let Some(mutant) = mutant {
-            command.args(["--only", &mutant.name]);
+        let run = |turned_on, budget: SearchBudget| {
+            let mut command = self.command(&self.program, turned_on);
+            command.args(["mutants", "--run-checks", &json!(budget).to_string()]);
+            if let Some(mutant) = mutant {
+                command.args(["--only", &mutant.name]);
+            }
+            child::run_search(command, limit)
+        };
+        let mut findings = run(mutant, budget);
+        if let Some((count, why)) = &findings.seeds
+            && mutant.is_some()
+        {
+            let same_seed = SearchBudget {
+                from: budget.from + count - 1,
+                most_seeds: 1,
+                states: 1,
+                ..budget
+            };
+            let control = run(None, same_seed);
+            if control.is_caught() || control.tried == 0 {
+                let doubt = format!("does not pass without the mutant either: {why}");
+                findings.unfinished.push(doubt);
+                findings.seeds = None;
+            }
         }
-        child::run_search(command, limit)
+        findings
     }
 
     /// Returns a command that runs a built program with this mutant turned on.
