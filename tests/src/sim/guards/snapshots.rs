@@ -16,17 +16,22 @@ use super::view::{Checked, View, require};
 pub(super) fn check(view: &View, manifest: FileId, files: &dyn Files) -> Checked {
     let manifest = Manifest::read(manifest, files).expect("the snapshot is stored");
     check_entries(view, &items(&manifest, List::Entries, files))?;
-    if view.own.votes.keys().any(|id| decides_at_restore(view, id)) {
-        // The history lacks this decision, and all that follows from it.
+    if view
+        .own
+        .votes
+        .keys()
+        .any(|id| may_decide_at_restore(view, id))
+    {
+        // The history lacks such a decision, and all that follows from it.
         return Ok(());
     }
     check_decisions(view, &items(&manifest, List::Winners, files))?;
     check_notes(view, items(&manifest, List::Notes, files))
 }
 
-/// Returns whether the replica decides about this version while it restores its state for the snapshot. A single replica is a quorum,
-/// so its durable vote suffices.
-fn decides_at_restore(view: &View, id: &VersionId) -> bool {
+/// Returns whether the replica may decide about this version while it restores its state for the snapshot. A single replica is a quorum,
+/// so its durable vote can suffice.
+fn may_decide_at_restore(view: &View, id: &VersionId) -> bool {
     view.configuration.size().replicas() == 1 && view.own.backed(id, view.durable).next().is_some()
 }
 
@@ -40,11 +45,12 @@ fn check_entries(view: &View, entries: &[SignedBytes]) -> Checked {
         let EntryPayload { id, .. } = decode(&signed.payload);
         (id, view.own.entry_hash(signed))
     };
-    let listed: BTreeSet<_> = entries.iter().map(content_of).collect();
+    let mut listed: BTreeSet<_> = entries.iter().map(content_of).collect();
+    listed.retain(|(id, _)| !may_decide_at_restore(view, id));
     let held = view.own.contents.iter().filter(|((id, hash), stored)| {
         !stored.is_replacement
             && view.own.held(id, *hash).contains(&view.durable)
-            && !decides_at_restore(view, id)
+            && !may_decide_at_restore(view, id)
     });
     require(
         "snapshot_has_entries",
