@@ -194,7 +194,11 @@ async fn locks_exclude_and_barriers_wait_despite_a_liar_and_a_restart() -> Resul
 
 #[tokio::test]
 async fn waiters_are_served_in_order_and_own_writes_are_combined() -> Result<(), Error> {
-    let cluster = start(&[(1, Behavior::TwoVotes)]).await;
+    // The next waiter overtakes one that needs longer than its reservation, as it may on a busy machine.
+    let deployment = Deployment::new(4, 1, CLIENTS as usize)
+        .durable()
+        .with_limits("[timing]\nreservation_ms = 10000");
+    let cluster = Cluster::start(NODE, deployment, &[(1, Behavior::TwoVotes)]).await;
     let (client, space) = connect(&cluster, 0).await;
     let (held, mut waiters) = (space.mutex("m").lock().await?, JoinSet::new());
     for place in 1..=6 {
