@@ -10,6 +10,7 @@ use super::scenario::take_all;
 use super::steps::run_attack;
 use crate::adversary::misbehavior::Misbehavior;
 use crate::kit::node::{Envelope, Message, Node, replica};
+use crate::kit::short_or_long;
 use crate::kit::tuples::anything;
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, out, read, space, take, template, tuple};
@@ -213,7 +214,8 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
 /// D1: a replica is cut off for minutes or for an hour, and knows a take request that is not decided. When it is back, the take
 /// request is decided soon, because the replica has not entered high ballots alone.
 fn d1_climbing_alone() {
-    for (alone, away_ms, pause_ms) in [(0, 200_000, 1_000), (2, 3_600_000, 0)] {
+    let long_ms = short_or_long(600_000, 3_600_000);
+    for (alone, away_ms, pause_ms) in [(0, 200_000, 1_000), (2, long_ms, 0)] {
         let mut c = Cluster::new(4, 1, &[FAULTY]);
         let [writer, dead, taker] = c.clients();
         c.out(writer, tuple("x 1"));
