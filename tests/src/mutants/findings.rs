@@ -15,7 +15,7 @@ pub struct Findings {
     pub tried: u64,
     /// The number of states until the model check failed, and why.
     pub states: Option<(u64, String)>,
-    /// Why checks ended without a verdict. This proves nothing, because a busy machine can cause it.
+    /// Why checks prove nothing: they ended without a verdict, which a busy machine can cause, or also fail without the mutant.
     pub unfinished: Vec<String>,
     #[serde(skip)]
     pub took: Duration,
