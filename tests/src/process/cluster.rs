@@ -122,6 +122,7 @@ impl Cluster {
             Some(lab) => lab.command(usize::from(replica), &self.program),
             None => Command::new(&self.program),
         };
+        command.envs(self.deployment.environment.iter().copied());
         match self.faulty.get(&ReplicaId(replica)) {
             Some(behavior) => command.args(["faulty", "--behavior", &behavior.name()]),
             None => command.arg("replica"),

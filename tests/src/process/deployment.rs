@@ -25,6 +25,8 @@ pub struct Deployment {
     disks: Vec<SmallDisk>,
     directory: TempDir,
     cluster: Cluster,
+    /// Further environment variables of the replicas.
+    pub(super) environment: Vec<(&'static str, &'static str)>,
 }
 
 impl Deployment {
@@ -58,7 +60,15 @@ impl Deployment {
             disks: Vec::new(),
             directory,
             cluster,
+            environment: Vec::new(),
         }
+    }
+
+    /// Sets an environment variable of the replicas.
+    #[must_use]
+    pub(crate) fn with_variable(mut self, name: &'static str, value: &'static str) -> Self {
+        self.environment.push((name, value));
+        self
     }
 
     /// Makes the replicas store their logs, each in [`Deployment::data_of`].

@@ -30,6 +30,9 @@ const JUDGED_SECONDS_MIN: u64 = 600;
 /// By how much the peak of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
 const MEMORY_GROWTH_MIB_MAX: f64 = 8.0;
 const DISK_GROWTH_MIB_MAX: f64 = 16.0;
+/// Makes resident memory follow allocated memory. By default, glibc keeps large free blocks in an arena for each thread. These come to
+/// twice what a replica has allocated, and vary by more than the allowed growth.
+const MALLOC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold=65536";
 
 /// Clients do work of all kinds while processes fail, and memory and disk must stay flat.
 #[derive(Debug, clap::Args)]
@@ -105,6 +108,7 @@ impl Scenario for Mixed {
         let generation_ms = 1000 * (self.seconds / CHECKPOINTS).max(2);
         Deployment::new(4, 1, 3)
             .durable()
+            .with_variable("GLIBC_TUNABLES", MALLOC_TUNABLES)
             .with_limits("store_bytes = 268435456")
             .with_settings("timing", &format!("generation_ms = {generation_ms}"))
     }
