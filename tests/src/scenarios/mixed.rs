@@ -27,7 +27,7 @@ const STEP_MAX: Duration = Duration::from_secs(5);
 const CHECKPOINTS: u64 = 30;
 /// Shorter runs end before memory and disk have settled.
 const JUDGED_SECONDS_MIN: u64 = 600;
-/// By how much the peak of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
+/// By how much the mean of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
 const MEMORY_GROWTH_MIB_MAX: f64 = 8.0;
 const DISK_GROWTH_MIB_MAX: f64 = 16.0;
 /// Makes resident memory follow allocated memory. By default, glibc keeps large free blocks in an arena for each thread. These come to
@@ -159,10 +159,10 @@ impl Scenario for Mixed {
 
     async fn check(&mut self, round: Round, _: &mut Cluster) -> Result<String> {
         let samples = round.samples.take();
-        let memory = peaks(&samples, |sample| sample.memory);
-        let disk = peaks(&samples, |sample| sample.disk);
+        let memory = means(&samples, |sample| sample.memory);
+        let disk = means(&samples, |sample| sample.disk);
         let figures = format!(
-            "{} chores, {} faults and repairs, {} checkpoints; peaks of the second and the last third in MiB: memory {memory:.1?}, \
+            "{} chores, {} faults and repairs, {} checkpoints; means of the second and the last third in MiB: memory {memory:.1?}, \
              disk {disk:.1?}",
             round.chores_done.get(),
             samples.len(),
@@ -261,22 +261,22 @@ fn expect(is_right: bool) -> Result {
 }
 
 fn are_flat(samples: &[Sample]) -> bool {
-    let is_flat = |peaks: [(f64, f64); 4], most| peaks.iter().all(|peak| peak.1 - peak.0 <= most);
+    let is_flat = |means: [(f64, f64); 4], most| means.iter().all(|mean| mean.1 - mean.0 <= most);
     is_flat(
-        peaks(samples, |sample| sample.memory),
+        means(samples, |sample| sample.memory),
         MEMORY_GROWTH_MIB_MAX,
-    ) && is_flat(peaks(samples, |sample| sample.disk), DISK_GROWTH_MIB_MAX)
+    ) && is_flat(means(samples, |sample| sample.disk), DISK_GROWTH_MIB_MAX)
 }
 
-/// Returns the peaks of each size in the second third of the samples, and in the last third.
-fn peaks(samples: &[Sample], sizes: impl Fn(&Sample) -> [f64; 4]) -> [(f64, f64); 4] {
+/// Returns the means of each size in the second third of the samples, and in the last third. Peaks would depend on whether a sample
+/// happens to meet a short allocation.
+fn means(samples: &[Sample], sizes: impl Fn(&Sample) -> [f64; 4]) -> [(f64, f64); 4] {
     let (second, last) = samples[samples.len() / 3..].split_at(samples.len() / 3);
-    let peak = |part: &[Sample], index: usize| {
-        part.iter()
-            .map(|sample| sizes(sample)[index])
-            .fold(0.0, f64::max)
+    let mean = |part: &[Sample], index: usize| {
+        let sum: f64 = part.iter().map(|sample| sizes(sample)[index]).sum();
+        sum / part.len() as f64
     };
-    [0, 1, 2, 3].map(|index| (peak(second, index), peak(last, index)))
+    [0, 1, 2, 3].map(|index| (mean(second, index), mean(last, index)))
 }
 
 #[cfg(test)]
@@ -300,5 +300,11 @@ mod tests {
         assert!(are_flat(&samples(warms_up, is_compacted)));
         assert!(!are_flat(&samples(leaks, is_compacted)));
         assert!(!are_flat(&samples(warms_up, leaks)));
+    }
+
+    #[test]
+    fn short_spike_is_no_growth() {
+        let spikes = |index| 9.0 * f64::from((250.0..252.0).contains(&index));
+        assert!(are_flat(&samples(spikes, |_| 20.0)));
     }
 }
