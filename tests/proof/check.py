@@ -27,6 +27,32 @@ WEAKER_SIZES = {
     "no liars among the promises": ("(- n P) f) F)", "(- n P)) F)"),
 }
 
+# Each edit of reads.ivy lets a correct replica or client invent an answer: the action, the old text and the new text.
+# Unlike a dropped guard, most of them allow no stale answer, so only a claim about the origin of the answer can fail.
+INVENTED_ANSWERS = {
+    "a content of a taken version": (
+        "report",
+        "[reported_version_is_held]",
+        "(x_is_taken_here & ~was_gone_at_begin) |",
+    ),
+    "a quorum for a taken version": (
+        "return_version",
+        "-> has_reported(N);",
+        "-> has_reported(N) | (x_is_taken_here & ~was_gone_at_begin);",
+    ),
+    "the absence of a contested match": ("answer_empty", "[empty_replica_has_no_match]", "(exists R. backs(n,R)) |"),
+    "a reply before the query": ("answer_still_empty", "[check_began_before_query]", "~has_queried |"),
+    "None before the query": ("return_none", "-> said_still_empty(N);", "-> said_still_empty(N) | ~has_queried;"),
+    "a later version": ("answer_current", "answer(n) := current(n)", "answer(n) := *; assume current(n) < answer(n)"),
+    "the result of an undecided swap": ("return_current", "has_won(cause)", "got_vote(cause)"),
+}
+
+# Most edits of reads.ivy have small counterexamples. Without bounds, Z3 may search for many minutes.
+SMALL_MODEL = "".join(
+    f"individual {sort}_a : {sort}\nindividual {sort}_b : {sort}\naxiom X = {sort}_a | X = {sort}_b\n"
+    for sort in ["replica", "request", "content", "version"]
+)
+
 GUARD = re.compile(r"^    require \[(\w+)\][^;]*;\n", re.MULTILINE)
 ACTION = re.compile(r"^export action (\w+)", re.MULTILINE)
 VERDICT = re.compile(r"line \d+: (\S+) \.\.\. (PASS|FAIL)")
@@ -144,11 +170,25 @@ def weaken_sizes(old: str, new: str) -> str:
 def drop_guard(name: str, action: str, guard: re.Match) -> str:
     files = read_specification()
     files[name] = files[name][: guard.start()] + files[name][guard.end() :]
-    root = name if name in ROOTS else "reads.ivy"
-    for claim, is_proved in ivy(files, root, f"action={action}"):
-        if not is_proved:
-            return f"breaks {claim}"
-    raise Failure("the proof does not need this guard")
+    return refute(files, name, action)
+
+
+def invent_answer(action: str, old: str, new: str) -> str:
+    files = read_specification()
+    if files["reads.ivy"].count(old) != 1:
+        raise Failure(f"reads.ivy must contain {old!r} exactly once")
+    files["reads.ivy"] = files["reads.ivy"].replace(old, new)
+    return refute(files, "reads.ivy", action)
+
+
+def refute(files: Files, edited: str, action: str) -> str:
+    """Shows that an edited action breaks a claim."""
+    root = edited if edited in ROOTS else "reads.ivy"
+    for bounds in [SMALL_MODEL, ""] if edited == "reads.ivy" else [""]:
+        for claim, is_proved in ivy(files | {root: files[root] + bounds}, root, f"action={action}"):
+            if not is_proved:
+                return f"breaks {claim}"
+    raise Failure("all claims still hold")
 
 
 def proofs() -> Iterator[Check]:
@@ -162,6 +202,8 @@ def checks_of_the_proof() -> Iterator[Check]:
         yield Check(f"scenarios/{root}", partial(reach, HERE / "scenarios" / root))
     for name, edit in WEAKER_SIZES.items():
         yield Check(f"quorums with {name}", partial(weaken_sizes, *edit))
+    for name, (action, old, new) in INVENTED_ANSWERS.items():
+        yield Check(f"{action} invents {name}", partial(invent_answer, action, old, new))
     for name, text in sorted(read_specification().items()):
         for guard in GUARD.finditer(text):
             action = ACTION.findall(text, 0, guard.start())[-1]
