@@ -88,7 +88,7 @@ impl TransitionFile {
     }
 
     /// A missing or damaged file counts as empty, because the replicas show the transitions again.
-    fn read(&self) -> Vec<Transition> {
+    pub(crate) fn read(&self) -> Vec<Transition> {
         let bytes = std::fs::read(&self.path).unwrap_or_default();
         codec::decode_peer(&bytes).unwrap_or_default()
     }

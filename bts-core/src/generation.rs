@@ -35,6 +35,11 @@ impl Generation {
         self.number >= Self::of(Seq(u64::MAX))
     }
 
+    /// Returns whether a restore has begun this generation. Only a restore makes all earlier messages old at once.
+    pub fn is_restored(self) -> bool {
+        self.number > 0 && self.first_recent == self.number
+    }
+
     /// Returns the lowest counter of a recent entry.
     pub fn first_recent_seq(self) -> Seq {
         Seq(self.first_recent << COUNTER_BITS)

@@ -19,6 +19,24 @@ pub struct KnownWal {
     pub position: Lsn,
 }
 
+impl KnownWal {
+    /// Returns whether this WAL is another one than that of the same replica which is `known`, or is shorter.
+    pub(crate) fn lacks_records_of(self, known: Self) -> bool {
+        self.incarnation != known.incarnation || self.position < known.position
+    }
+}
+
+/// What a replica knows about its own WAL, and about those of its peers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WalView {
+    /// The generation in which these WALs began.
+    pub generation: u64,
+    pub own: KnownWal,
+    pub peers: Peers,
+    /// The peers whose WALs the replica has rejected in their last handshakes.
+    pub lost: Vec<ReplicaId>,
+}
+
 /// The WALs of all peers that have connected in this configuration.
 pub type Peers = BTreeMap<ReplicaId, KnownWal>;
 
@@ -62,6 +80,8 @@ pub(crate) struct PeerWals {
     peers: Peers,
     /// The latest `run` of each peer that has connected since this replica started.
     runs: BTreeMap<ReplicaId, u64>,
+    /// The peers whose last check has failed.
+    lost: ReplicaSet,
     /// Whether `peers` has changed since the last call of [`Self::take_changes`].
     is_changed: bool,
 }
@@ -85,16 +105,19 @@ impl PeerWals {
         let known = self.peers.get(&peer).copied();
         let is_other = known.is_some_and(|known| known.incarnation != incarnation);
         if is_other {
+            self.lost.insert(peer);
             return Err(WalLoss::Whole);
         }
         let before = known.map_or(Lsn(0), |known| known.position);
         let is_shorter = position < before && self.runs.get(&peer) != Some(&run);
         if is_shorter {
+            self.lost.insert(peer);
             return Err(WalLoss::Part {
                 now: position,
                 before,
             });
         }
+        self.lost.remove(peer);
         self.runs.insert(peer, run);
         let now = KnownWal {
             incarnation,
@@ -103,6 +126,15 @@ impl PeerWals {
         self.is_changed |= known != Some(now);
         self.peers.insert(peer, now);
         Ok(())
+    }
+
+    pub(crate) fn view(&self, generation: u64, own: KnownWal) -> WalView {
+        WalView {
+            generation,
+            own,
+            peers: self.peers.clone(),
+            lost: self.lost.iter().collect(),
+        }
     }
 
     /// Notes up to which record the WAL of a peer is durable.

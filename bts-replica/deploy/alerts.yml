@@ -27,7 +27,7 @@ groups:
           summary: "{{ $labels.instance }} cannot complete a change of the cluster. Start the replicas that are down."
 
       - alert: BtsReplicaBroken
-        expr: bts_state{state=~"stuck|disk_stalled|disk_failing|lost_records"} == 1
+        expr: bts_state{state=~"stuck|disk_stalled|disk_failing|lost_records|dissenting"} == 1
         for: 1m
         labels:
           severity: critical

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bts_core::reconfiguration::LogState;
 use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Time;
 
@@ -19,15 +20,18 @@ pub(crate) fn check(dir: &Path, settings: Option<&Settings>) -> Result<String, S
     }
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;
+    if let LogState::Prepared(_) = stored.log {
+        return Ok("the directory is prepared, and has no write-ahead log yet".into());
+    }
     let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir, &stored);
     let history = settings.map(restore).transpose()?;
     // During a change, or on standby, the newest store belongs to an older configuration.
     let settings = history.as_ref().map(|history| &history.settings);
     let settings = settings.filter(|settings| {
         settings.id().is_some()
-            && settings.cluster.configuration().initial_generation() == stored.newest_store
+            && settings.cluster.configuration().initial_generation() == stored.newest_store()
     });
-    let dir = &data_dir.store(stored.newest_store);
+    let dir = &data_dir.store(stored.newest_store());
     let (mut store, found) = DiskStore::inspect(dir)?;
     if let Some(ours) = settings.and_then(Settings::store_identity) {
         store.check_identity(&ours)?;

@@ -1,23 +1,26 @@
-//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT, or check its settings, data or
-//! health.
+//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT, prepare its disk, or check
+//! its settings, data or health.
 //!
 //! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
 //! stop, 1 if the replica failed or was ended by `--end-with-stdin`, 2 for wrong usage or settings.
 
 use std::ffi::OsString;
+use std::fs;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use bts_core::ids::DiskId;
+use bts_core::reconfiguration::Preparation;
 use bts_link::toml_file::TomlFile;
-use bts_link::{Role, xdg};
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use bts_link::{Role, data_dir, xdg};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::monitor::{self, HealthError};
-use crate::{Settings, replica, serve};
+use crate::{Durability, Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
 ///
@@ -40,6 +43,21 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Prepares an empty disk, because the replica's data is gone for good. First make sure that the right disk is mounted.
+    ///
+    /// Run this by hand, never from a service: a replica refuses an empty directory, so that a missing disk does no harm.
+    ///
+    /// Exit codes: 0 if the directory is prepared, 1 if it is not empty or cannot be written, 2 for wrong usage or settings.
+    Prepare {
+        /// How the replica gets its data
+        purpose: Purpose,
+        /// Settings file of the replica [default: ~/.config/bts/replica.toml].
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+        /// Data directory. Overrides `data_dir` in the settings.
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
     /// Checks the settings of a replica, its data directory, or both.
     ///
     /// Exit codes: 0 if the check passes, 1 if the data is damaged or cannot be read, 2 for wrong usage or settings.
@@ -61,6 +79,14 @@ enum Command {
     },
 }
 
+#[derive(Clone, Copy, ValueEnum)]
+enum Purpose {
+    /// From the running cluster, by `bts admin repair`
+    Repair,
+    /// From a backup. `bts restore` has just written the cluster file, and this replica has never run with it
+    Restore,
+}
+
 /// Runs the command. `name` is its name in help texts and errors. The first of the `arguments` is ignored.
 pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = Cli::command().bin_name(name).get_matches_from(arguments);
@@ -68,6 +94,11 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
     let done = match cli.command {
         Some(Command::Check { dir, config }) => check(dir.as_deref(), config.as_deref()),
         Some(Command::Health { config }) => health(config),
+        Some(Command::Prepare {
+            purpose,
+            config,
+            data_dir,
+        }) => prepare(purpose, config, data_dir.as_deref()),
         None => start(cli),
     };
     done.unwrap_or_else(|(code, error)| {
@@ -96,6 +127,66 @@ fn settings_of(path: &Path, data_dir: Option<&Path>) -> Result<Settings, Failed>
     bts_link::check_forwards().map_err(|why| (2, why.into()))?;
     let settings = TomlFile::read(path).and_then(|file| Settings::parse_with(&file, data_dir));
     settings.map_err(|error| (2, error.into()))
+}
+
+fn prepare(
+    purpose: Purpose,
+    config: Option<PathBuf>,
+    dir: Option<&Path>,
+) -> Result<ExitCode, Failed> {
+    let path = or_joined(config)?;
+    let settings = settings_of(&path, dir)?;
+    let Durability::Sync(dir) = &settings.durability else {
+        return Err((
+            2,
+            "this replica stores nothing: see `durability` in its settings".into(),
+        ));
+    };
+    let shown = dir.display();
+    let prepare_for = |purpose| {
+        data_dir::prepare(dir, purpose)
+            .map_err(|error| (1, format!("cannot prepare {shown}: {error}").into()))
+    };
+    match purpose {
+        Purpose::Repair => {
+            prepare_for(Preparation::Repair(DiskId(rand::random())))?;
+            let name = &settings.identity.identity().name;
+            println!("prepared {shown}: start the replica, and run `bts admin repair {name}`");
+        }
+        Purpose::Restore => {
+            once_per_restore(&settings, &path.with_extension("restored"), || {
+                prepare_for(Preparation::FirstStart)
+            })?;
+            println!("prepared {shown}: start the replica");
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Calls `prepare` unless the replica may have voted since the last restore. `note` is a file that is not on the disk for the data.
+fn once_per_restore(
+    settings: &Settings,
+    note: &Path,
+    prepare: impl FnOnce() -> Result<(), Failed>,
+) -> Result<(), Failed> {
+    let restored = settings.cluster.configuration();
+    if !restored.generation().is_restored() {
+        let why = "`bts restore` has not written this cluster file: copy the new one here first";
+        return Err((2, why.into()));
+    }
+    let number = format!("{}\n", restored.number());
+    if fs::read_to_string(note).is_ok_and(|noted| noted == number) {
+        let why = "this replica has already got a disk after this restore. Is that disk mounted? If it is gone, prepare a repair";
+        return Err((2, why.into()));
+    }
+    prepare()?;
+    if let Err(error) = data_dir::write_whole(note, number.as_bytes()) {
+        eprintln!(
+            "cannot write {}: {error}. Never repeat this command for this restore",
+            note.display()
+        );
+    }
+    Ok(())
 }
 
 fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> {

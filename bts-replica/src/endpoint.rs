@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::ids::{ClientId, PublicKey};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::reconfiguration::{ChangeReply, ChangeRequest, Condition};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, Condition, Transitions};
 use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -163,6 +163,9 @@ impl Endpoint {
             let files = Arc::clone(&self.state.borrow().files);
             return files.serve(key, &hello, peer.link).await;
         }
+        if let Some(why) = self.abstention() {
+            return reply_and_close(peer.link, &HelloReply::Refused(why.clone()), &why).await;
+        }
         let generation = hello.configuration.generation;
         let mut handshake = Waiting::Handshake { _guard: handshake };
         // Many processes may share a key, and the limit on its handshakes is low.
@@ -184,7 +187,11 @@ impl Endpoint {
         let ServerState {
             history, running, ..
         } = self.state.borrow().clone();
-        match (history.transitions.after(generation), running) {
+        let ending = match hello.role {
+            HelloRole::Replica { .. } => history.transitions.next_after(generation),
+            _ => history.transitions.after(generation),
+        };
+        match (ending, running) {
             (Some(transition), _) => {
                 let reply = HelloReply::Ended(codec::encode(transition));
                 reply_and_close(peer.link, &reply, "your configuration has ended").await;
@@ -197,6 +204,17 @@ impl Endpoint {
             }
             (None, None) => reply_and_close(peer.link, &HelloReply::Changing, CHANGING).await,
         }
+    }
+
+    /// Says why the replica serves nobody until operators act, if it does so.
+    fn abstention(&self) -> Option<String> {
+        let abstention = self.monitor.abstention.borrow().clone()?;
+        let settings = &self.state.borrow().history.settings;
+        Some(
+            settings
+                .cluster
+                .describe_abstention(&settings.identity.identity().name, &abstention),
+        )
     }
 
     /// Lets an admitted client wait for the end of a pause, within the limits on sessions.
@@ -280,8 +298,12 @@ impl Endpoint {
             | ChangeRequest::Backup(of) => Some(of),
             ChangeRequest::Fetch { .. } | ChangeRequest::Snapshot(_) => None,
         };
+        let find = match request {
+            ChangeRequest::Wish(..) => Transitions::next_after,
+            _ => Transitions::after,
+        };
         let ending =
-            |state: &ServerState| state.history.transitions.after(about?.generation).cloned();
+            |state: &ServerState| find(&state.history.transitions, about?.generation).cloned();
         let mut state = self.state.clone();
         let condition = state.borrow().condition(&self.monitor);
         let ended = async { ending(&*state.wait_for(|state| ending(state).is_some()).await.ok()?) };

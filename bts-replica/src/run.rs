@@ -132,12 +132,8 @@ async fn recover(
     let (reconfiguration, history) = match settings.durability.clone() {
         Durability::Memory => (None, History::new(settings)),
         Durability::Sync(dir) => {
-            let (reconfiguration, history) = Reconfiguration::start(
-                settings,
-                DataDir(dir),
-                monitor.stops.clone(),
-                monitor.pauses.clone(),
-            )?;
+            let (reconfiguration, history) =
+                Reconfiguration::start(settings, DataDir(dir), monitor.clone())?;
             (Some(reconfiguration), history)
         }
     };
@@ -435,7 +431,7 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
     let identity = settings
         .store_identity()
         .expect("only a replica of the configuration runs");
-    let (mut store, found) = DiskStore::open(&dir, &identity)?;
+    let (mut store, found) = data_dir.open_store(history.store_number(), &identity)?;
     log_state_at_open(&dir, &store, &found);
     let limit = data_dir.store_limit(settings);
     let most = store.limit_disk_space(limit)?;

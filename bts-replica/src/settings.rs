@@ -38,7 +38,7 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// key = "replica-0.key"
 /// listen = "[::]:7400"                      # UDP and TCP, on all addresses of IPv4 and IPv6
 /// http = "127.0.0.1:7401"                   # optional: serves /metrics, /livez and /readyz
-/// data_dir = "replica-0.data"               # data directory; created if it is missing
+/// data_dir = "replica-0.data"               # data directory; the replica never creates it
 /// durability = "sync"                       # "memory" stores nothing; only for tests
 ///
 /// [limits]                                  # optional, like each setting below

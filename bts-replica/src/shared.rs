@@ -106,7 +106,7 @@ pub(crate) const STOPPED: &str = "this replica is shutting down, or changing its
 /// Returns the text with which a replica refuses clients if its peers have rejected its write-ahead log.
 pub(crate) fn wal_rejected(name: &str) -> String {
     format!(
-        "this replica has lost records, according to its peers: `bts admin repair {name}` gives it a new copy of the data"
+        "this replica has lost records: `bts admin repair {name}` gives it a new copy of the data"
     )
 }
 

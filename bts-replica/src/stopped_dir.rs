@@ -2,16 +2,20 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::time::SystemTime;
 
 use bts_core::file::{Block, FileRef};
 use bts_core::hash::FileId;
 use bts_core::reconfiguration::{DataDirectory, LogSummary, Transition};
 use bts_core::replica::Record;
+use bts_link::data_dir::is_of_file_system;
 
 use crate::files::stored_block;
 use crate::reconfiguration::DataDir;
 use crate::store::{LockedDir, StoppedLog, StoreError, check_version, has_lost_version, io_error};
+
+/// The beginnings of the names of the files that are read at once, and a length that none of them reaches.
+const SHORT_FILES: [&str; 4] = ["version", "closed", "process.lock", "transition-"];
+const SHORT_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A data directory that is only read. No replica can start with it while this value exists.
 #[derive(Debug)]
@@ -20,6 +24,7 @@ pub struct StoppedDir {
     _lock: Option<File>,
     transitions: Vec<Transition>,
     log: Option<(StoppedLog, LogSummary)>,
+    is_intact: bool,
     damage: Vec<StoreError>,
 }
 
@@ -28,7 +33,7 @@ impl StoppedDir {
     ///
     /// Fails if a replica uses the directory, if it cannot be listed, or if it is not a data directory of this release.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        fs::read_dir(path).map_err(io_error(path, "read"))?;
+        check_files(path, 1)?;
         let mut damage = Vec::new();
         match check_version(path) {
             Err(_) if has_lost_version(path) => damage.push(StoreError::Damaged {
@@ -46,14 +51,12 @@ impl StoppedDir {
                 Err(error) => damage.push(error),
             }
         }
+        let mut is_intact = false;
         let generation = dir.newest_store()?;
         let log = StoppedLog::find(&dir.store(generation)).map(|log| {
             let (writer, first_damage) = log.check();
-            let summary = LogSummary {
-                generation,
-                writer,
-                is_intact: first_damage.is_none(),
-            };
+            let summary = LogSummary { generation, writer };
+            is_intact = first_damage.is_none();
             damage.extend(first_damage);
             (log, summary)
         });
@@ -62,6 +65,7 @@ impl StoppedDir {
             _lock,
             transitions,
             log,
+            is_intact,
             damage,
         })
     }
@@ -69,11 +73,6 @@ impl StoppedDir {
     /// Describes the damaged transitions, and the first damage in the write-ahead log.
     pub fn damage(&self) -> impl Iterator<Item = String> {
         self.damage.iter().map(StoreError::without_advice)
-    }
-
-    /// Returns when the replica last wrote its log. A copy of the directory has this time only if it has kept the times of files.
-    pub fn modified(&self) -> Option<SystemTime> {
-        self.log.as_ref()?.0.modified()
     }
 }
 
@@ -84,6 +83,14 @@ impl DataDirectory for StoppedDir {
 
     fn log(&self) -> Option<LogSummary> {
         self.log.as_ref().map(|(_, summary)| summary.clone())
+    }
+
+    fn is_intact(&self) -> bool {
+        self.is_intact
+    }
+
+    fn dissents(&self) -> bool {
+        self.dir.has_dissent()
     }
 
     fn records(&self) -> Box<dyn Iterator<Item = Record> + '_> {
@@ -97,4 +104,25 @@ impl DataDirectory for StoppedDir {
     fn block(&self, file: &FileRef, index: u64) -> Option<Block> {
         stored_block(&self.dir.0, file, index)
     }
+}
+
+/// Fails if reading a file could block or exhaust the memory, as with a pipe or a device. Descends `depth` levels.
+fn check_files(dir: &Path, depth: usize) -> Result<(), StoreError> {
+    for entry in fs::read_dir(dir).map_err(io_error(dir, "read"))?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let path = entry.path();
+        let Some(found) = path.metadata().ok().filter(|_| !is_of_file_system(&name)) else {
+            continue;
+        };
+        let is_too_long = found.len() > SHORT_FILE_BYTES_MAX
+            && SHORT_FILES.iter().any(|short| name.starts_with(short));
+        if found.is_dir() && depth > 0 {
+            check_files(&path, depth - 1)?;
+        } else if !found.is_dir() && (!found.is_file() || is_too_long) {
+            return Err(StoreError::Other(format!(
+                "no replica has written {path:?}: remove it, or leave out its directory"
+            )));
+        }
+    }
+    Ok(())
 }

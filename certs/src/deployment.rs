@@ -2,7 +2,7 @@
 //!
 //! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`, `replica-<index>.toml` for each
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
-//! `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client.
+//! `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client. A replica also needs its directory `.data`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +19,7 @@ use bts_link::replica_name;
 
 use crate::code::{JoinCode, JoinRole};
 use crate::directory::{
-    DirectoryError, Existing, NewFile, Visibility, identity_files, write_files,
+    DirectoryError, Existing, NewFile, Visibility, identity_files, prepare_first_start, write_files,
 };
 use crate::key::PrivateKey;
 use crate::newcomers::Newcomers;
@@ -151,6 +151,9 @@ pub fn create_deployment(
         Visibility::Public,
     ));
     write_files(dir, &files, existing)?;
+    for replica in founders.replicas.iter().filter(|_| !plan.in_memory) {
+        prepare_first_start(&dir.join(data_dir_of(&replica.name)))?;
+    }
     Ok(codes)
 }
 
@@ -163,12 +166,19 @@ pub fn add_member(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, Di
         &files_of(dir, &code, &key, None, false),
         Existing::Keep,
     )?;
+    if code.role != JoinRole::Client {
+        prepare_first_start(&dir.join(data_dir_of(name)))?;
+    }
     Ok(code)
 }
 
 /// Returns the path of the settings of a replica or client, or of the cluster file if `name` is `cluster`.
 pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.toml"))
+}
+
+fn data_dir_of(name: &str) -> String {
+    format!("{name}.data")
 }
 
 fn files_of(
@@ -181,7 +191,7 @@ fn files_of(
     let name = &code.name;
     let settings = match &code.role {
         JoinRole::Replica(address) => {
-            settings::replica(name, address, index, &format!("{name}.data"), in_memory)
+            settings::replica(name, address, index, &data_dir_of(name), in_memory)
         }
         JoinRole::Client => settings::client(name),
     };

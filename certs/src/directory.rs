@@ -7,8 +7,9 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use bts_core::reconfiguration::Preparation;
 use bts_link::toml_file::FileError;
-use bts_link::{LoadError, LocalIdentity};
+use bts_link::{LoadError, LocalIdentity, data_dir};
 
 use crate::code::JoinCodeError;
 use crate::key::PrivateKey;
@@ -135,12 +136,20 @@ pub(crate) fn write_files(
     Ok(())
 }
 
+/// Makes the data directory of a replica that has never voted. Leaves an existing one to the replica, which checks it.
+pub(crate) fn prepare_first_start(dir: &Path) -> Result<(), DirectoryError> {
+    if dir.join(data_dir::VERSION).exists() {
+        return Ok(());
+    }
+    let prepared = data_dir::prepare(dir, Preparation::FirstStart);
+    prepared.map_err(|source| DirectoryError::Write {
+        file: dir.into(),
+        source,
+    })
+}
+
 fn create_dir(dir: &Path) -> Result<(), DirectoryError> {
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(dir).map_err(|source| DirectoryError::Write {
+    data_dir::create_private(dir).map_err(|source| DirectoryError::Write {
         file: dir.into(),
         source,
     })

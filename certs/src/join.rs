@@ -15,17 +15,29 @@ use crate::code::{JoinCode, JoinCodeError, JoinRole};
 use crate::deployment::{CLUSTER, settings_path};
 use crate::directory::{
     DirectoryError, Existing, Visibility, certificate_path, identity_files, key_path,
-    load_identity, read, replace_and_keep, write_files,
+    load_identity, prepare_first_start, read, replace_and_keep, write_files,
 };
 use crate::key::PrivateKey;
 use crate::newcomers::{AdmissionError, Newcomers, check_is_new, knows_key};
 use crate::settings;
+
+/// The directories of the settings and the data of the packaged service.
+const SERVICE_SETTINGS: &str = "/etc/bts";
+const SERVICE_DATA: &str = "/var/lib/bts";
 
 /// The replica or the client of a directory.
 #[derive(Clone, Debug)]
 pub struct Member {
     dir: PathBuf,
     pub code: JoinCode,
+}
+
+/// How a member enters its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entrance {
+    /// The cluster has never run.
+    Founding,
+    Joining,
 }
 
 /// Why a host cannot join or found a cluster.
@@ -132,9 +144,12 @@ impl Member {
 
     /// Stores the cluster file, and the settings unless they exist. `certificate` is a chain in PEM that replaces the member's own.
     /// Changes nothing unless the authorities of the cluster accept the certificate. Returns the copies of the files that it replaces.
+    ///
+    /// A new replica gets its data directory together with its settings. So repeating the call never fills an empty mount point.
     pub fn enter(
         &self,
         cluster: &Cluster,
+        entrance: Entrance,
         certificate: Option<&str>,
     ) -> Result<Vec<PathBuf>, JoinError> {
         self.check_name(cluster)?;
@@ -165,6 +180,11 @@ impl Member {
             Some(_) => {}
         }
         if !self.settings().exists() {
+            let is_listed = cluster.configuration().replica_of(&self.code.key).is_some();
+            let may_have_voted = is_listed && entrance == Entrance::Joining;
+            if self.code.role != JoinRole::Client && !may_have_voted {
+                prepare_first_start(&self.dir.join(self.data_dir()))?;
+            }
             self.write("toml", self.new_settings(), Existing::Keep)?;
         }
         Ok(copies)
@@ -207,11 +227,7 @@ impl Member {
         let JoinRole::Replica(address) = &self.code.role else {
             return settings::client(self.stem());
         };
-        let data_dir = if self.dir == xdg::settings_dir() {
-            xdg::data_dir().join("replica")
-        } else {
-            "replica.data".into()
-        };
+        let data_dir = self.data_dir();
         settings::replica(
             self.stem(),
             address,
@@ -219,6 +235,17 @@ impl Member {
             &data_dir.to_string_lossy(),
             false,
         )
+    }
+
+    /// Returns the default data directory, relative to the settings.
+    fn data_dir(&self) -> PathBuf {
+        if self.dir == xdg::settings_dir() {
+            xdg::data_dir().join("replica")
+        } else if self.dir == Path::new(SERVICE_SETTINGS) {
+            SERVICE_DATA.into()
+        } else {
+            "replica.data".into()
+        }
     }
 
     fn write(&self, ending: &str, text: String, existing: Existing) -> Result<(), JoinError> {

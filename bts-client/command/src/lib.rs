@@ -81,7 +81,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(command) => return command.run(args.space.clone(), output),
         Command::Backup(backup) if backup.verify => return backup.verify(output),
-        Command::Rescue(rescue) => return rescue.run(output),
+        Command::Rescue(rescue) => return rescue.run(&args.config, output),
         Command::Restore(restore) => return restore.run(&args.config, output),
         Command::Found(command) => return command.run(output),
         Command::Replica | Command::Certs => {

@@ -47,7 +47,11 @@ impl Operator {
             while !copies.behind().is_empty()
                 && let Some((replica, report)) = answers.next().await
             {
-                copies.on_answer(replica, report);
+                // An overruled replica never follows the change.
+                let name = self.cluster.name_of(&replica).unwrap_or_default();
+                if !self.dissents.contains_key(name) {
+                    copies.on_answer(replica, report);
+                }
             }
             if copies.is_done() {
                 return Ok(self.describe_behind(&copies));

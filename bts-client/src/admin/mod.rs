@@ -29,7 +29,8 @@ use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
 use bts_core::reconfiguration::CopyProgress;
 use bts_core::reconfiguration::{
-    ChangeReply, ChangeRequest, ConfigurationChange, InvalidChange, Selection, SignedChange,
+    Abstention, ChangeReply, ChangeRequest, ConfigurationChange, InvalidChange, Selection,
+    SignedChange,
 };
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
@@ -62,6 +63,11 @@ pub struct Operator {
     expected_pause: Option<Duration>,
     /// The wait for the copies of files after the last change, if it needs one.
     copies: Option<CopyProgress>,
+    /// The claims of the replicas that have dissented, by their names.
+    dissents: BTreeMap<String, String>,
+    overruled: BTreeSet<String>,
+    /// The replicas that have answered, and so could have dissented.
+    heard: BTreeSet<String>,
 }
 
 /// A change of the cluster. Begin one with [`Operator::change`] or [`Operator::change_to`].
@@ -132,9 +138,12 @@ pub enum AdminError {
     NotStarted(Unanswered),
     /// Replicas that were to be repaired do not answer. Nothing was approved.
     #[error(
-        "start each replica that you repair first, with an empty data directory if it does not start otherwise: {0}"
+        "start each replica that you repair first, after `bts replica prepare repair` if it does not start otherwise: {0}"
     )]
     NotRunning(Unanswered),
+    /// These replicas claim that the cluster has lost data which they still have. Nothing was approved or saved.
+    #[error("{0}. If this claim is false, go on with --overrule and the name of the replica")]
+    Dissent(Unanswered),
     /// Other programs have filled the disks of the replicas. Nothing was approved.
     #[error("these replicas lack the disk space for a change: {0}")]
     LackOfResources(String),
@@ -163,7 +172,7 @@ impl AdminError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Invalid(_) => ErrorKind::Invalid,
-            Self::NotAnOperator(_) | Self::Superseded => ErrorKind::Refused,
+            Self::NotAnOperator(_) | Self::Superseded | Self::Dissent(_) => ErrorKind::Refused,
             Self::NoQuorum(_) | Self::NotStarted(_) | Self::NotRunning(_) => ErrorKind::NoQuorum,
             Self::Incomplete(_) | Self::FilesNotCopied(_) | Self::NoBackup(_) => ErrorKind::Timeout,
             Self::Link(_) | Self::LackOfResources(_) => ErrorKind::Other,
@@ -229,6 +238,9 @@ impl Operator {
             lacking_resources: Vec::new(),
             expected_pause: None,
             copies: None,
+            dissents: BTreeMap::new(),
+            overruled: BTreeSet::new(),
+            heard: BTreeSet::new(),
         };
         let is_known = |reply: &ChangeReply| {
             matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
@@ -290,6 +302,44 @@ impl Operator {
         self.expected_pause
     }
 
+    /// Returns the claims, by the names of their replicas, that more than `f` others have lost records. If one is true, the cluster
+    /// gives wrong answers, and this replica may have the last copy of the data.
+    pub fn dissents(&self) -> &BTreeMap<String, String> {
+        &self.dissents
+    }
+
+    /// Returns the names of the replicas that have not answered yet. They may dissent.
+    pub fn unheard(&self) -> impl Iterator<Item = &str> {
+        let names = self
+            .cluster
+            .replicas()
+            .map(|(_, replica)| replica.name.as_str());
+        names.filter(|name| !self.heard.contains(*name))
+    }
+
+    /// Lets changes and backups go on although this replica [dissents](Self::dissents). The replica keeps its data.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Invalid`] for an unknown name.
+    pub fn overrule(&mut self, name: &str) -> Result<(), AdminError> {
+        self.replicas_named(&[name])?;
+        self.overruled.insert(name.into());
+        Ok(())
+    }
+
+    /// Fails if a replica has dissented that the operator has not overruled.
+    #[doc(hidden)]
+    pub fn check_dissents(&self) -> Result<(), AdminError> {
+        let mut open = self.dissents.clone();
+        open.retain(|name, _| !self.overruled.contains(name));
+        if open.is_empty() {
+            Ok(())
+        } else {
+            Err(AdminError::Dissent(Unanswered(open)))
+        }
+    }
+
     /// Approves a change. If this approval is the last one that is needed, waits until the cluster runs in the new configuration.
     ///
     /// An approval cannot be withdrawn. It stays valid until the configuration changes, but a replica that restarts loses it.
@@ -298,8 +348,8 @@ impl Operator {
     ///
     /// After [`AdminError::Incomplete`], the approval may have arrived, and the change may still happen. After
     /// [`AdminError::Superseded`], another change has come first: review the new configuration before you repeat yours.
-    /// [`AdminError::Invalid`], [`AdminError::NotAnOperator`], [`AdminError::NotStarted`] and [`AdminError::LackOfResources`] come
-    /// from checks before the approval is sent.
+    /// [`AdminError::Invalid`], [`AdminError::NotAnOperator`], [`AdminError::NotStarted`], [`AdminError::Dissent`] and
+    /// [`AdminError::LackOfResources`] come from checks before the approval is sent.
     pub async fn approve(
         &mut self,
         change: impl Into<Change>,
@@ -327,13 +377,28 @@ impl Operator {
             self.connect_timeout,
             all_answer,
         );
-        match polled.await? {
-            Polled::Enough(_) => {}
+        let replies = match polled.await? {
+            Polled::Enough(replies) => replies,
             Polled::Ended(_) => return Err(AdminError::Superseded),
             Polled::TimedOut(unanswered) => return Err(AdminError::NotRunning(unanswered)),
+        };
+        self.check_dissents()?;
+        let mut change = self.cluster.unchanged();
+        for (name, reply) in replies {
+            match reply {
+                Ok(ChangeReply::Abstains(Abstention::AwaitsRepair(disk))) => {
+                    change.repairs.push(disk)
+                }
+                Ok(ChangeReply::Abstains(Abstention::Dissents(_))) => {
+                    return Err(AdminError::Invalid(format!(
+                        "{name} keeps its data: its owner must first move the data aside, and run `bts replica prepare repair`"
+                    )));
+                }
+                _ => {}
+            }
         }
         let keys = Vec::from_iter(repaired.iter().map(|replica| replica.key));
-        self.approve_for(self.cluster.unchanged(), &keys).await
+        self.approve_for(change, &keys).await
     }
 
     /// Returns the replicas with these names, each once. Fails if a name is unknown.
@@ -372,6 +437,7 @@ impl Operator {
         let polled = match self.probe_next_replicas(&approved.change).await? {
             Some(ended) => Polled::Ended(ended),
             None => {
+                self.check_dissents()?;
                 self.poll_all(Some(&approved), self.change_timeout, is_serving)
                     .await?
             }
@@ -445,7 +511,7 @@ impl Operator {
     pub(crate) async fn prepare_backup(&mut self) -> Result<(), AdminError> {
         self.check_is_operator()?;
         self.catch_up(self.change_timeout, is_serving).await?;
-        Ok(())
+        self.check_dissents()
     }
 
     /// Asks for a backup, and waits until the generation ends. Returns false if a change or a checkpoint has come first.
@@ -460,6 +526,7 @@ impl Operator {
         if let Some(Polled::TimedOut(unanswered)) = polled.await? {
             return Err(AdminError::NoBackup(unanswered));
         }
+        self.check_dissents()?;
         let after = self.cluster.configuration();
         Ok(after.terms() == before.terms() && after.genesis() == before.genesis())
     }
@@ -518,7 +585,9 @@ impl Operator {
             all = change.replicas.len();
         }
         for (replicas, needed) in [(&new, new.len()), (&change.replicas, all)] {
-            let answers = |reply: &ChangeReply| !matches!(reply, ChangeReply::Refused(_));
+            let answers = |reply: &ChangeReply| {
+                !matches!(reply, ChangeReply::Refused(_) | ChangeReply::Abstains(_))
+            };
             let to = (&next, replicas.as_slice());
             match self
                 .poll(to, None, self.connect_timeout, (needed, answers))
@@ -634,17 +703,39 @@ impl Operator {
                         && let Some(Shown { transition, next }) =
                             self.follower.on_shown(&name, shown)
                     {
+                        self.dissents.retain(|name, _| {
+                            next.replicas().any(|(_, replica)| replica.name == *name)
+                        });
                         self.cluster = next;
                         return Ok(transition
                             .change()
                             .map(|change| Polled::Ended(change.hash())));
                     }
+                    self.note_dissent(&name, &reply);
                     replies.insert(name, reply);
                 }
                 _ if count >= needed => return Ok(Some(Polled::Enough(replies))),
-                _ => return Ok(Some(Polled::TimedOut(Unanswered::of(replies, is_expected)))),
+                _ => {
+                    return Ok(Some(Polled::TimedOut(Unanswered::of(
+                        replies,
+                        is_expected,
+                        cluster,
+                    ))));
+                }
             }
         }
+    }
+
+    fn note_dissent(&mut self, name: &str, reply: &Result<ChangeReply, String>) {
+        match reply {
+            Ok(ChangeReply::Abstains(dissent @ Abstention::Dissents(_))) => {
+                let claim = self.cluster.describe_abstention(name, dissent);
+                self.dissents.insert(name.into(), claim);
+            }
+            Ok(_) => _ = self.dissents.remove(name),
+            Err(_) => return,
+        }
+        self.heard.insert(name.into());
     }
 }
 
@@ -676,9 +767,10 @@ fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
 }
 
 impl Unanswered {
-    fn of(mut replies: Replies, is_expected: Expected) -> Self {
+    fn of(mut replies: Replies, is_expected: Expected, cluster: &Cluster) -> Self {
         replies.retain(|_, reply| !reply.as_ref().is_ok_and(is_expected));
-        let reason = |reply| match reply {
+        let reason = |name: &str, reply| match reply {
+            Ok(ChangeReply::Abstains(abstention)) => cluster.describe_abstention(name, &abstention),
             Ok(ChangeReply::Stopped(_)) => {
                 "it has stopped for a change, and waits for its peers".into()
             }
@@ -701,7 +793,7 @@ impl Unanswered {
         Self(
             replies
                 .into_iter()
-                .map(|(name, reply)| (name, reason(reply)))
+                .map(|(name, reply)| (name.clone(), reason(&name, reply)))
                 .collect(),
         )
     }

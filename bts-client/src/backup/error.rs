@@ -22,8 +22,8 @@ pub enum BackupError {
         "changes, other backups or restarts have interrupted each attempt: see `bts status`, and try again"
     )]
     Interrupted,
-    #[error("no backup was made, because no directory has usable data")]
-    NothingToRescue,
+    #[error("no backup was made, because {0}")]
+    NothingToRescue(String),
     #[error("too few replicas deliver the files of large values: see `bts status`, and try again")]
     FilesUnavailable,
     #[error(

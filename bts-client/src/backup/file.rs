@@ -20,7 +20,6 @@ use tempfile::NamedTempFile;
 use super::error::{BackupError, failed};
 use super::lost::{LostFile, describe, stored_files};
 use super::scratch::Scratch;
-use crate::access::now_ms;
 use crate::scratch::directory_of;
 
 /// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names the state.
@@ -72,10 +71,11 @@ impl Writer {
     /// Writes the header for a state in `scratch`. Returns the large values that the caller must add.
     pub(super) fn begin(
         &mut self,
+        made_at_ms: u64,
         saved: &Cluster,
         scratch: &Scratch,
     ) -> Result<Vec<FileRef>, BackupError> {
-        let header = codec::encode::<Header>(&(now_ms(), saved.to_toml()));
+        let header = codec::encode::<Header>(&(made_at_ms, saved.to_toml()));
         self.add(FileId::of(&header), &header)?;
         let files = stored_files(saved, scratch).map_err(|unreadable| scratch.lost(unreadable))?;
         Ok(files.into_keys().collect())
@@ -220,7 +220,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Returns when the backup was made, by the clock of the operator's computer.
+    /// Returns when the backup was made, by the clock of the operator's computer. For a rescue, this is the time up to which it
+    /// is complete, if there is one.
     pub fn made_at(&self) -> SystemTime {
         let made_at = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.made_at_ms));
         made_at.unwrap_or(SystemTime::UNIX_EPOCH)

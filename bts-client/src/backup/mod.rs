@@ -26,7 +26,7 @@ pub use file::{Backup, IfLost, Saved};
 pub use lost::LostFile;
 use lost::{describe, stored_files};
 #[doc(hidden)]
-pub use rescue::rescue;
+pub use rescue::{KnownCluster, rescue};
 use scratch::Scratch;
 use values::Pins;
 
@@ -64,7 +64,7 @@ pub async fn save(
         let copying = async {
             let genesis = fetch::merged(operator, &scratch).await?;
             let saved = operator.cluster().after_checkpoint(genesis);
-            let stored = file.begin(&saved, &scratch)?;
+            let stored = file.begin(now_ms(), &saved, &scratch)?;
             Ok((saved, pins.copy_all(stored, &mut file).await?))
         };
         let copied = pins.keep_during(copying).await;

@@ -73,6 +73,10 @@ number!(
     /// Random identity of a replica's write-ahead log. Peers remember it, so they notice if this log is lost.
     Incarnation(u64), "{:x}"
 );
+number!(
+    /// Random identity of an empty disk that waits for a repair.
+    DiskId(u64), "{:x}"
+);
 
 impl Ballot {
     /// The ballot in which clients propose.

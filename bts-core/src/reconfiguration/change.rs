@@ -12,7 +12,7 @@ use crate::configuration::{Configuration, ConfigurationError, Genesis, Policy, R
 use crate::consensus::certificate::QuorumCertificate;
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, Domain, Hasher};
-use crate::ids::{ClusterId, PublicKey, TakeHash};
+use crate::ids::{ClusterId, DiskId, PublicKey, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::{CHANGE_BYTES_MAX, OPERATORS_MAX, REPLICAS_MAX};
 use crate::verified::Verifier;
@@ -31,6 +31,9 @@ pub struct ConfigurationChange {
     pub policy: Policy,
     /// The data that the next configuration omits.
     pub drops: Vec<Selection>,
+    /// The empty disks on which replicas may begin a log after this change.
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub repairs: Vec<DiskId>,
 }
 
 /// A change with the signatures of operators. They have not been verified, and may be too few.
@@ -132,6 +135,7 @@ impl ConfigurationChange {
             faults,
             policy,
             drops: Vec::new(),
+            repairs: Vec::new(),
         }
     }
 
@@ -171,6 +175,7 @@ impl ConfigurationChange {
         keys.eq(ending.keys())
             && self.faults == ending.size().faults()
             && self.drops.is_empty()
+            && self.repairs.is_empty()
             && self.policy != *ending.policy()
             && self.policy.extends(ending.policy())
     }
@@ -322,16 +327,26 @@ impl Transition {
     }
 }
 
-/// The transitions that a replica keeps: those of all changes, and the last one.
+/// A replica keeps the transitions of this many checkpoints, so that an absent peer can check the one that has ended its log.
+const CHECKPOINTS_KEPT: usize = 100;
+
+/// The transitions that a replica keeps: those of all changes and of the latest checkpoints, and the last one.
 #[derive(Clone, Debug, Default)]
 pub struct Transitions(Vec<Transition>);
 
 impl Transitions {
-    /// Adds the newest transition. Returns the generation of the one that it makes needless, if any.
-    pub fn add(&mut self, transition: Transition) -> Option<u64> {
-        let needless = self.0.pop_if(|last| last.change().is_none());
+    /// Adds the newest transition. Returns the generations of those that it makes needless.
+    pub fn add(&mut self, transition: Transition) -> Vec<u64> {
+        let backup = self.0.pop_if(|last| last.successor.is_backup());
         self.0.push(transition);
-        needless.map(|needless| needless.generation)
+        let is_checkpoint =
+            |kept: &Transition| kept.change().is_none() && !kept.successor.is_light();
+        let checkpoints = self.0.iter().filter(|kept| is_checkpoint(kept)).count();
+        let oldest = self.0.extract_if(.., |kept| is_checkpoint(kept));
+        let needless = oldest
+            .take(checkpoints.saturating_sub(CHECKPOINTS_KEPT))
+            .chain(backup);
+        needless.map(|needless| needless.generation).collect()
     }
 
     /// Returns the transitions, oldest first.
@@ -339,8 +354,15 @@ impl Transitions {
         self.0.iter()
     }
 
-    /// Returns the transition that leads on from this generation, if it has ended.
+    /// Returns the transition that leads on from this generation, if it has ended. Skips as many checkpoints as possible.
     pub fn after(&self, generation: u64) -> Option<&Transition> {
+        let mut later = self.0.iter().filter(|kept| kept.generation > generation);
+        let last = later.clone().next_back();
+        later.find(|kept| kept.change().is_some()).or(last)
+    }
+
+    /// Works like [`after`](Self::after), but for a peer that has a log: it skips no kept checkpoint.
+    pub fn next_after(&self, generation: u64) -> Option<&Transition> {
         self.0
             .iter()
             .find(|transition| transition.generation > generation)

@@ -10,6 +10,7 @@ use thiserror::Error;
 
 use super::agreement::Ballots;
 use super::change::{Resumption, SignedChange, Transition};
+use super::dissent::Abstention;
 use super::files::FileOp;
 use crate::codec;
 use crate::configuration::ConfigurationId;
@@ -129,6 +130,8 @@ pub enum ChangeReply {
     Snapshot(SignedBytes),
     /// The last change that an operator has approved at this replica, if any.
     Approval(Option<Box<SignedChange>>),
+    /// The replica answers each request so, until operators act.
+    Abstains(Abstention),
 }
 
 /// Everything that a replica tells its peers in the agreement. The replica stores it before it sends it.
@@ -223,6 +226,8 @@ pub enum Action {
     },
     /// Stops the replica, stores its snapshot, and passes [`Input::Stopped`].
     Stop,
+    /// Stops the replica for good, because it dissents.
+    Halt,
     /// Moves on to the configuration after this verified transition. The replica stops if it still runs.
     Enter(Box<Transition>),
     /// Moves on to the configuration after this verified light transition. In one step, the running replica closes all its

@@ -24,6 +24,8 @@ pub enum FileName {
     Status,
     /// The last [`Resumption`](super::Resumption).
     Resumption,
+    /// The replica's own [`Dissent`](super::Dissent).
+    Dissent,
     /// A manifest or a chunk with this hash.
     Records(Digest),
 }
@@ -128,6 +130,7 @@ impl fmt::Display for FileName {
         match self {
             Self::Transition(number) => write!(f, "transition-{number}"),
             Self::Status => f.write_str("status"),
+            Self::Dissent => f.write_str("dissent"),
             Self::Resumption => f.write_str("resumption"),
             Self::Records(hash) => {
                 f.write_str("records-")?;

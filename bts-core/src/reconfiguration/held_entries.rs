@@ -15,7 +15,7 @@ use super::snapshot::Snapshot;
 use crate::codec;
 use crate::content::EntryPayload;
 use crate::hash::{Digest, FileId};
-use crate::ids::{ReplicaId, VersionId};
+use crate::ids::{ReplicaId, ReplicaSet, VersionId};
 use crate::verified::{Verified, Verifier};
 
 /// Yields each valid content of version 0 in the snapshots once, in the order of ids and hashes.
@@ -98,8 +98,8 @@ impl<'a> HeldEntries<'a> {
         }
     }
 
-    /// Returns the next content, and the number of snapshots that contain it.
-    pub(super) fn next(&mut self) -> Result<Option<(Item, usize)>, MergeError> {
+    /// Returns the next content, and the snapshots that contain it.
+    pub(super) fn next(&mut self) -> Result<Option<(Item, ReplicaSet)>, MergeError> {
         for cursor in 0..self.cursors.len() {
             self.fill(cursor)?;
         }
@@ -126,7 +126,8 @@ impl<'a> HeldEntries<'a> {
             return Err(MergeError::Invalid(least.of));
         }
         self.last = Some(least);
-        Ok(Some((self.valid_copy(&copies)?.clone(), copies.len())))
+        let holders = copies.iter().map(|copy| copy.of).collect();
+        Ok(Some((self.valid_copy(&copies)?.clone(), holders)))
     }
 
     /// Decodes a content that [`Self::next`] has returned.

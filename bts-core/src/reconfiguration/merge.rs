@@ -184,7 +184,7 @@ impl Merge<'_> {
                     .is_some_and(|entry| policy.allows_entry(&entry))
             };
             let is_new = || is_allowed() && !generation.is_old_tuple(id);
-            let is_kept = holders >= self.size.weak_quorum() || is_new();
+            let is_kept = holders.len() >= self.size.weak_quorum() || is_new();
             if !is_kept || self.merged.last_take(id).is_some() || removed.contains(id) {
                 continue;
             }

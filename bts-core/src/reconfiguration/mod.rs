@@ -1,7 +1,8 @@
-//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
 //!
 //! | step | file |
 //! |---|---|
+//! | A replica starts only with its own data, and keeps it if too many peers have lost theirs. | `start.rs`, `dissent.rs` |
 //! | Operators approve a change, or a checkpoint is due. Replicas wish for a stop. | `change.rs`, `selection.rs`, `approvals.rs`, `wishes.rs` |
 //! | The replicas stop, and exchange snapshots of their state. | `snapshot.rs`, `snapshots.rs`, `archive.rs` |
 //! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `held_entries.rs`, `forget.rs`, `initial_state.rs` |
@@ -24,6 +25,7 @@ mod backup;
 mod bounded_merge;
 mod change;
 mod copy_progress;
+mod dissent;
 mod effects;
 mod files;
 mod forget;
@@ -40,6 +42,7 @@ mod selection;
 mod snapshot;
 mod snapshots;
 mod source;
+mod start;
 mod wishes;
 
 pub use agreement::{Agreement, Ballots, StopProposal, Values};
@@ -51,6 +54,7 @@ pub use change::{
     Transition, Transitions,
 };
 pub use copy_progress::CopyProgress;
+pub use dissent::{Abstention, Dissent};
 pub use effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
     StoppedStatus, Wish, Wishes,
@@ -59,11 +63,13 @@ pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PartLength,
 pub use initial_state::read_initial_state;
 pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;
-pub use reconfigurer::{Reconfigurer, Stored};
+pub use reconfigurer::Reconfigurer;
 pub use rescue::{
-    DataDirectory, Doubts, Finding, LogSummary, LogWriter, Rescue, RescuedState, rescue,
+    ClusterFile, DataDirectory, Doubts, Finding, NoState, Rescue, RescueError, RescuedState,
+    SourcedDirectory, Trust, rescue,
 };
 pub use restore::{RestoreError, restore};
 pub use saved::{Census, SavedState};
 pub use selection::Selection;
-pub use snapshot::{Snapshot, sign_snapshot, write_snapshot};
+pub use snapshot::{Snapshot, SnapshotHeader, sign_snapshot, write_snapshot};
+pub use start::{LogState, LogSummary, LogWriter, Preparation, StartError, Stored};

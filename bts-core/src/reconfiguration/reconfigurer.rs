@@ -21,6 +21,7 @@ use super::attempt::{MergeAttempt, Outcomes};
 use super::change::{
     InvalidChange, Resumption, SignedChange, StopOutcome, Transition, Transitions,
 };
+use super::dissent::{Abstention, Dissent};
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
     StoppedStatus, Wish, Wishes,
@@ -30,14 +31,16 @@ use super::light::LightValues;
 use super::snapshot::sign_snapshot;
 use super::snapshots::Snapshots;
 use super::source::{REPEAT_AFTER, Source};
+use super::start::{LogState, Preparation, StartError, Stored};
 use super::wishes::NextStop;
 use crate::codec;
-use crate::configuration::{Configuration, ConfigurationError, ConfigurationId};
+use crate::configuration::{Configuration, ConfigurationId};
 use crate::consensus::certificate::QuorumCertificate;
 use crate::crypto::sign::{SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
-use crate::ids::{PublicKey, ReplicaId};
+use crate::ids::{DiskId, PublicKey, ReplicaId, ReplicaSet};
 use crate::message::PauseCause;
+use crate::peer_wals::WalView;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
@@ -65,17 +68,12 @@ pub struct Reconfigurer {
     saved: Option<(ConfigurationId, SignedBytes)>,
     condition: Condition,
     report: StopReport,
-}
-
-/// The stored data from which a reconfigurer starts.
-#[derive(Clone, Debug, Default)]
-pub struct Stored {
-    /// The transitions, in the order of their generations.
-    pub transitions: Vec<Transition>,
-    pub status: Option<StoppedStatus>,
-    pub resumption: Option<Resumption>,
-    /// The newest generation for which a write-ahead log exists. Generation 0 can start without a log.
-    pub newest_store: u64,
+    /// The id of the disk, if it was prepared for a repair.
+    prepared_disk: Option<DiskId>,
+    wals: Option<WalView>,
+    dissent: Option<Dissent>,
+    /// The peers that have shown only later transitions than the one which has ended the log.
+    skipping: ReplicaSet,
 }
 
 #[derive(Debug)]
@@ -88,7 +86,7 @@ enum Phase {
     Stopped(Box<MergeAttempt>),
     /// The replica fetches the initial state.
     Fetching(Fetch),
-    /// The replica does not belong to the configuration. It passes on transitions and files.
+    /// The replica abstains, or does not belong to the configuration. In that case it passes on transitions and files.
     Standby,
 }
 
@@ -101,12 +99,13 @@ struct Part {
 }
 
 impl Reconfigurer {
-    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition.
+    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition. Fails if the
+    /// stored data does not fit this configuration.
     pub fn new(
         key: SigningKey,
         given: Arc<Configuration>,
         stored: Stored,
-    ) -> Result<Self, ConfigurationError> {
+    ) -> Result<Self, StartError> {
         let mut machine = Self {
             key,
             verifier: Verifier::new(Arc::clone(&given)),
@@ -120,15 +119,32 @@ impl Reconfigurer {
             saved: None,
             report: StopReport::default(),
             condition: Condition::default(),
+            prepared_disk: None,
+            wals: None,
+            dissent: None,
+            skipping: ReplicaSet::default(),
         };
+        match &stored.log {
+            LogState::Prepared(Preparation::Repair(disk)) => machine.prepared_disk = Some(*disk),
+            LogState::Begun(log) => machine.wals = log.view(),
+            LogState::Prepared(Preparation::FirstStart) | LogState::Missing => {}
+        }
+        for transition in &stored.transitions {
+            machine.transitions.add(transition.clone());
+        }
         machine.enter(given);
-        for transition in stored.transitions {
+        for transition in &stored.transitions {
             if transition.generation > machine.configuration().generation().number {
                 machine.enter(Arc::new(transition.configuration(machine.configuration())?));
             }
-            machine.transitions.add(transition);
         }
-        let generation = machine.configuration().initial_generation();
+        stored.check(machine.public_key(), machine.configuration())?;
+        if let Some(dissent) = stored.dissent {
+            machine.abstain(dissent);
+            return Ok(machine);
+        }
+        // The log of generation 0 begins empty.
+        let has_log = stored.newest_store() == machine.configuration().initial_generation();
         // The stored resumption and status may belong to an earlier generation or stop.
         let after = stored
             .resumption
@@ -141,7 +157,7 @@ impl Reconfigurer {
         {
             let _ = machine.count_approvals(machine.public_key(), change);
         }
-        if machine.me().is_some() && stored.newest_store == generation {
+        if machine.me().is_some() && has_log {
             machine.serve();
         }
         if let Some(status) = stored.status {
@@ -185,8 +201,23 @@ impl Reconfigurer {
         })
     }
 
+    pub fn transitions(&self) -> &Transitions {
+        &self.transitions
+    }
+
     pub fn report(&self) -> &StopReport {
         &self.report
+    }
+
+    /// Returns why the replica takes no part, if operators must act.
+    pub fn abstention(&self) -> Option<Abstention> {
+        let dissent = self.dissent.clone().map(Abstention::Dissents);
+        dissent.or(self.unrepaired_disk().map(Abstention::AwaitsRepair))
+    }
+
+    /// Notes what the supervisor knows about the logs. The driver passes the latest view before each input.
+    pub fn observe(&mut self, wals: WalView) {
+        self.wals = Some(wals);
     }
 
     /// Returns the number of the current or next stop within the generation.
@@ -196,12 +227,14 @@ impl Reconfigurer {
 
     /// Handles an input, and adds its effects to `out`.
     pub fn handle(&mut self, now: Time, input: Input, files: &dyn Files, out: &mut Outputs) {
+        self.check_peers(out);
         match input {
             Input::Request(from, request) => {
                 let answer = self.on_request(now, (from, request), files, out);
                 self.update_wish(now);
                 return out.actions.push(answer);
             }
+            _ if self.dissent.is_some() => return,
             Input::Reply(from, reply) => self.on_reply(now, (from, reply), files, out),
             Input::Stopped {
                 snapshot,
@@ -225,6 +258,45 @@ impl Reconfigurer {
         self.sources.values().map(|source| source.due).min()
     }
 
+    /// Dissents if too many peers have shown logs that lack records.
+    fn check_peers(&mut self, out: &mut Outputs) {
+        let wals = self.current_wals().filter(|_| self.dissent.is_none());
+        if let Some(dissent) =
+            wals.and_then(|wals| Dissent::after_handshakes(wals, self.configuration()))
+        {
+            self.begin_dissent(dissent, out);
+        }
+    }
+
+    fn begin_dissent(&mut self, dissent: Dissent, out: &mut Outputs) {
+        out.files
+            .push(FileOp::Write(FileName::Dissent, codec::encode(&dissent)));
+        out.actions.push(Action::Halt);
+        self.abstain(dissent);
+    }
+
+    fn abstain(&mut self, dissent: Dissent) {
+        self.dissent = Some(dissent);
+        self.phase = Phase::Standby;
+        self.part = None;
+        self.sources.clear();
+    }
+
+    /// Returns the view of the logs, unless their generation has ended.
+    fn current_wals(&self) -> Option<&WalView> {
+        let generation = self.configuration().initial_generation();
+        self.wals
+            .as_ref()
+            .filter(|wals| wals.generation == generation)
+    }
+
+    /// Returns the id of a disk that no change has named yet. The replica may have voted in any generation before that change.
+    fn unrepaired_disk(&self) -> Option<DiskId> {
+        let mut changes = self.transitions.iter().filter_map(Transition::change);
+        self.prepared_disk
+            .filter(|disk| !changes.any(|change| change.repairs.contains(disk)))
+    }
+
     fn on_request(
         &mut self,
         now: Time,
@@ -232,6 +304,9 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) -> Action {
+        if let Some(abstention) = self.abstention() {
+            return Action::Reply(ChangeReply::Abstains(abstention));
+        }
         let current = self.configuration().id();
         let is_peer = self.configuration().replica_of(&from).is_some();
         let is_operator = self.configuration().policy().operators.contains(&from);
@@ -249,10 +324,13 @@ impl Reconfigurer {
             ChangeRequest::Wish(of, wishes) if of == current && is_peer => {
                 self.on_wishes(now, (from, *wishes), files, out)
             }
+            ChangeRequest::Wish(of, _) => match self.transitions.next_after(of.generation) {
+                Some(transition) => ChangeReply::Ended(Box::new(transition.clone())),
+                None => self.status(of, is_peer),
+            },
             ChangeRequest::Status(of)
             | ChangeRequest::Approve(of, _)
-            | ChangeRequest::Approval(of, _)
-            | ChangeRequest::Wish(of, _) => self.status(of, is_peer),
+            | ChangeRequest::Approval(of, _) => self.status(of, is_peer),
             ChangeRequest::Fetch {
                 file,
                 offset,
@@ -437,10 +515,11 @@ impl Reconfigurer {
     /// Returns the status with which the replica joins the agreement. It keeps the votes that it gave while it served.
     fn new_status(&self, snapshot: Option<FileId>, store_bytes: u64) -> StoppedStatus {
         let signer = self.stop.signer(&self.key);
+        let wal = self.current_wals().map(|wals| wals.own);
         let ballots = self.part.as_ref().map(|part| part.agreement.own.clone());
         StoppedStatus {
             wishes: self.stop.shown(self.approvals.approved.clone()),
-            snapshot: snapshot.map(|snapshot| sign_snapshot(&signer, snapshot)),
+            snapshot: snapshot.map(|snapshot| sign_snapshot(&signer, snapshot, wal)),
             store_bytes,
             starts: 0,
             ballots: ballots.unwrap_or_default(),
@@ -453,7 +532,7 @@ impl Reconfigurer {
         let context = *self.configuration().for_backup().signing_context();
         let signer = Signer::new(self.key.clone(), context);
         let began = self.configuration().id();
-        self.saved = snapshot.map(|manifest| (began, sign_snapshot(&signer, manifest)));
+        self.saved = snapshot.map(|manifest| (began, sign_snapshot(&signer, manifest, None)));
         self.keep_state_and(snapshot, files, out);
     }
 
@@ -517,7 +596,7 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) {
-        let is_refusal = matches!(reply, ChangeReply::Refused(_));
+        let is_refusal = matches!(reply, ChangeReply::Refused(_) | ChangeReply::Abstains(_));
         match reply {
             ChangeReply::Part {
                 file,
@@ -526,7 +605,7 @@ impl Reconfigurer {
             } => return self.on_part(now, from, (file, offset), &bytes, files, out),
             ChangeReply::Resumed(resumption) => self.on_resumption(now, resumption, files, out),
             ChangeReply::Ended(transition) => {
-                if self.on_transition(*transition, files, out) {
+                if self.on_transition(from, *transition, files, out) {
                     return;
                 }
             }
@@ -551,6 +630,7 @@ impl Reconfigurer {
             | ChangeReply::Approved(_)
             | ChangeReply::Snapshot(_)
             | ChangeReply::Approval(_)
+            | ChangeReply::Abstains(_)
             | ChangeReply::Refused(_) => {}
         }
         let Some(source) = self.sources.get_mut(&from) else {
@@ -632,10 +712,11 @@ impl Reconfigurer {
         }
     }
 
-    /// Moves on to the next configuration. Returns false if the transition is invalid, or does not end the current
-    /// configuration.
+    /// Moves on to the next configuration. Returns false if the transition is invalid, if it does not end the current
+    /// configuration, or if the replica cannot trust it.
     fn on_transition(
         &mut self,
+        from: PublicKey,
         transition: Transition,
         files: &dyn Files,
         out: &mut Outputs,
@@ -647,12 +728,26 @@ impl Reconfigurer {
         let Ok(next) = transition.verify(self.configuration()).map(Arc::new) else {
             return false;
         };
+        let doubt = |wals| {
+            Dissent::from_transition(&transition, self.public_key(), wals, self.configuration())
+        };
+        if let Some(dissent) = self.current_wals().and_then(doubt) {
+            self.begin_dissent(dissent, out);
+            return false;
+        }
+        if transition.ended != self.configuration().genesis() && !self.may_skip_checkpoints(from) {
+            return false;
+        }
         let name = FileName::Transition(transition.generation);
         out.files
             .push(FileOp::Write(name, codec::encode(&transition)));
         let needless = self.transitions.add(transition.clone());
-        out.files
-            .extend(needless.map(FileName::Transition).map(FileOp::Delete));
+        out.files.extend(
+            needless
+                .into_iter()
+                .map(FileName::Transition)
+                .map(FileOp::Delete),
+        );
         if transition.change().is_some() {
             self.approvals = Approvals::default();
         }
@@ -676,6 +771,14 @@ impl Reconfigurer {
             }
         }
         true
+    }
+
+    /// Notes that a peer has skipped the transition which ended this replica's log. A faulty one may do so to prevent a dissent, so
+    /// the replica waits for `f+1`.
+    fn may_skip_checkpoints(&mut self, from: PublicKey) -> bool {
+        self.skipping.extend(self.configuration().replica_of(&from));
+        let has_no_log = matches!(self.phase, Phase::Fetching(_) | Phase::Standby);
+        has_no_log || self.skipping.len() >= self.configuration().size().weak_quorum()
     }
 
     /// Lets the running replica continue after a light transition.
@@ -727,7 +830,7 @@ impl Reconfigurer {
                     successor: *successor,
                     certificate,
                 };
-                self.on_transition(transition, files, out);
+                self.on_transition(self.public_key(), transition, files, out);
             }
             Some((StopOutcome::Resume, certificate)) => {
                 self.on_resumption(now, Resumption { stop, certificate }, files, out)
@@ -808,6 +911,7 @@ impl Reconfigurer {
         self.stop = NextStop::new(next, None);
         self.part = None;
         self.is_backup_requested = false;
+        self.skipping = ReplicaSet::default();
         self.saved = None;
     }
 
@@ -852,8 +956,10 @@ impl Reconfigurer {
         self.sources = keys.map(|key| (*key, Source::default())).collect();
     }
 
+    /// Returns the index of the replica, unless it must stay on standby.
     fn me(&self) -> Option<ReplicaId> {
-        self.configuration().replica_of(&self.public_key())
+        let me = self.configuration().replica_of(&self.public_key());
+        me.filter(|_| self.unrepaired_disk().is_none())
     }
 
     fn public_key(&self) -> PublicKey {

@@ -9,6 +9,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::archive::{ArchiveWriter, List, Manifest, Note, all_items};
 use super::files::{Files, Unreadable};
 use super::merge_error::MergeError;
@@ -19,6 +21,7 @@ use crate::content::{Decision, PreparedTake, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::FileId;
 use crate::ids::{Ballot, ClientId, ReplicaId, ReplicaSet, TakeHash, TakeNumber, VersionId};
+use crate::peer_wals::KnownWal;
 use crate::replica::Record;
 use crate::tombstones::RemovedRanges;
 use crate::verified::{Verified, Verifier};
@@ -47,9 +50,20 @@ pub fn write_snapshot(records: impl IntoIterator<Item = Record>, files: &dyn Fil
     archive.finish()
 }
 
-/// Returns the header of a snapshot: the signed statement that the replica has stopped with the archive of this manifest.
-pub fn sign_snapshot(signer: &Signer, manifest: FileId) -> SignedBytes {
-    signer.sign(Kind::Snapshot, codec::encode(&manifest))
+/// The statement that a replica has stopped with the archive of this manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotHeader {
+    pub manifest: FileId,
+    /// The log from which the snapshot was made, so that absent peers can notice a loss. `None` for a backup.
+    pub wal: Option<KnownWal>,
+}
+
+/// Returns the signed header of a snapshot.
+pub fn sign_snapshot(signer: &Signer, manifest: FileId, wal: Option<KnownWal>) -> SignedBytes {
+    signer.sign(
+        Kind::Snapshot,
+        codec::encode(&SnapshotHeader { manifest, wal }),
+    )
 }
 
 /// The verified snapshot of one replica. Its entries stay in their files.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::archive::{Fetch, List, Manifest, length_of};
 use super::files::Files;
+use super::snapshot::SnapshotHeader;
 use crate::configuration::Configuration;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::FileId;
@@ -78,7 +79,11 @@ impl Snapshots {
 
     /// Notes a header from a status or a proposal. Returns its signer, unless the header is invalid or the snapshot is discarded.
     pub(super) fn announce(&mut self, header: &SignedBytes) -> Option<ReplicaId> {
-        let (replica, file) = self.verifier.snapshot::<FileId>(header.clone()).ok()?;
+        let (replica, stated) = self
+            .verifier
+            .snapshot::<SnapshotHeader>(header.clone())
+            .ok()?;
+        let file = &stated.manifest;
         let headers = self.headers.entry(replica).or_default();
         if headers.len() < 2 {
             headers.entry(*file).or_insert_with(|| header.clone());

@@ -12,9 +12,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 
-use crate::ids::{Lsn, ReplicaId};
+use crate::ids::{Incarnation, Lsn, ReplicaId};
 use crate::message::PeerMessage;
-use crate::peer_wals::{PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict};
+use crate::peer_wals::{
+    KnownWal, PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict, WalView,
+};
 use crate::quorum::ClusterSize;
 use crate::replica::{DiskState, Input, Outputs, Record};
 use crate::time::{Span, Time};
@@ -120,6 +122,15 @@ impl<H> Supervisor<H> {
     /// Returns whether the peers accept the WAL.
     pub fn wal_verdict(&self) -> WalVerdict {
         self.acceptance.verdict()
+    }
+
+    /// Returns what the reconfigurer must know about the WALs. The replica's own began in this generation, with this id.
+    pub fn wal_view(&self, generation: u64, incarnation: Incarnation) -> WalView {
+        let own = KnownWal {
+            incarnation,
+            position: self.position,
+        };
+        self.peer_wals.view(generation, own)
     }
 
     pub fn disk_state(&self) -> &DiskState {

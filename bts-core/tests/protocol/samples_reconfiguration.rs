@@ -5,12 +5,20 @@ use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
+use bts_core::ids::{DiskId, Incarnation, Lsn};
+use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
-    Ballots, ChangeReply, ChangeRequest, ConfigurationChange, Obstacle, Resumption, Selection,
-    SignedChange, StoppedStatus, Successor, Transition, Wishes, sign_snapshot,
+    Abstention, Ballots, ChangeReply, ChangeRequest, ConfigurationChange, Obstacle, Resumption,
+    Selection, SignedChange, StoppedStatus, Successor, Transition, Wishes, sign_snapshot,
 };
 
 use crate::samples::{Named, Samples};
+
+const WAL: KnownWal = KnownWal {
+    incarnation: Incarnation(3),
+    position: Lsn(4),
+};
+const UNREPAIRED: Abstention = Abstention::AwaitsRepair(DiskId(5));
 
 impl Samples {
     pub(crate) fn change_requests(&self) -> Vec<Named<ChangeRequest>> {
@@ -45,7 +53,7 @@ impl Samples {
 
     pub(crate) fn change_replies(&self) -> Vec<Named<ChangeReply>> {
         let state = FileId::of(&[9]);
-        let snapshot = sign_snapshot(&self.cluster.replicas[0], state);
+        let snapshot = sign_snapshot(&self.cluster.replicas[0], state, Some(WAL));
         let status = StoppedStatus {
             discarded: Vec::new(),
             wishes: self.wishes(),
@@ -77,6 +85,7 @@ impl Samples {
             successor,
             certificate: self.inherited(),
         };
+        let stopped = ChangeReply::Stopped(Some(Box::new(status)));
         let approved = Box::new(self.approved());
         let part = ChangeReply::Part {
             file: state.hash,
@@ -92,10 +101,7 @@ impl Samples {
                     expected_pause_ms: 1500,
                 },
             ),
-            (
-                "change.stopped",
-                ChangeReply::Stopped(Some(Box::new(status))),
-            ),
+            ("change.stopped", stopped),
             ("change.ended", ChangeReply::Ended(Box::new(transition))),
             ("change.waiting", ChangeReply::Waiting),
             ("change.part", part),
@@ -113,6 +119,7 @@ impl Samples {
             ("change.snapshot", ChangeReply::Snapshot(snapshot)),
             ("change.approval", ChangeReply::Approval(Some(approved))),
             ("change.refused", ChangeReply::Refused("no".into())),
+            ("change.abstains", ChangeReply::Abstains(UNREPAIRED)),
         ]
     }
 

@@ -43,7 +43,7 @@ impl Fixture {
     fn add(&mut self, replica: u8, records: Vec<Record>) -> Option<Vec<Record>> {
         let snapshot = self.files.snapshot_of_records(&self.next, records);
         let signer = signer(&self.next.for_backup(), key(replica));
-        self.merge.announce(&sign_snapshot(&signer, snapshot));
+        self.merge.announce(&sign_snapshot(&signer, snapshot, None));
         let BackupProgress::Complete(genesis) = self.merge.merge(&self.files).ok()? else {
             return None;
         };

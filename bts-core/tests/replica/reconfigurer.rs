@@ -106,6 +106,7 @@ impl Fixture {
             snapshot: Some(sign_snapshot(
                 &self.keys.for_stop(0).replicas[usize::from(peer)],
                 FileId::of(&manifest),
+                None,
             )),
             store_bytes: 0,
             starts: 1,

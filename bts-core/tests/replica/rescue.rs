@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bts_core::configuration::Configuration;
-use bts_core::ids::{Incarnation, Lsn, ReplicaId, VersionId};
+use bts_core::configuration::{Configuration, ReplicaInfo};
+use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::peer_wals::KnownWal;
-use bts_core::reconfiguration::{DataDirectory, Doubts, Finding, LogSummary, LogWriter, rescue};
+use bts_core::reconfiguration::{
+    ClusterFile, Doubts, Finding, LogSummary, LogWriter, SourcedDirectory, Trust, rescue,
+};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
@@ -39,6 +41,8 @@ fn disk(world: &World, replica: u16) -> MemoryDirectory {
         key: world.keys.key(replica),
         context: *world.keys.configuration.signing_context(),
         wal: wal_of(world, replica),
+        terms: (0, world.keys.configuration.terms()),
+        written_at_ms: 0,
         is_accepted: true,
         peers: ALL
             .map(|peer| (ReplicaId(peer), wal_of(world, peer)))
@@ -48,7 +52,6 @@ fn disk(world: &World, replica: u16) -> MemoryDirectory {
         log: Some(LogSummary {
             generation: 0,
             writer: Some(writer),
-            is_intact: true,
         }),
         records: world.records(replica),
         ..MemoryDirectory::default()
@@ -61,9 +64,36 @@ fn try_rescue(
     disks: &[MemoryDirectory],
 ) -> Result<Rescued, Vec<Finding>> {
     let files = MemoryFiles::default();
-    let directories = Vec::from_iter(disks.iter().map(|disk| disk as &dyn DataDirectory));
-    let rescue = rescue(given, &directories, &files).expect("memory loses nothing");
-    let Some(state) = rescue.state else {
+    let info = |key: &PublicKey| ReplicaInfo {
+        name: key.to_string(),
+        address: String::new(),
+        key: *key,
+    };
+    let replicas: Vec<_> = world.keys.configuration.keys().iter().map(info).collect();
+    // Each disk comes from the replica that it names, or else from replica 2.
+    let directories = disks.iter().map(|directory| {
+        let key = directory
+            .log
+            .as_ref()
+            .and_then(|log| Some(log.writer.as_ref()?.key));
+        let source = replicas
+            .iter()
+            .find(|replica| Some(replica.key) == key)
+            .unwrap_or(&replicas[2]);
+        SourcedDirectory {
+            source: Some(&source.name),
+            directory,
+        }
+    });
+    let file = ClusterFile {
+        configuration: Arc::clone(given),
+        replicas: replicas.clone(),
+        transitions: Vec::new(),
+        trust: Trust::Own,
+    };
+    let rescue =
+        rescue(&file, &directories.collect::<Vec<_>>(), &files).expect("memory loses nothing");
+    let Ok(state) = rescue.state else {
         return Err(rescue.findings);
     };
     let records = files.initial_records(&Arc::new(given.after_checkpoint(Some(state.genesis))));
@@ -102,7 +132,11 @@ fn rescue_r917_from_enough_logs_is_the_merge_of_a_change() {
             &world,
             &Vec::from_iter(left.map(|replica| disk(&world, replica))),
         );
-        let merged = merge_logs(&world, &[lost]).unforgotten(&world.keys.configuration);
+        let mut merged = merge_logs(&world, &[lost]).unforgotten(&world.keys.configuration);
+        // A restore reads no watermarks.
+        merged
+            .records
+            .retain(|record| !matches!(record, Record::Settled(..)));
         assert_eq!((found.doubts, found.records), (None, merged.records));
     }
 }
@@ -130,7 +164,7 @@ fn rescue_r917_from_few_logs_has_the_newest_that_any_proves() {
     ahead.records.push(Record::Decided(decision));
     let found = rescued(&world, &[behind, ahead]);
     assert_eq!(found.written, [late.id].into());
-    assert_eq!(found.doubts.map(|doubts| doubts.whole), Some(2));
+    assert_eq!(found.doubts.map(|doubts| doubts.whole), Some(1));
 }
 
 #[test]
@@ -180,9 +214,15 @@ fn rescue_r917_counts_only_whole_logs_of_distinct_replicas() {
         disk
     };
     let third = [
-        (older, Finding::Unreadable),
-        (disk(&world, 1), Finding::Repeated),
-        (edited(|log| log.is_intact = false), Finding::Damaged),
+        (older, Finding::OlderCopy),
+        (disk(&world, 1), Finding::Whole),
+        (
+            MemoryDirectory {
+                is_damaged: true,
+                ..disk(&world, 2)
+            },
+            Finding::Damaged,
+        ),
         (edited(|log| log.writer = None), Finding::Damaged),
         (edited(|log| log.generation = 1), Finding::Unproven),
         (

@@ -196,6 +196,7 @@ impl Cluster {
                         Input::Request(me, request),
                     )
                 }
+                Action::Halt => panic!("no replica has lost records"),
                 Action::Reply(mut reply) => {
                     if let ChangeReply::Stopped(Some(status)) = &mut reply {
                         status.discarded.retain(|_| self.relays_discarded);
@@ -483,6 +484,7 @@ fn stop_r915_ends_although_replicas_disagree_about_a_snapshot() {
             status.snapshot = Some(sign_snapshot(
                 &keys.for_stop(0).replicas[3],
                 FileId::of(b"other"),
+                None,
             ));
         }
     };
@@ -505,7 +507,7 @@ fn stop_r915_loses_no_ballot_timeout_to_a_replica_with_two_snapshots() {
         status.ballots = Ballots::default();
         if to == 0 {
             let signer = &keys.for_stop(0).replicas[3];
-            status.snapshot = Some(sign_snapshot(signer, FileId::of(b"other")));
+            status.snapshot = Some(sign_snapshot(signer, FileId::of(b"other"), None));
         }
     });
     assert!(

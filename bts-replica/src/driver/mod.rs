@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::ids::{ClientId, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::precheck::Prechecked;
@@ -59,6 +59,7 @@ pub(crate) struct Driver<M, F> {
     supervisor: Supervisor<PositionsRequest>,
     writer: Writer,
     log: Option<Arc<DurableLog>>,
+    incarnation: Incarnation,
     /// Time 0 of the machine. A suspension moves it.
     started: Instant,
     suspended_at: Option<Instant>,
@@ -102,6 +103,7 @@ where
             machine,
             supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, position),
             log: opened.log,
+            incarnation: opened.incarnation,
             started,
             suspended_at: None,
             next_tick: started,
@@ -237,8 +239,10 @@ where
                 self.handle_prechecked(prechecked, Input::Peer(peer, message));
             }
             Arrival::WalReported(peer, reported, answer) => {
+                let checked = self.supervisor.check_peer(peer, reported);
+                self.publish_wals();
                 // The connection may have ended.
-                let _ = answer.send(self.supervisor.check_peer(peer, reported));
+                let _ = answer.send(checked);
             }
             Arrival::PositionsRequest(request) => self.supervisor.on_handshake(request),
             Arrival::WalRejected(peer) => self.supervisor.on_rejected(peer),

@@ -59,6 +59,7 @@ where
                     self.tell_replicator(replicator::Input::Synced(last));
                 }
                 self.supervisor.on_synced(self.now(), last, disk);
+                self.publish_wals();
             }
             Some(Done::Probed(disk)) => {
                 let disk =
@@ -76,6 +77,13 @@ where
         }
         self.execute_actions();
         Ok(())
+    }
+
+    /// Tells the reconfigurer what the supervisor knows about the write-ahead logs.
+    pub(super) fn publish_wals(&self) {
+        let generation = self.shared.configuration().initial_generation();
+        let view = self.supervisor.wal_view(generation, self.incarnation);
+        self.observed.monitor.wals.send_replace(Some(view));
     }
 
     /// Restores the machine from the durable records, because later records did not fit on the disk.
@@ -130,6 +138,7 @@ where
             self.on_done(done)?;
             self.start_disk_op();
         }
+        self.publish_wals();
         Ok(())
     }
 

@@ -12,8 +12,9 @@ use bts_core::file::{
 };
 use bts_core::hash::Digest;
 use bts_core::replicator::{Disk, Held, Listed, Listing};
+use bts_link::data_dir::sync_dir;
 
-use crate::store::{StoreError, evict, io_error, sync_dir};
+use crate::store::{StoreError, evict, io_error};
 
 /// The name of the directory within the data directory.
 const DIRECTORY: &str = "files";

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use bts_core::limits::REPORTED_PROBLEMS_MAX;
 use bts_core::message::Problem;
-use bts_core::reconfiguration::StopReport;
+use bts_core::peer_wals::WalView;
+use bts_core::reconfiguration::{Abstention, StopReport};
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
 use bts_link::traces::{Side, Tracer};
@@ -38,6 +39,9 @@ pub(crate) struct Monitor {
     pub(crate) host: watch::Sender<Host>,
     pub(crate) stops: watch::Sender<StopReport>,
     pub(crate) pauses: watch::Sender<Pauses>,
+    pub(crate) abstention: watch::Sender<Option<Abstention>>,
+    /// What the replica knows about the write-ahead logs, or knew when it stopped.
+    pub(crate) wals: watch::Sender<Option<WalView>>,
     identity: Identity,
     status: watch::Sender<Arc<Status>>,
     wal_sync_seconds: Histogram,
@@ -52,6 +56,8 @@ impl Monitor {
             host: watch::Sender::new(Host::new(settings)),
             stops: watch::Sender::default(),
             pauses: watch::Sender::default(),
+            abstention: watch::Sender::default(),
+            wals: watch::Sender::default(),
             identity,
             status: watch::Sender::new(Arc::new(status)),
             // From 0.125 ms to 4 s.
@@ -136,7 +142,12 @@ impl Monitor {
         let host = self.host.borrow().clone();
         let mut warnings = warnings::of_stops(&self.stops.borrow(), &status.cluster);
         warnings.extend(warnings::of(status, &host, with_names));
-        (status.state(&host), warnings)
+        let state = match *self.abstention.borrow() {
+            Some(Abstention::AwaitsRepair(_)) => State::LostRecords,
+            Some(Abstention::Dissents(_)) => State::Dissenting,
+            None => status.state(&host),
+        };
+        (state, warnings)
     }
 
     fn status(&self) -> Arc<Status> {

@@ -75,6 +75,7 @@ pub(super) enum State {
     Stopping,
     Stuck,
     LostRecords,
+    Dissenting,
     Damaged,
     DiskStalled,
     DiskFailing,
@@ -160,7 +161,7 @@ impl Sample {
 }
 
 impl State {
-    pub(super) const ALL: [Self; 16] = [
+    pub(super) const ALL: [Self; 17] = [
         Self::Ready,
         Self::Starting,
         Self::Standby,
@@ -168,6 +169,7 @@ impl State {
         Self::Stopping,
         Self::Stuck,
         Self::LostRecords,
+        Self::Dissenting,
         Self::Damaged,
         Self::DiskStalled,
         Self::DiskFailing,
@@ -204,6 +206,10 @@ impl State {
                 "the main loop has not run for 10 seconds: restart this replica",
             ),
             Self::LostRecords => return ("lost_records", wal_rejected(name)),
+            Self::Dissenting => (
+                "dissenting",
+                "too many peers have lost records: erase no disk, and see `bts status`",
+            ),
             Self::Damaged => {
                 let text = format!(
                     "this replica serves, but its data directory is damaged: do not restart it, and run `bts admin repair {name}`"

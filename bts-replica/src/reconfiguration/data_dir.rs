@@ -4,8 +4,9 @@
 //! |---|---|
 //! | (the directory itself) | the store of generation 0 |
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
-//! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
+//! | `changes` | the transitions, a dissent, and the archives of the last reconfiguration and backup |
 //! | `files` | the large values of clients |
+//! | `prepared` | why the directory has no store yet |
 //! | `restored` | the number of the configuration for which `bts restore` has created the directory, if it has; `unfinished` until then |
 //! | `version` | the version of all this data |
 
@@ -19,32 +20,29 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::{Digest, FileId};
+use bts_core::ids::DiskId;
 use bts_core::reconfiguration::{
-    FileName, FileOp, Files, Manifest, Stored, Transition, Transitions, Unreadable,
-    read_initial_state, write_snapshot,
+    FileName, FileOp, Files, LogState, LogSummary, Manifest, Preparation, Resumption, StartError,
+    StoppedStatus, Stored, Transition, Transitions, Unreadable, read_initial_state, write_snapshot,
 };
 use bts_core::replica::Record;
+use bts_link::data_dir::{self, FIRST_FILES, PREPARED, is_of_file_system, sync_dir, write_whole};
 
 use crate::settings::Settings;
 use crate::store::{
-    DiskStore, LockedDir, Pace, StoreError, StoreIdentity, StoreLimit, check_version, delete_files,
-    free_bytes, io_error, is_of_file_system, is_unreadable, read_past_cache, release_ballast,
-    sync_dir, write_version, write_whole,
+    DiskStore, LockedDir, Pace, StateAtOpen, StoppedLog, StoreError, StoreIdentity, StoreLimit,
+    check_version, delete_files, free_bytes, io_error, is_unreadable, read_past_cache,
+    release_ballast,
 };
 
 const STORE_PREFIX: &str = "generation-";
+const NEXT_STORE: &str = "generation.new";
 const TRANSITION_PREFIX: &str = "transition-";
 const RESTORED: &str = "restored";
 const UNFINISHED: &str = "unfinished";
 /// All that a restore writes: the directories with its data, and small files. It deletes nothing else.
 const RESTORED_DATA: [&str; 2] = ["changes", "files"];
-const RESTORED_MARKS: [&str; 5] = [
-    RESTORED,
-    "restored.new",
-    "process.lock",
-    "version",
-    "version.new",
-];
+const RESTORED_MARKS: [&str; 3] = [RESTORED, "restored.new", "process.lock"];
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const RESERVE_BYTES: u64 = 4 << 20;
 
@@ -188,8 +186,48 @@ impl DataDir {
             transitions: self.transitions()?.collect::<Result<_, _>>()?,
             status: self.read_if_stored(FileName::Status)?,
             resumption: self.read_if_stored(FileName::Resumption)?,
-            newest_store: self.newest_store()?,
+            dissent: self.read_if_stored(FileName::Dissent)?,
+            log: self.log_state()?,
         })
+    }
+
+    fn log_state(&self) -> Result<LogState, StoreError> {
+        let generation = self.newest_store()?;
+        let begun = |writer| LogState::Begun(Box::new(LogSummary { generation, writer }));
+        if let Some(log) = StoppedLog::find(&self.store(generation)) {
+            return log.writer().map(begun);
+        }
+        Ok(
+            match data_dir::preparation(&self.0).map_err(io_error(&self.0, "read"))? {
+                Some(purpose) => LogState::Prepared(purpose),
+                // The process has ended while it replaced its store.
+                None if self.0.join(NEXT_STORE).exists() => begun(None),
+                None => LogState::Missing,
+            },
+        )
+    }
+
+    pub(crate) fn has_dissent(&self) -> bool {
+        self.path(FileName::Dissent).exists()
+    }
+
+    /// Opens the store that began in this generation. Creates it only in a prepared directory, and only once.
+    pub(crate) fn open_store(
+        &self,
+        number: u64,
+        identity: &StoreIdentity,
+    ) -> Result<(DiskStore, StateAtOpen), StoreError> {
+        let mark = self.0.join(PREPARED);
+        let is_prepared = mark.exists();
+        if !is_prepared && StoppedLog::find(&self.store(number)).is_none() {
+            return Err(StoreError::unfit(&self.0, StartError::NoData));
+        }
+        let opened = DiskStore::open(&self.store(number), identity)?;
+        if is_prepared {
+            let removed = fs::remove_file(&mark).and_then(|()| sync_dir(&self.0));
+            removed.map_err(io_error(&mark, "delete"))?;
+        }
+        Ok(opened)
     }
 
     /// Reads the transitions, in the order of their generations.
@@ -210,7 +248,9 @@ impl DataDir {
     ) -> Result<(), StoreError> {
         check_version(&self.0)?;
         self.restored_configuration()?;
-        self.stored()?;
+        self.transitions()?.try_for_each(|read| read.map(drop))?;
+        self.read_if_stored::<StoppedStatus>(FileName::Status)?;
+        self.read_if_stored::<Resumption>(FileName::Resumption)?;
         for transition in transitions.iter() {
             self.read::<Transition>(FileName::Transition(transition.generation))?;
         }
@@ -229,7 +269,7 @@ impl DataDir {
     /// Writes the damaged files again that a new store does not replace. Those of the ended generation are deleted instead.
     pub(super) fn mend(&self, transitions: &Transitions) -> Result<(), StoreError> {
         if check_version(&self.0).is_err() {
-            write_version(&self.0)?;
+            data_dir::write_version(&self.0).map_err(io_error(&self.0, "write the version"))?;
         }
         if self.restored_configuration().is_err() {
             let path = self.0.join(RESTORED);
@@ -323,26 +363,35 @@ impl DataDir {
         }
     }
 
-    /// Creates the store of a configuration from its initial state. Deletes the older stores first, to make room: their
-    /// configurations have ended.
+    /// Creates the store of a configuration from its initial state. Deletes the older stores first, to make room: the
+    /// reconfigurer has verified that their configurations have ended.
     pub(crate) fn create_store(
         &self,
         configuration: &Arc<Configuration>,
         identity: &StoreIdentity,
     ) -> Result<(), StoreError> {
         let number = configuration.initial_generation();
+        let dir = self.store(number);
+        if dir.exists() {
+            return sync_dir(&self.0).map_err(io_error(&dir, "create"));
+        }
+        // After a crash, this directory tells that the log is not lost.
+        let new = self.0.join(NEXT_STORE);
+        if data_dir::create_private(&new).is_err() {
+            release_ballast(&self.store(self.newest_store()?));
+            data_dir::create_private(&new).map_err(io_error(&new, "create"))?;
+        }
         for older in numbers_in(&self.0, STORE_PREFIX)? {
             if older < number {
                 remove_dir(&self.store(older))?;
             }
         }
         delete_files(&self.0).map_err(io_error(&self.0, "delete the first store"))?;
-        let (dir, new) = (self.store(number), self.0.join("generation.new"));
-        if !dir.exists() {
-            remove_dir(&new)?;
-            self.with_archives(|files| fill(&new, identity, configuration, files))?;
-            fs::rename(new, &dir).map_err(io_error(&dir, "create"))?;
+        for name in names_in(&new)? {
+            fs::remove_file(new.join(name)).map_err(io_error(&new, "clear"))?;
         }
+        self.with_archives(|files| fill(&new, identity, configuration, files))?;
+        fs::rename(new, &dir).map_err(io_error(&dir, "create"))?;
         sync_dir(&self.0).map_err(io_error(&dir, "create"))
     }
 
@@ -444,12 +493,18 @@ impl RestoredDir {
         let is_unfinished = mark.trim() == UNFINISHED;
         let may_replace = |name: &str| {
             is_of_file_system(name)
+                || FIRST_FILES.contains(&name)
                 || RESTORED_MARKS.contains(&name)
                 || (is_unfinished && RESTORED_DATA.contains(&name))
         };
         if !names_in(path)?.iter().all(|name| may_replace(name)) {
             let why = "it is not empty: move its contents away, or name another directory";
             return Err(StoreError::Other(format!("{}: {why}", path.display())));
+        }
+        if !path.join(data_dir::VERSION).exists() {
+            // No replica begins a log here, even if the process is killed before its next step.
+            let purpose = Preparation::Repair(DiskId(rand::random()));
+            data_dir::prepare(path, purpose).map_err(io_error(path, "create the directory"))?;
         }
         let restored = Self {
             _lock: LockedDir::for_process(path)?,
@@ -468,13 +523,17 @@ impl RestoredDir {
     /// Ties the directory to a restored configuration. A replica then refuses to use it with an earlier cluster file, which may
     /// admit excluded members.
     pub fn finish(&self, configuration: &Configuration) -> Result<(), StoreError> {
+        let prepared = data_dir::set_preparation(&self.dir.0, Preparation::FirstStart);
+        prepared.map_err(io_error(&self.dir.0, "write"))?;
         self.mark(&configuration.number().to_string())
     }
 
     /// Deletes all that the restore has written. The directory itself stays, because it may be a mount point.
     pub fn discard(self) -> Result<(), StoreError> {
         self.delete(&RESTORED_DATA)?;
-        self.delete(&RESTORED_MARKS)
+        self.delete(&[PREPARED])?;
+        self.delete(&RESTORED_MARKS)?;
+        self.delete(&FIRST_FILES)
     }
 
     fn mark(&self, text: &str) -> Result<(), StoreError> {

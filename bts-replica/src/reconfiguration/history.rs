@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::ids::PublicKey;
-use bts_core::reconfiguration::{Stored, Transition, Transitions};
+use bts_core::reconfiguration::{StartError, Stored, Transition, Transitions};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::data_dir::DataDir;
@@ -64,9 +64,13 @@ impl History {
                 "the cluster file is older than the restore: use the file that `bts restore` has written",
             ));
         }
+        let is_unused = restored > 0 && stored.newest_store() == 0 && stored.transitions.is_empty();
+        if is_unused && number != restored {
+            return Err(StoreError::unfit(&dir.0, StartError::OtherClusterFile));
+        }
         // No peer has the restored state yet, so the cluster would wait for it forever.
         if number == restored
-            && stored.newest_store < history.store_number()
+            && stored.newest_store() < history.store_number()
             && let Err(error) = history.verify_stored(&mut |_| ControlFlow::Continue(()))
         {
             let damage = error.without_advice();
@@ -74,13 +78,10 @@ impl History {
                 "the restored data is incomplete, so copy or restore it again: {damage}"
             )));
         }
-        if stored.newest_store > history.store_number() {
-            Err(wrong(
-                "the data is newer than the cluster file: use the newest cluster file",
-            ))
-        } else {
-            Ok(history)
-        }
+        let settings = &history.settings;
+        let checked = stored.check(settings.public_key(), settings.cluster.configuration());
+        checked.map_err(|why| StoreError::unfit(&dir.0, why))?;
+        Ok(history)
     }
 
     /// Returns the number of the current generation.

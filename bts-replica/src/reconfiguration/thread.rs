@@ -5,20 +5,18 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use bts_core::hash::FileId;
-use bts_core::reconfiguration::{
-    Action, ChangeReply, Input, Outputs, Reconfigurer, StopReport, Transition,
-};
+use bts_core::reconfiguration::{Action, ChangeReply, Input, Outputs, Reconfigurer, Transition};
 use bts_core::time::Time;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use super::data_dir::{Archives, DataDir, LiveRecords};
 use super::handle::{Handle, Inputs};
 use super::history::History;
 use super::pollers::Pollers;
-use crate::pauses::Pauses;
+use crate::monitor::Monitor;
 use crate::settings::Settings;
 use crate::state_machine::{MachineFactory, options};
-use crate::store::{DiskStore, Store, StoreError, StoreIdentity};
+use crate::store::{Store, StoreError, StoreIdentity};
 
 /// Pause before a failed access to the disk is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,8 +52,7 @@ struct ReconfigurerThread {
     history: History,
     pollers: Pollers,
     instructions: mpsc::UnboundedSender<Instruction>,
-    stops: watch::Sender<StopReport>,
-    pauses: watch::Sender<Pauses>,
+    monitor: Monitor,
     /// The files that only the draft of a snapshot has created.
     draft: Vec<FileId>,
     started: Instant,
@@ -69,8 +66,7 @@ impl Reconfiguration {
     pub(crate) fn start(
         settings: Settings,
         dir: DataDir,
-        stops: watch::Sender<StopReport>,
-        pauses: watch::Sender<Pauses>,
+        monitor: Monitor,
     ) -> Result<(Self, History), StoreError> {
         let stored = dir.stored()?;
         let (key, given) = (
@@ -83,16 +79,16 @@ impl Reconfiguration {
         let ((sender, instructions), (end, ended)) =
             (mpsc::unbounded_channel(), oneshot::channel());
         let worker = ReconfigurerThread {
-            machine: machine.map_err(|error| StoreError::Other(error.to_string()))?,
+            machine: machine.map_err(|why| StoreError::unfit(&dir.0, why))?,
             dir,
             history: history.clone(),
             pollers: Pollers::new(handle.clone()),
             instructions: sender,
-            stops,
-            pauses,
+            monitor,
             draft: Vec::new(),
             started: Instant::now(),
         };
+        worker.publish();
         let thread = std::thread::Builder::new().name("reconfigurer".into());
         let spawned = thread.spawn(move || drop((worker.run(&inputs), end)));
         spawned.map_err(|error| StoreError::Other(format!("cannot start a thread: {error}")))?;
@@ -155,6 +151,9 @@ impl ReconfigurerThread {
             let is_own = matches!(input, Input::Request(from, _) if from == me);
             let mut out = Outputs::default();
             let (now, archives) = (self.now(), Archives::new(&self.dir));
+            if let Some(wals) = self.monitor.wals.borrow().clone() {
+                self.machine.observe(wals);
+            }
             self.machine.handle(now, input, &archives, &mut out);
             if let Err(error) = archives.close() {
                 tracing::error!("{error}");
@@ -177,12 +176,17 @@ impl ReconfigurerThread {
     /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the replica serves again.
     fn publish(&self) {
         let report = self.machine.report().clone();
-        self.stops.send_replace(report);
+        self.monitor.stops.send_replace(report);
+        let abstention = self.machine.abstention();
+        let abstains = abstention.is_some();
+        self.monitor.abstention.send_replace(abstention);
         let me = self.history.settings.public_key();
         if let Some(cause) = self.machine.pause_cause() {
-            self.pauses.send_modify(|pauses| pauses.begin(cause));
-        } else if self.machine.configuration().replica_of(&me).is_none() {
-            self.pauses.send_modify(|pauses| pauses.end(0));
+            self.monitor
+                .pauses
+                .send_modify(|pauses| pauses.begin(cause));
+        } else if abstains || self.machine.configuration().replica_of(&me).is_none() {
+            self.monitor.pauses.send_modify(|pauses| pauses.end(0));
         }
     }
 
@@ -227,6 +231,11 @@ impl ReconfigurerThread {
                 );
                 self.pollers.clear();
                 self.instruct(Instruction::Serve)?;
+            }
+            Action::Halt => {
+                self.stop_replica()?;
+                self.pollers.clear();
+                self.log_waiting();
             }
             Action::Enter(transition) => self.enter(&transition)?,
             Action::Continue { transition, saves } => {
@@ -305,8 +314,7 @@ impl ReconfigurerThread {
 
     /// Restores the stopped replica from its store, and returns its live records.
     fn records_from_log(&self, identity: &StoreIdentity) -> Result<LiveRecords, StoreError> {
-        let (mut store, _) =
-            DiskStore::open(&self.dir.store(self.history.store_number()), identity)?;
+        let (mut store, _) = self.dir.open_store(self.history.store_number(), identity)?;
         let mut factory = MachineFactory {
             options: options(&self.history.settings),
             make: crate::restore::replica,
@@ -330,7 +338,14 @@ impl ReconfigurerThread {
     }
 
     fn log_waiting(&self) {
-        match self.history.settings.id() {
+        let settings = &self.history.settings;
+        if let Some(abstention) = self.machine.abstention() {
+            let why = settings
+                .cluster
+                .describe_abstention(&settings.identity.identity().name, &abstention);
+            return tracing::error!("this replica takes no part: {why}");
+        }
+        match settings.id() {
             Some(_) => tracing::info!("this replica waits for its peers to complete a change"),
             None => tracing::info!(
                 "the cluster does not contain this replica, so it is on standby; `bts admin change --add-replica` adds it"

@@ -6,6 +6,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bts_link::data_dir::sync_dir;
+
 /// A directory of files.
 pub(super) trait Directory: Debug + Send + Sync {
     /// Returns the names of all files.
@@ -164,17 +166,4 @@ fn read_some(mut file: &File, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
 fn write_all(mut file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
     io::Seek::seek(&mut file, io::SeekFrom::Start(at))?;
     io::Write::write_all(&mut file, bytes)
-}
-
-/// Makes created, renamed and removed names in a directory durable.
-#[cfg(unix)]
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-/// Does nothing, because `File::open` cannot open a directory on Windows. The store relies on the file system to make names
-/// durable.
-#[cfg(not(unix))]
-pub(crate) fn sync_dir(_path: &Path) -> io::Result<()> {
-    Ok(())
 }

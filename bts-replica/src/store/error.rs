@@ -1,10 +1,11 @@
 //! Errors of the store.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bts_core::codec::DATA_VERSION;
 use bts_core::ids::Lsn;
+use bts_core::reconfiguration::StartError;
 use bts_core::replica::Unreplayable;
 
 /// Why a store cannot be used. Its text is for the operator.
@@ -21,6 +22,9 @@ pub enum StoreError {
         /// The id of the process, if it is known.
         by: String,
     },
+    /// The directory lacks the data of this replica, or the data does not fit the cluster file.
+    #[error("{path}: {why}")]
+    Unfit { path: PathBuf, why: StartError },
     /// The store belongs to another replica, cluster or configuration.
     #[error(
         "{path} holds the store of {theirs}, but this is {ours}. Nothing was changed. Correct `data_dir` or \
@@ -35,8 +39,8 @@ pub enum StoreError {
     },
     /// The directory has files, but no replica has used it.
     #[error(
-        "{path} is not the data directory of a replica, and is not empty: it contains `{name}`. Nothing was changed. A \
-         new replica needs an empty directory"
+        "{path} is not the data directory of a replica, and is not empty: it contains `{name}`. Nothing was changed. Is \
+         the right disk mounted?"
     )]
     NotADataDir {
         path: PathBuf,
@@ -55,8 +59,8 @@ pub enum StoreError {
     },
     /// A part of the store is missing or was changed.
     #[error(
-        "{path} is damaged: {what}. The replica does not start, because it may have lost votes. Move its data directory \
-         away, start it, and run `bts admin repair`: see `Troubleshooting` in docs/operations.md"
+        "{path} is damaged: {what}. The replica does not start, because it may have lost votes. Move its data \
+         aside, and run `bts replica prepare repair`: see `Troubleshooting` in docs/operations.md"
     )]
     Damaged { path: PathBuf, what: String },
     /// The records contradict each other or the cluster file.
@@ -95,6 +99,13 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    pub(crate) fn unfit(dir: &Path, why: StartError) -> Self {
+        Self::Unfit {
+            path: dir.to_owned(),
+            why,
+        }
+    }
+
     /// Returns whether the disk no longer has what the replica has written. Other failures to read, such as too many open files, may pass.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
@@ -123,7 +134,7 @@ fn advice(source: &io::Error) -> &'static str {
             ". The user of this process must own the directory and its files"
         }
         io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
-            ". `data_dir` must be a directory, or not exist yet"
+            ". `data_dir` must be a directory"
         }
         io::ErrorKind::ReadOnlyFilesystem => ". Mount the file system for writing",
         _ => "",

@@ -77,6 +77,8 @@ pub(super) struct State {
     pub(super) hash: FrameHash,
     /// The number of the last record.
     pub(super) last: Lsn,
+    /// When the last batch was written, in milliseconds since 1970.
+    pub(super) written_at_ms: u64,
     /// Whether enough peers have accepted this store.
     pub(super) accepted: bool,
     pub(super) peers: Peers,
@@ -101,6 +103,7 @@ impl State {
         (self.batches, self.hash, self.tail.end) = (self.batches + 1, hash, end);
         (self.last, self.accepted) = (changes.last, changes.accepted);
         self.tail_saved = changes.saved;
+        self.written_at_ms = changes.written_at_ms;
         if let Some(peers) = changes.peers {
             self.peers = peers;
         }
@@ -126,6 +129,7 @@ impl State {
 pub(super) struct MetadataUpdate {
     pub(super) last: Lsn,
     pub(super) accepted: bool,
+    pub(super) written_at_ms: u64,
     /// The bytes that compression has saved in the file, up to and including this batch.
     pub(super) saved: u64,
     pub(super) identity: Option<(StoreIdentity, Incarnation)>,

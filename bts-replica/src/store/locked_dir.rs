@@ -6,16 +6,17 @@ use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use bts_core::codec::{self, DATA_VERSION};
+use bts_core::reconfiguration::StartError;
+use bts_link::data_dir::{VERSION, create_private, other_file, sync_dir, write_whole};
 use serde::{Deserialize, Serialize};
 
 use super::StoreError;
-use super::directory::{read_past_cache, sync_dir};
+use super::directory::read_past_cache;
 use super::format::{FrameHash, State};
 use super::frame::digest;
 
 const PROCESS_LOCK: &str = "process.lock";
 const CLOSED: &str = "closed";
-const VERSION: &str = "version";
 
 /// A directory that this process has locked.
 #[derive(Debug)]
@@ -104,17 +105,16 @@ impl Drop for LockedDir {
 impl LockedDir {
     /// Creates the directory if necessary, and locks it.
     pub(super) fn create_and_lock(path: &Path) -> Result<Self, StoreError> {
-        create(path).map_err(io_error(path, "create the directory"))?;
+        create_private(path).map_err(io_error(path, "create the directory"))?;
         Self::lock(path)
     }
 
-    /// Creates a data directory if necessary, and keeps other replicas out of it. This lock is separate from that of a store,
-    /// because a replica has no open store during a change of the configuration. Writes nothing into a directory of another version,
-    /// or one with the files of others.
+    /// Keeps other replicas out of a data directory. This lock is separate from that of a store, because a replica has no open store
+    /// during a change of the configuration. Writes nothing into a directory that is not a data directory of this version.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
-        create(path).map_err(io_error(path, "create the directory"))?;
-        if check_version(path)? == Contents::Nothing {
-            write_version(path)?;
+        let exists = path.try_exists().map_err(io_error(path, "read"))?;
+        if !exists || check_version(path)? == Contents::Nothing {
+            return Err(StoreError::unfit(path, StartError::NoData));
         }
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
@@ -202,15 +202,6 @@ fn check_locked(
     }
 }
 
-/// Stores the version of this release in a data directory.
-pub(crate) fn write_version(dir: &Path) -> Result<(), StoreError> {
-    let version = dir.join(VERSION);
-    let written = write_whole(&version, format!("{DATA_VERSION}\n").as_bytes());
-    written
-        .and_then(|()| sync_dir(dir))
-        .map_err(io_error(&version, "write"))
-}
-
 /// Returns whether a replica has used a directory, whose version is now missing or damaged.
 pub(crate) fn has_lost_version(dir: &Path) -> bool {
     let text = fs::read_to_string(dir.join(VERSION)).unwrap_or_default();
@@ -237,23 +228,13 @@ pub(crate) fn check_version(dir: &Path) -> Result<Contents, StoreError> {
     Err(StoreError::Version { path, found })
 }
 
-/// Fails if a directory has files. A replica replaces and deletes files by their names, so it must not share a directory.
+/// Fails if a directory has the files of others.
 fn check_is_unused(dir: &Path) -> Result<(), StoreError> {
-    for entry in fs::read_dir(dir).map_err(io_error(dir, "read"))? {
-        let name = entry.map_err(io_error(dir, "read"))?.file_name();
-        let name = name.to_string_lossy().into_owned();
-        // A crash may leave `version.new`.
-        if !is_of_file_system(&name) && name != "version.new" {
-            let path = dir.to_owned();
-            return Err(StoreError::NotADataDir { path, name });
-        }
+    let path = dir.to_owned();
+    match other_file(dir).map_err(io_error(dir, "read"))? {
+        Some(name) => Err(StoreError::NotADataDir { path, name }),
+        None => Ok(()),
     }
-    Ok(())
-}
-
-/// Returns whether a directory with this name in it still counts as empty. A replica never uses such a name.
-pub(crate) fn is_of_file_system(name: &str) -> bool {
-    name.starts_with('.') || name == "lost+found"
 }
 
 /// Returns a function that converts an I/O error of a file.
@@ -271,39 +252,6 @@ pub(crate) fn io_error(
             doing,
             source,
         }
-    }
-}
-
-/// Writes a file that is either whole or missing after a crash.
-pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let written = File::create(&new).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    let done = written.and_then(|()| fs::rename(&new, path));
-    if done.is_err() {
-        // It does no harm if the file stays.
-        let _ = fs::remove_file(&new);
-    }
-    done
-}
-
-fn create(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path)?;
-    match path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-    {
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
     }
 }
 

@@ -60,17 +60,14 @@ use bts_core::supervisor::WriteBatch;
 
 pub(crate) use ballast::release_ballast;
 use directory::{Directory, OsDirectory};
-pub(crate) use directory::{evict, read_past_cache, sync_dir};
+pub(crate) use directory::{evict, read_past_cache};
 pub(crate) use disk::{DiskStore, StateAtOpen};
 pub(crate) use disk_space::{Division, STORE_BYTES_MIN, StoreLimit, headroom_of};
 pub(crate) use durable::{DurableLog, Pace};
 pub use error::StoreError;
 pub(crate) use error::is_unreadable;
 pub(crate) use format::StoreIdentity;
-pub(crate) use locked_dir::{
-    Contents, LockedDir, check_version, has_lost_version, io_error, is_of_file_system,
-    write_version, write_whole,
-};
+pub(crate) use locked_dir::{Contents, LockedDir, check_version, has_lost_version, io_error};
 pub(crate) use memory::MemoryStore;
 pub(crate) use salvage::StoppedLog;
 pub(crate) use wal_files::Totals;

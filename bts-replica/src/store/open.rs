@@ -154,6 +154,12 @@ fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, S
         let Some(first) = reader.read().map_err(read_error)? else {
             continue;
         };
+        // The files of the shorter log would pass for leftovers, and be deleted.
+        if newest.as_ref().is_some_and(|other| other.salt != salt) {
+            return Err(
+                wal_dir.damaged(file, "the directory has the files of two write-ahead logs")
+            );
+        }
         let is_newer = |newest: &NewestFile| first.number > newest.first.number;
         if newest.as_ref().is_none_or(is_newer) {
             newest = Some(NewestFile {
@@ -222,6 +228,7 @@ fn first_state(changes: MetadataUpdate, first: &Frame, file: SegmentId) -> Optio
         batches: first.number,
         hash: first.hash,
         last: changes.last,
+        written_at_ms: changes.written_at_ms,
         accepted: changes.accepted,
         peers: changes.peers?,
         complete_files: changes.complete_files?,

@@ -1,9 +1,8 @@
-//! Reads the write-ahead log of a stopped replica for a rescue, as far as it is undamaged. Writes nothing, not even a lock.
+//! Reads the write-ahead log of a stopped replica, as far as it is undamaged. Writes nothing, not even a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bts_core::codec;
 use bts_core::crypto::sign::SigningContext;
@@ -56,15 +55,12 @@ impl StoppedLog {
         }
     }
 
-    /// Returns when the replica last wrote, according to the file system.
-    pub(crate) fn modified(&self) -> Option<SystemTime> {
-        let paths = self
-            .files
-            .iter()
-            .map(|file| self.wal_dir.path.join(file.to_string()));
-        paths
-            .filter_map(|path| path.metadata().ok()?.modified().ok())
-            .max()
+    /// Returns the writer of the log, or `None` if this part is damaged. Reads only the newest file.
+    pub(crate) fn writer(&self) -> Result<Option<LogWriter>, StoreError> {
+        match examine(&self.wal_dir) {
+            Err(error) if error.is_damage() => Ok(None),
+            examined => Ok(examined?.map(|examined| writer_of(&examined.state))),
+        }
     }
 
     /// Returns the records in all intact frames, in the order of their numbers.
@@ -130,6 +126,8 @@ fn writer_of(state: &State) -> LogWriter {
             incarnation: state.incarnation,
             position: state.last,
         },
+        terms: state.identity.terms,
+        written_at_ms: state.written_at_ms,
         is_accepted: state.accepted,
         peers: state.peers.clone(),
     }

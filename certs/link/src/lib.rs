@@ -10,6 +10,7 @@
 //! [`Identity`] of the peer with the current configuration.
 
 pub mod cluster;
+pub mod data_dir;
 mod files;
 mod identity;
 mod local;

@@ -133,6 +133,8 @@ impl MemoryFiles {
 pub struct MemoryDirectory {
     pub transitions: Vec<Transition>,
     pub log: Option<LogSummary>,
+    pub is_damaged: bool,
+    pub dissents: bool,
     pub records: Vec<Record>,
     pub archives: MemoryFiles,
 }
@@ -144,6 +146,14 @@ impl DataDirectory for MemoryDirectory {
 
     fn log(&self) -> Option<LogSummary> {
         self.log.clone()
+    }
+
+    fn is_intact(&self) -> bool {
+        !self.is_damaged
+    }
+
+    fn dissents(&self) -> bool {
+        self.dissents
     }
 
     fn records(&self) -> Box<dyn Iterator<Item = Record> + '_> {

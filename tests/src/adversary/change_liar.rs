@@ -267,6 +267,7 @@ impl ChangeLiar {
         status.snapshot = Some(sign_snapshot(
             &signer(&ending.for_stop(self.stop), self.key.clone()),
             file,
+            None,
         ));
     }
 

@@ -21,6 +21,8 @@ enum Command {
     Sim(sim::Arguments),
     /// Simulates files with lying replicas, a hostile client and the procedures of an operator, one run per seed.
     Files(runs::Arguments),
+    /// Simulates lost, swapped and forged disks, and an operator who follows the advice of the commands, one run per seed.
+    Accidents(runs::Arguments),
     /// Simulates workers, submitters and locks of the client library, one run per seed.
     Library(runs::Arguments),
     Model(model::Arguments),
@@ -40,6 +42,9 @@ fn main() -> std::io::Result<ExitCode> {
     Ok(match Command::parse() {
         Command::Sim(options) => sim::run(options),
         Command::Files(options) => runs::run("files", options, bts_tests::sim::files::run),
+        Command::Accidents(options) => {
+            runs::run("accidents", options, bts_tests::sim::accidents::run)
+        }
         Command::Library(options) => runs::run("library", options, bts_tests::library::run),
         Command::Model(options) => model::run(options),
         Command::Mutants(options) => mutants::run(options),

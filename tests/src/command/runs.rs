@@ -1,4 +1,4 @@
-//! The commands `library` and `files`: `cargo run --release -p bts-tests -- library --seeds 1000`. Each prints each violation with the
+//! `library`, `files` and `accidents`: `cargo run --release -p bts-tests -- library --seeds 1000`. Each prints each violation with the
 //! command that replays it, and then `N runs, V violations`.
 
 use std::num::NonZero;

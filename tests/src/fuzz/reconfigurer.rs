@@ -86,7 +86,11 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
                     | Action::Continue {
                         transition: next, ..
                     } => (to, to, Input::Reply(me, ChangeReply::Ended(next))),
-                    Action::Stop | Action::Resume | Action::Start | Action::ReplyPart { .. } => {
+                    Action::Halt
+                    | Action::Stop
+                    | Action::Resume
+                    | Action::Start
+                    | Action::ReplyPart { .. } => {
                         continue;
                     }
                 });
@@ -162,6 +166,7 @@ impl Fixture {
             match action {
                 Action::Reply(_) | Action::ReplyPart { .. } => replies_due -= 1,
                 Action::Stop => assert!(is_wished, "it stops without enough wishes"),
+                Action::Halt => panic!("it dissents without a reason"),
                 Action::Resume => panic!("it resumes without votes"),
                 Action::Continue { .. } => panic!("it continues without votes"),
                 Action::Enter(transition) => {

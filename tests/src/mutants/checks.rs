@@ -7,21 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use super::{Findings, Mutant, Package};
 use crate::directed;
-use crate::kit::runs::Detail;
+use crate::kit::runs::{Detail, Report};
 use crate::library;
 use crate::model::gc::{self, GcBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
-use crate::sim::files;
 use crate::sim::params::RunParams;
 use crate::sim::run::Run;
 use crate::sim::seeds::catch_panic;
+use crate::sim::{accidents, files};
 
 /// The rules that only runs with files can see broken.
 const FILE_RULES: [&str; 7] = [
     "R-8.13", "R-8.14", "R-8.15", "R-8.16", "R-8.17", "R-8.18", "R-8.19",
 ];
+
+const ACCIDENT_RULES: [&str; 3] = ["R-9.17", "R-9.18", "R-9.19"];
 
 /// How long the checks search for a violation.
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
@@ -47,17 +49,10 @@ pub struct SearchBudget {
 /// Runs the checks against this mutant, or without a mutant.
 pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     let began = Instant::now();
-    if mutant.is_some_and(|mutant| mutant.package == Package::Client) {
+    if let Some(simulate) = mutant.and_then(own_simulation) {
         let mut findings = Findings::default();
         seeds(&mut findings, budget, began, |seed| {
-            library::run(seed, Detail::Nothing).violation
-        });
-        return findings;
-    }
-    if mutant.is_some_and(|mutant| FILE_RULES.contains(&mutant.rule.as_str())) {
-        let mut findings = Findings::default();
-        seeds(&mut findings, budget, began, |seed| {
-            files::run(seed, Detail::Nothing).violation
+            simulate(seed, Detail::Nothing).violation
         });
         return findings;
     }
@@ -74,6 +69,16 @@ pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     };
     seeds(&mut findings, budget, began, simulate);
     findings
+}
+
+/// Returns the simulation for a mutant that the checks of the protocol cannot see.
+fn own_simulation(mutant: &Mutant) -> Option<fn(u64, Detail) -> Report> {
+    match mutant.rule.as_str() {
+        _ if mutant.package == Package::Client => Some(library::run),
+        rule if FILE_RULES.contains(&rule) => Some(files::run),
+        rule if ACCIDENT_RULES.contains(&rule) => Some(accidents::run),
+        _ => None,
+    }
 }
 
 /// Returns the first directed test that fails, with the reason.

@@ -10,6 +10,7 @@ use bts_certs::deployment::{DeploymentPlan, add_member, settings_path};
 use bts_certs::directory::load_identity;
 use bts_client::Config;
 use bts_core::ids::ReplicaId;
+use bts_core::reconfiguration::Preparation;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{LocalIdentity, replica_name};
 use tempfile::TempDir;
@@ -101,6 +102,13 @@ impl Deployment {
     /// Returns where a replica has its store.
     pub fn data_of(&self, replica: ReplicaId) -> PathBuf {
         self.settings_of(replica).with_extension("data")
+    }
+
+    /// Deletes the data of a stopped replica, and prepares its disk.
+    pub fn erase(&self, replica: ReplicaId, purpose: Preparation) {
+        let data = self.data_of(replica);
+        fs::remove_dir_all(&data).expect("the replica has data");
+        bts_link::data_dir::prepare(&data, purpose).expect("a writable directory");
     }
 
     pub fn path(&self) -> &Path {

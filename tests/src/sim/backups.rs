@@ -94,7 +94,7 @@ impl World {
         rng.shuffle(&mut snapshots);
         snapshots.into_iter().find_map(|(id, snapshot)| {
             let signer = signer(&backup.next.for_backup(), self.setup.replica_key(id.0));
-            merge.announce(&sign_snapshot(&signer, *snapshot));
+            merge.announce(&sign_snapshot(&signer, *snapshot, None));
             match merge.merge(&backup.files) {
                 Ok(BackupProgress::Complete(genesis)) => Some(genesis),
                 Ok(BackupProgress::Incomplete) | Err(_) => None,

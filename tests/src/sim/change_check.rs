@@ -19,10 +19,9 @@ use bts_core::configuration::Configuration;
 use bts_core::content::{EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::generation::Generation;
-use bts_core::hash::FileId;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
-use bts_core::reconfiguration::{ChangeReply, Resumption, Snapshot, Transition};
+use bts_core::reconfiguration::{ChangeReply, Resumption, Snapshot, SnapshotHeader, Transition};
 use bts_core::replica::Record;
 use bts_core::verified::Verifier;
 use bts_test_signing::archives::{MemoryFiles, Merged};
@@ -161,6 +160,9 @@ impl World {
     /// Checks a transition that a process accepts. If no process has accepted it before, the next configuration becomes
     /// [`World::configuration`].
     pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
+        if self.has_too_many_faults {
+            return;
+        }
         let (check, change) = (&mut self.changes.check, transition.change());
         let successor = transition.successor.clone();
         let stop = (transition.generation.saturating_sub(1), transition.stop);
@@ -254,9 +256,10 @@ impl World {
             return Ok(());
         }
         self.observer.coverage.mark("light change");
-        // Simulated light changes only add clients.
+        // Simulated light changes only add clients, or demote operators.
         let (next, mut expected) = (&self.configuration, ending.policy().clone());
         expected.clients.extend(&next.policy().clients);
+        expected.operators = &expected.operators & &next.policy().operators;
         if (next.keys(), next.size(), next.policy()) == (ending.keys(), ending.size(), &expected) {
             Ok(())
         } else {
@@ -275,8 +278,8 @@ impl World {
             (files.0.borrow_mut()).extend(node.host.archives.0.borrow().clone());
         }
         let name = |header: &SignedBytes| {
-            let file: FileId = codec::decode_payload(&header.payload).ok()?;
-            Some((ending.replica_of(&header.signer)?, file))
+            let SnapshotHeader { manifest, .. } = codec::decode_payload(&header.payload).ok()?;
+            Some((ending.replica_of(&header.signer)?, manifest))
         };
         let named: Option<Vec<_>> = transition.successor.snapshots.iter().map(name).collect();
         let verifier = Verifier::new(Arc::clone(ending));

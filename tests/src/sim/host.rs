@@ -6,12 +6,15 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::ids::PublicKey;
-use bts_core::reconfiguration::{FileName, Reconfigurer, Stored, Transition};
+use bts_core::reconfiguration::{
+    FileName, LogState, Preparation, Reconfigurer, StartError, Stored, Transition,
+};
 use bts_test_signing::archives::MemoryFiles;
 use ed25519_dalek::SigningKey;
 
 use super::setup::public;
 use crate::adversary::change_liar::ChangeLiar;
+use crate::kit::node::Node;
 
 /// The reconfigurer of one process, and its files.
 #[derive(Debug)]
@@ -23,9 +26,19 @@ pub(super) struct Host {
     pub(super) archives: MemoryFiles,
     /// The generation to which the disk belongs.
     pub(super) newest_store: u64,
+    pub(super) origin: LogOrigin,
     pub(super) liar: Option<ChangeLiar>,
     pub(super) reconfigurer: Reconfigurer,
     pub(super) tick_us: Option<u64>,
+}
+
+/// Where the log on a disk comes from.
+#[derive(Clone, Debug)]
+pub(super) enum LogOrigin {
+    Missing,
+    Prepared(Preparation),
+    /// The replica with this key has begun it, in this configuration.
+    Begun(PublicKey, Arc<Configuration>),
 }
 
 impl Host {
@@ -34,28 +47,33 @@ impl Host {
         key: SigningKey,
         first: &Arc<Configuration>,
         (files, archives): (BTreeMap<FileName, Vec<u8>>, MemoryFiles),
-        newest_store: u64,
-    ) -> Self {
+        (mut origin, log): (LogOrigin, LogState),
+    ) -> Result<Self, StartError> {
         let transitions = files.range(..FileName::Status);
         let stored = Stored {
             transitions: transitions.map(|(_, bytes)| decode(bytes)).collect(),
             status: files.get(&FileName::Status).map(|bytes| decode(bytes)),
             resumption: files.get(&FileName::Resumption).map(|bytes| decode(bytes)),
-            newest_store,
+            dissent: files.get(&FileName::Dissent).map(|bytes| decode(bytes)),
+            log,
         };
-        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored);
-        let reconfigurer = reconfigurer.expect("stored transitions are valid");
+        let newest_store = stored.newest_store();
+        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored)?;
         let configuration = Arc::clone(reconfigurer.configuration());
-        Self {
+        if reconfigurer.is_serving() && !matches!(origin, LogOrigin::Begun(..)) {
+            origin = LogOrigin::Begun(public(&key), Arc::clone(&configuration));
+        }
+        Ok(Self {
             key: public(&key),
             serves: reconfigurer.is_serving().then_some(configuration),
             files,
             archives,
             newest_store,
+            origin,
             liar: None,
             reconfigurer,
             tick_us: None,
-        }
+        })
     }
 
     /// Returns whether the replica runs in this configuration.
@@ -64,11 +82,20 @@ impl Host {
     }
 
     /// Returns the transition with which the process answers a Hello for this configuration.
-    pub(super) fn shown_transition(&mut self, ended: &Configuration) -> Option<Transition> {
-        let later = FileName::Transition(ended.generation().number + 1)..FileName::Status;
-        let stored = self.files.range(later).next().map(|(_, bytes)| bytes);
-        let stored = stored.filter(|_| !self.is_serving(ended));
-        let genuine = stored.map(|bytes| decode(bytes));
+    pub(super) fn shown_transition(
+        &mut self,
+        ended: &Configuration,
+        asker: Node,
+    ) -> Option<Transition> {
+        if self.reconfigurer.abstention().is_some() {
+            return None;
+        }
+        let kept = self.reconfigurer.transitions();
+        let stored = match asker {
+            Node::Replica(_) if self.liar.is_none() => kept.next_after(ended.generation().number),
+            Node::Replica(_) | Node::Client(_) => kept.after(ended.generation().number),
+        };
+        let genuine = stored.filter(|_| !self.is_serving(ended)).cloned();
         match &mut self.liar {
             Some(liar) => liar.transition(ended, genuine),
             None => genuine,

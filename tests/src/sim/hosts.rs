@@ -18,7 +18,7 @@ use bts_core::time::Time;
 use bts_core::{client, codec, replica};
 
 use super::disk::Disk;
-use super::host::decode;
+use super::host::{LogOrigin, decode};
 use super::network::Link;
 use super::world::{ReplicaNode, World};
 use crate::adversary::change_liar::ChangeLiar;
@@ -61,7 +61,7 @@ impl World {
         if own.replica_of(&key).is_none() {
             return false;
         }
-        match (host.shown_transition(&own), dialer) {
+        match (host.shown_transition(&own, dialer), dialer) {
             (Some(transition), Node::Replica(from)) => {
                 let ended = Input::Reply(key, ChangeReply::Ended(Box::new(transition)));
                 self.deliver_to_host(from, 1_000, ended);
@@ -126,6 +126,7 @@ impl World {
             self.changes.check.checkpoint_wishes.last().copied(),
         );
         let is_copying_files = self.is_copying_files(id);
+        let wals = self.wal_view(id);
         let node = self.node(id);
         let asker = match &input {
             Input::Request(from, _) => Some(*from),
@@ -150,6 +151,9 @@ impl World {
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
         let (mut out, mut writes) = (Outputs::default(), Vec::new());
         let (reconfigurer, archives) = (&mut node.host.reconfigurer, &node.host.archives);
+        if let Some(wals) = wals {
+            reconfigurer.observe(wals);
+        }
         let condition = reconfigurer
             .is_serving()
             .then_some(Input::Condition(condition));
@@ -185,6 +189,7 @@ impl World {
                             self.check_transition(Node::Replica(id), &decode(&bytes))
                         }
                         FileName::Resumption => self.check_resumption(id, &decode(&bytes)),
+                        FileName::Dissent => self.violation(format!("{id} dissents")),
                         FileName::Status | FileName::Records(_) => {}
                     }
                     self.node(id).host.files.insert(name, bytes);
@@ -221,7 +226,13 @@ impl World {
                 self.reply(id, asker, part);
             }
             Action::Stop => {
+                let wals = self.wal_view(id);
                 self.stop_replica(id);
+                let node = self.node(id);
+                if let Some(mut wals) = wals {
+                    wals.own.position = node.disk.position();
+                    node.host.reconfigurer.observe(wals);
+                }
                 let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
                 self.check_stop(id, &ending);
                 let snapshot = self.snapshot(id);
@@ -240,6 +251,7 @@ impl World {
                 self.dial_all_of(id);
             }
             Action::Continue { saves, .. } => self.continue_replica(id, saves),
+            Action::Halt => self.stop_replica(id),
             Action::Start => self.start_replica(id),
             Action::Resume => self.resume_replica(id),
         }
@@ -338,6 +350,7 @@ impl World {
         if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
             return;
         }
+        host.origin = LogOrigin::Begun(host.key, Arc::clone(&next));
         let generation = next.initial_generation();
         if generation > std::mem::replace(&mut host.newest_store, generation) + 1 {
             self.observer.coverage.mark("configuration skipped");

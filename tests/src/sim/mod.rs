@@ -7,8 +7,10 @@
 //! * [`network`], [`disk`], [`clock`]: the environment of the state machines.
 //! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
 //! * [`file_hosts`], [`file_disk`], [`files`]: the files of the replicas, and random runs with files.
+//! * [`accidents`]: random runs in which more than `f` disks are lost, swapped or forged.
 //! * [`observer`], [`coverage`]: check and count all messages. `guards` checks each step against the specification.
 
+pub mod accidents;
 pub mod batching_client;
 pub mod clock;
 pub mod cluster;
@@ -38,6 +40,7 @@ mod changes;
 mod contents;
 mod counts;
 mod cpu;
+mod data_dirs;
 mod driver;
 mod events;
 mod faults;

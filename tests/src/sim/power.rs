@@ -1,9 +1,12 @@
 //! Crashes, restarts, pauses, and lost disks.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use bts_core::configuration::Configuration;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId};
 use bts_core::peer_wals::{KnownWal, WalVerdict};
+use bts_core::reconfiguration::StartError;
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
@@ -63,15 +66,29 @@ impl World {
 
     /// Restarts a crashed replica with what is left of its log.
     pub fn restart_replica(&mut self, id: ReplicaId) {
+        if let Err(why) = self.start_with(id, &Arc::clone(&self.first)) {
+            self.violation(format!("{id} does not start: {why}"));
+        }
+    }
+
+    /// Starts a crashed replica with the configuration of a cluster file.
+    pub(super) fn start_with(
+        &mut self,
+        id: ReplicaId,
+        given: &Arc<Configuration>,
+    ) -> Result<(), StartError> {
         let restarts = |node: &&mut ReplicaNode| node.supervisor.is_some() && !node.alive;
         let run = self.rng.number();
         let Some(node) = self.replicas.get_mut(&id).filter(restarts) else {
-            return;
+            return Ok(());
         };
         let deleted = node.disk.clean(&mut self.rng);
         let files = (node.host.files.clone(), node.host.archives.clone());
         let key = self.setup.replica_key(id.0);
-        node.host = Host::start(key, &self.first, files, node.host.newest_store);
+        let origin = node.host.origin.clone();
+        let log = self.log_state(&origin, &self.replicas[&id].disk, 0);
+        let node = self.node(id);
+        node.host = Host::start(key, given, files, (origin, log))?;
         node.alive = true;
         self.check_restart(id);
         self.restart_replicator(id);
@@ -83,6 +100,7 @@ impl World {
             coverage.mark("restart with a shortened log");
         }
         self.dial_all_of(id);
+        Ok(())
     }
 
     /// Plans the connections from a replica to its peers, and from all nodes to it.

@@ -9,17 +9,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bts_core::ids::VersionId;
-use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
-    DataDirectory, FileName, Finding, LogSummary, LogWriter, RescuedState, rescue,
+    ClusterFile, Finding, RescuedState, SourcedDirectory, Trust, rescue,
 };
 use bts_core::replica::Record;
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
 
 use super::backups::take_in;
 use super::change_check::entry_in;
-use super::host::decode;
-use super::world::{ReplicaNode, World};
+use super::world::World;
 use crate::kit::rng::Rng;
 
 impl World {
@@ -28,31 +26,60 @@ impl World {
         let mut rng = Rng::new(self.moment);
         let intact = self
             .replicas
-            .values()
-            .filter(|node| node.correct && !node.lost);
+            .iter()
+            .filter(|(_, node)| node.correct && !node.lost);
         let per_mille = rng.one_of([400, 950]);
         let chosen = intact.filter(|_| rng.chance(per_mille));
-        let disks = Vec::from_iter(chosen.map(copy_of));
+        let disks = Vec::from_iter(chosen.map(|(id, _)| {
+            (
+                id.to_string(),
+                self.open_for_rescue(&self.copy_data_dir(*id)),
+            )
+        }));
         if let Err(why) = self.rescue_from(&disks) {
             self.violation(format!("a rescue from {} disks {why}", disks.len()));
         }
     }
 
-    fn rescue_from(&mut self, disks: &[MemoryDirectory]) -> Result<(), String> {
+    /// Returns the first cluster file, with the names of all processes.
+    pub(super) fn own_cluster_file(&self) -> ClusterFile {
+        ClusterFile {
+            configuration: Arc::clone(&self.first),
+            replicas: self.replicas.keys().map(|id| self.info_of(*id)).collect(),
+            transitions: Vec::new(),
+            trust: Trust::Own,
+        }
+    }
+
+    fn rescue_from(&mut self, disks: &[(String, MemoryDirectory)]) -> Result<(), String> {
         let files = MemoryFiles::default();
-        let directories = Vec::from_iter(disks.iter().map(|disk| disk as &dyn DataDirectory));
-        let rescued =
-            rescue(&self.first, &directories, &files).map_err(|why| format!("fails: {why}"))?;
-        let is_wrong =
-            |finding: &&Finding| matches!(finding, Finding::Invalid(_) | Finding::Unproven);
+        let directories = Vec::from_iter(disks.iter().map(|(name, directory)| SourcedDirectory {
+            source: Some(name),
+            directory,
+        }));
+        let rescued = rescue(&self.own_cluster_file(), &directories, &files)
+            .map_err(|why| format!("fails: {why}"))?;
+        let is_wrong = |finding: &&Finding| {
+            matches!(
+                finding,
+                Finding::Invalid(_)
+                    | Finding::Unproven
+                    | Finding::OtherSource
+                    | Finding::OlderCopy
+                    | Finding::RolledBack
+            )
+        };
         if let Some(finding) = rescued.findings.iter().find(is_wrong) {
             return Err(format!("finds that one is {finding}"));
+        }
+        if !rescued.dissenters.is_empty() {
+            return Err("finds a dissent".into());
         }
         let store = self.configuration.initial_generation();
         let is_current = |state: &RescuedState| state.genesis.generation.first_recent == store;
         let Some(RescuedState {
             genesis, doubts, ..
-        }) = rescued.state.filter(is_current)
+        }) = rescued.state.ok().filter(is_current)
         else {
             return Ok(());
         };
@@ -69,6 +96,7 @@ impl World {
         self.observer.coverage.mark("rescued from too few disks");
         let current = disks
             .iter()
+            .map(|(_, disk)| disk)
             .filter(|disk| disk.log.as_ref().is_some_and(|log| log.generation == store));
         let logged = Vec::from_iter(current.flat_map(|disk| disk.records.clone()));
         if doubts.disputed == 0 {
@@ -98,34 +126,4 @@ fn check_taken(logged: &[Record], present: &BTreeSet<VersionId>) -> Result<(), S
         .filter_map(take_in)
         .find(|take| present.contains(&take.id));
     revived.map_or(Ok(()), |take| Err(format!("revives {}", take.id)))
-}
-
-fn copy_of(node: &ReplicaNode) -> MemoryDirectory {
-    let ReplicaNode { disk, host, .. } = node;
-    let configuration = host.reconfigurer.configuration();
-    let is_member = configuration.replica_of(&host.key).is_some();
-    let writer = LogWriter {
-        key: host.key,
-        context: *configuration.signing_context(),
-        wal: KnownWal {
-            incarnation: disk.incarnation(),
-            position: disk.position(),
-        },
-        is_accepted: disk.is_accepted(),
-        peers: disk.peers().clone(),
-    };
-    let is_current = is_member && configuration.initial_generation() == host.newest_store;
-    let log = LogSummary {
-        generation: host.newest_store,
-        // The simulated disk does not remember an earlier configuration.
-        writer: is_current.then_some(writer),
-        is_intact: true,
-    };
-    let transitions = host.files.range(..FileName::Status);
-    MemoryDirectory {
-        transitions: transitions.map(|(_, bytes)| decode(bytes)).collect(),
-        log: (is_current || !disk.durable().is_empty()).then_some(log),
-        records: disk.records().collect(),
-        archives: host.archives.clone(),
-    }
 }

@@ -13,6 +13,7 @@ use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientId, ReplicaId, Session};
 use bts_core::message::ReplyBody;
 use bts_core::peer_wals::WalVerdict;
+use bts_core::reconfiguration::Preparation;
 use bts_core::replica::Replica;
 use bts_core::supervisor::{Supervisor, WriteBatch};
 use bts_core::{client, replica};
@@ -27,7 +28,7 @@ use super::disk::Disk;
 use super::events::{Event, EventQueue, Notice};
 use super::file_hosts::Replicators;
 use super::guards::state::Guards;
-use super::host::Host;
+use super::host::{Host, LogOrigin};
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
@@ -126,6 +127,8 @@ pub struct World {
     schedule: EventQueue<Self>,
     violations: Vec<String>,
     healing: bool,
+    /// Whether more than `f` replicas may be faulty, so that the invariants of the protocol need not hold.
+    pub(super) has_too_many_faults: bool,
 }
 
 impl World {
@@ -158,6 +161,7 @@ impl World {
             schedule: EventQueue::new(),
             violations: Vec::new(),
             healing: false,
+            has_too_many_faults: false,
             first: Arc::clone(&configuration),
             changes: Changes::default(),
             replicators: None,
@@ -183,9 +187,15 @@ impl World {
         let disk = self.settled_disk(ReplicaId(number));
         let key = self.setup.replica_key(number);
         let is_member = self.first.replica_of(&public(&key)).is_some();
-        let store = u64::from(is_member) * self.first.initial_generation();
+        let origin = if is_member {
+            LogOrigin::Begun(public(&key), Arc::clone(&self.first))
+        } else {
+            LogOrigin::Prepared(Preparation::FirstStart)
+        };
+        let log = self.log_state(&origin, &disk, 0);
+        let host = Host::start(key, &self.first, Default::default(), (origin, log));
         let node = ReplicaNode {
-            host: Host::start(key, &self.first, Default::default(), store),
+            host: host.expect("the directory fits"),
             machine,
             correct,
             alive: true,
@@ -297,6 +307,9 @@ impl World {
 
     /// Records a violation, which ends the run.
     pub fn violation(&mut self, what: String) {
+        if self.has_too_many_faults {
+            return;
+        }
         self.trace(|| format!("VIOLATION {what}"));
         self.violations.push(what);
     }

@@ -9,6 +9,7 @@ use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::SpaceName;
 use bts_core::reconfiguration::ConfigurationChange;
+use bts_core::reconfiguration::Preparation;
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
 use bts_tests::faulty::Behavior;
@@ -265,7 +266,9 @@ async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     workers.operations(20).await;
 
     let data = cluster.deployment().data_of(ReplicaId(2));
-    fs::remove_dir_all(&data).expect("a writable directory");
+    cluster
+        .deployment()
+        .erase(ReplicaId(2), Preparation::FirstStart);
     cluster.restart(2);
     cluster.wait_for_log(2, "lost records").await;
     change(&cluster, |_| {}).await;

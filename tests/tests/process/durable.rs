@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bts_core::ids::ReplicaId;
+use bts_core::reconfiguration::Preparation;
 use bts_core::tuple::Tuple;
 use bts_tests::process::{
     Cluster, Deployment, ScriptedClient, Workers, has_passed_in_user_namespace, until,
@@ -113,8 +114,9 @@ async fn durable_a8_replica_with_a_wiped_disk_is_excluded() {
     let (mut cluster, workers) = working(30).await;
     workers.operations(25).await;
     cluster.node(3).kill();
-    let data = cluster.deployment().data_of(ReplicaId(3));
-    fs::remove_dir_all(&data).expect("it exists");
+    cluster
+        .deployment()
+        .erase(ReplicaId(3), Preparation::FirstStart);
     cluster.restart(3);
     cluster
         .wait_for_log(3, "THIS REPLICA HAS LOST RECORDS")
@@ -221,11 +223,7 @@ async fn durable_directory_of_another_replica_is_refused() {
     fs::remove_dir_all(&own).expect("it exists");
     copy_dir(&other, &own);
     let said = second();
-    let (theirs, ours) = said.split_once("but this is").expect(&said);
-    assert!(
-        theirs.contains("the index 1") && ours.contains("the index 0"),
-        "{said}"
-    );
+    assert!(said.contains("the data of another replica"), "{said}");
     for file in fs::read_dir(&own).expect("it exists") {
         let log = file.expect("it exists").path();
         let mut bytes = fs::read(&log).unwrap_or_default();

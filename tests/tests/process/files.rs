@@ -11,6 +11,7 @@ use bts_core::file::{
     Anchor, BLOCK_BYTES, ChainBuilder, FileRef, FileRefusal, FileReply, FileRequest, Lack, Root,
 };
 use bts_core::ids::SpaceName;
+use bts_core::reconfiguration::Preparation;
 use bts_link::FileLink;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, until};
@@ -147,17 +148,11 @@ async fn files_survive_the_repair_of_one_disk_after_another() -> Outcome {
         .await?;
     let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
     for replica in 0..4 {
-        // Its peers can notice the loss of its log only if they have met it.
-        let (link, generation) = (link(&cluster, 0, replica), u64::from(replica));
-        let serves = async || match link.request(FileRequest::Report).await {
-            Ok(FileReply::Report(report)) if report.initial_generation >= generation => Some(()),
-            _ => None,
-        };
-        until("the replica serves", serves).await;
         cluster.kill(&[replica]);
-        fs::remove_dir_all(cluster.deployment().data_of(ReplicaId(replica)))?;
+        let purpose = Preparation::Repair(DiskId(replica.into()));
+        cluster.deployment().erase(ReplicaId(replica), purpose);
         cluster.restart(replica);
-        cluster.wait_for_log(replica, "LOST RECORDS").await;
+        cluster.wait_for_log(replica, "its disk is empty").await;
         operator.repair(&[&format!("replica-{replica}")]).await?;
         operator.wait_for_files(|_| {}).await?;
         let whole = on_disk(&cluster, replica).into_iter();

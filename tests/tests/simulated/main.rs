@@ -1,5 +1,6 @@
 //! The checks that need no network, disk or clock. They are one program, so that they keep all cores busy.
 
+mod accidents;
 mod cost;
 mod directed;
 mod files;

@@ -138,9 +138,10 @@ pub(crate) enum Command {
     Backup(Backup),
     /// Make a backup from the data directories of stopped replicas. Needs no running cluster
     ///
-    /// The command changes nothing in the directories, verifies all signatures and hashes, and skips damage. With whole directories
-    /// of n-f replicas, such as three of four, nothing is lost. With fewer, it warns that the last writes may be missing, and that
-    /// taken tuples may return. Continue with `bts restore`.
+    /// The command changes nothing in the directories, verifies all signatures and hashes, and skips damage. Name the replica whose
+    /// owner has supplied each directory, because a directory can claim any name. The command prints the members and rights, and up
+    /// to which time the data is complete. That needs the directories of n-f replicas, such as three of four. Continue with
+    /// `bts restore`.
     Rescue(Rescue),
     /// Prepare a cluster to start again from a backup. Needs no running cluster
     ///

@@ -20,6 +20,7 @@ use indicatif::HumanBytes;
 
 use crate::cluster::authorities;
 use crate::cluster::drops::{self, Dropped, Target};
+use crate::cluster::overrule::Overrule;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -45,7 +46,8 @@ pub(crate) enum Admin {
     Change(ChangeArgs),
     /// Give a replica a new copy of the data, because its disk is empty, old or damaged.
     ///
-    /// The replica must be running. Do not restart one that reports damage. If it does not start, move its data directory away.
+    /// The replica must be running. Do not restart one that reports damage. If it does not start, move its data aside, and
+    /// run `bts replica prepare repair`.
     ///
     /// Each operator runs the same command, and the cluster pauses as for a change. The last command waits until all replicas
     /// have the data and the files. When it prints `done`, you may touch the next replica.
@@ -53,6 +55,8 @@ pub(crate) enum Admin {
         /// The replicas to repair
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        #[command(flatten)]
+        overrule: Overrule,
         /// Print the pause, but do not approve the repair
         #[arg(long)]
         dry_run: bool,
@@ -89,6 +93,8 @@ pub(crate) struct ChangeArgs {
     /// a replica
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
+    #[command(flatten)]
+    overrule: Overrule,
     /// Print the change, the data that it would drop and its pause, but do not approve it
     #[arg(long)]
     dry_run: bool,
@@ -102,8 +108,16 @@ pub(crate) async fn run(
 ) -> Result<Exit, Failure> {
     let mut operator = Operator::connect(config).await?;
     match command {
-        Admin::Change(options) => change(operator, config, space, options, output).await,
-        Admin::Repair { names, dry_run } => {
+        Admin::Change(options) => {
+            options.overrule.apply(&mut operator, output)?;
+            change(operator, config, space, options, output).await
+        }
+        Admin::Repair {
+            names,
+            overrule,
+            dry_run,
+        } => {
+            overrule.apply(&mut operator, output)?;
             let names = Vec::from_iter(names.iter().map(String::as_str));
             if *dry_run {
                 operator.replicas_named(&names)?;

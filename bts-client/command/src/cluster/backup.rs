@@ -12,13 +12,14 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
+use crate::cluster::overrule::Overrule;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::table::table;
 
 /// Nobody watches a backup, so it waits longer for restarting replicas than other commands do.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-pub(crate) const DOUBTS: &str = "WARNING: this backup was rescued from too few directories: the last writes may be missing, and taken tuples may return";
+pub(crate) const DOUBTS: &str = "WARNING: this backup was rescued from directories that leave doubts: the last writes may be missing, and taken tuples may return";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backup {
@@ -29,6 +30,8 @@ pub(crate) struct Backup {
     pub(crate) verify: bool,
     #[command(flatten)]
     lost_files: WithoutLostFiles,
+    #[command(flatten)]
+    overrule: Overrule,
 }
 
 #[derive(Debug, clap::Args)]
@@ -61,7 +64,11 @@ impl Backup {
             config = config.with_connect_timeout(CONNECT_TIMEOUT);
         }
         let mut operator = Operator::connect(&config).await?;
+        self.overrule.apply(&mut operator, output)?;
         let saved = backup::save(&mut operator, &self.file, self.lost_files.choice()).await;
+        for name in operator.unheard().filter(|_| saved.is_ok()) {
+            output.message(&format!("{name} has not answered in time, so it could not object to this backup: see `bts status`"));
+        }
         print_saved(&self.file, &saved.map_err(failure)?, output)
     }
 
@@ -113,6 +120,14 @@ impl Backup {
         output.lines(saved.may_lack_writes().then_some(DOUBTS))?;
         output.line(&format!("intact: {}", describe(total(&spaces))))?;
         Ok(Exit::Done)
+    }
+}
+
+/// Loads the settings of this computer's client. They need not exist, unless the user has named them.
+pub(crate) fn own_client(settings: &Path) -> Result<Option<Config>, Failure> {
+    match Config::load(settings) {
+        Err(_) if settings == Config::default_path() => Ok(None),
+        loaded => Ok(Some(loaded?)),
     }
 }
 
@@ -210,7 +225,7 @@ pub(crate) fn failure(error: BackupError) -> Failure {
         BackupError::Exists(_)
         | BackupError::NotABackup(_)
         | BackupError::OtherVersion { .. }
-        | BackupError::NothingToRescue
+        | BackupError::NothingToRescue(_)
         | BackupError::Restore(_) => Exit::Usage,
         _ => Exit::Failed,
     };

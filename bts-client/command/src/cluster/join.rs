@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use bts_certs::join::{self, JoinError, Member};
+use bts_certs::join::{self, Entrance, JoinError, Member};
 use bts_certs::{JoinRole, Newcomers};
 use bts_client::admin::Operator;
 use bts_client::{Client, Config, ErrorKind};
@@ -101,7 +101,13 @@ impl Join {
             return Ok(Exit::Done);
         };
         let cluster = invitation.fetch(&member.identity()?).await?;
-        enter(&member, &cluster, certificate.as_deref(), output)?;
+        enter(
+            &member,
+            &cluster,
+            Entrance::Joining,
+            certificate.as_deref(),
+            output,
+        )?;
         output.line(&member.code.to_string())?;
         if member.code.role.kind() == Role::Replica {
             let start = start_command(&member);
@@ -140,9 +146,15 @@ impl Found {
         };
         // If the certificate is that of no member, the first one reports this.
         let certified = members.iter().find(is_subject).unwrap_or(&members[0]);
-        enter(certified, &cluster, certificate.as_deref(), output)?;
+        enter(
+            certified,
+            &cluster,
+            Entrance::Founding,
+            certificate.as_deref(),
+            output,
+        )?;
         for member in &members {
-            enter(member, &cluster, None, output)?;
+            enter(member, &cluster, Entrance::Founding, None, output)?;
         }
         output.lines(statements(&cluster.unchanged()))?;
         output.line(&format!("cluster {}", hex(&cluster.id().0)))?;
@@ -199,10 +211,11 @@ impl Files {
 fn enter(
     member: &Member,
     cluster: &Cluster,
+    entrance: Entrance,
     certificate: Option<&str>,
     output: &Output,
 ) -> Result<(), Failure> {
-    for copy in member.enter(cluster, certificate)? {
+    for copy in member.enter(cluster, entrance, certificate)? {
         output.message(&format!("a replaced file is kept as {}", copy.display()));
     }
     Ok(())

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod drops;
 pub(crate) mod evidence;
 pub(crate) mod join;
+mod overrule;
 pub(crate) mod progress;
 pub(crate) mod rescue;
 pub(crate) mod restore;

@@ -1,73 +1,100 @@
 //! `bts rescue`: turns the data directories of stopped replicas into a backup.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use bts_client::backup::{self, BackupError};
-use bts_core::reconfiguration::{DataDirectory, Doubts, Finding};
+use bts_client::backup::{self, BackupError, KnownCluster};
+use bts_core::reconfiguration::{
+    self, DataDirectory, Doubts, RescuedState, SourcedDirectory, Trust,
+};
 use bts_link::cluster::Cluster;
 use bts_replica::{StoppedDir, StoreError};
 
-use crate::cluster::backup::{WithoutLostFiles, failure, print_saved, utc};
+use crate::cluster::admin::statements;
+use crate::cluster::backup::{WithoutLostFiles, failure, own_client, print_saved, utc};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rescue {
-    /// The data directories of the replicas, or copies of them
-    #[arg(required = true, value_name = "DIR")]
-    directories: Vec<PathBuf>,
+    /// The data directories or copies of them, each with the replica whose owner has supplied it. Without a name, only the signed
+    /// records of a directory count
+    #[arg(required = true, value_name = "NAME=DIR")]
+    directories: Vec<Directory>,
     /// The file to create
     file: PathBuf,
-    /// The cluster file of a replica. It may be older than the last change
+    /// A cluster file from somebody else, which most named replicas, and at least f+1, must confirm [default: that of your client]
     #[arg(long, value_name = "FILE")]
-    cluster: PathBuf,
+    cluster: Option<PathBuf>,
     #[command(flatten)]
     lost_files: WithoutLostFiles,
 }
 
+#[derive(Clone, Debug)]
+struct Directory {
+    source: Option<String>,
+    path: PathBuf,
+}
+
 impl Rescue {
-    pub(crate) fn run(&self, output: &Output) -> Result<Exit, Failure> {
-        let cluster = Cluster::load(&self.cluster);
-        let cluster = cluster.map_err(|error| Failure::new(Exit::Usage, error))?;
-        if self.file.is_dir() {
+    /// `settings` are those of this computer's client.
+    pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
+        let known = self.known_cluster(settings)?;
+        let last = Directory::from(&*self.file.to_string_lossy());
+        if last.path.is_dir() {
             let why = "the last argument names the backup to create, such as saved.bts";
             return Err(Failure::cannot("create", &self.file, why));
         }
         let opened = self.open(output)?;
-        let directories = Vec::from_iter(opened.iter().map(|(_, dir)| dir as &dyn DataDirectory));
-        let report = |newest: &Cluster, findings: &[Finding]| {
-            for ((path, dir), finding) in opened.iter().zip(findings) {
-                let origin = describe_origin(dir, newest);
-                output.message(&format!("{}{origin} is {finding}", path.display()));
-                dir.damage()
-                    .for_each(|damage| output.message(&format!("  {damage}")));
+        let directories = opened.iter().map(|(given, directory)| SourcedDirectory {
+            source: given.source.as_deref(),
+            directory,
+        });
+        let directories: Vec<_> = directories.collect();
+        let report = |newest: &Cluster, found: &reconfiguration::Rescue| {
+            let mut lines = describe_directories(&opened, found);
+            if let Ok(state) = &found.state {
+                lines.extend(describe_members(newest, known.trust()));
+                lines.extend(describe_state(state));
             }
+            lines.iter().for_each(|line| output.message(line));
         };
         let to = (self.file.as_path(), self.lost_files.choice());
-        let (saved, doubts) = match backup::rescue(&cluster, &directories, to, report) {
+        match backup::rescue(&known, &directories, to, report) {
             Err(error @ BackupError::FilesLost(_)) => {
                 let advice = "name further directories, or add --without-lost-files";
-                return Err(Failure::new(Exit::Failed, format!("{error}\n{advice}")));
+                Err(Failure::new(Exit::Failed, format!("{error}\n{advice}")))
             }
-            rescued => rescued.map_err(failure)?,
-        };
-        match doubts {
-            Some(doubts) => describe_doubts(doubts)
-                .iter()
-                .for_each(|line| output.message(line)),
-            None => output.message(
-                "the directories are enough: no write is missing, and no taken tuple returns",
-            ),
+            saved => print_saved(&self.file, &saved.map_err(failure)?, output),
         }
-        print_saved(&self.file, &saved, output)
     }
 
-    /// Skips the directories of another version, because one damaged byte can look like that.
-    fn open(&self, output: &Output) -> Result<Vec<(&Path, StoppedDir)>, Failure> {
+    fn known_cluster(&self, settings: &Path) -> Result<KnownCluster, Failure> {
+        let named = self.cluster.as_deref().map(Cluster::load).transpose();
+        let named = named.map_err(|error| Failure::new(Exit::Usage, error))?;
+        let why = "this computer has no usable client: name one with --config, or a cluster file with --cluster";
+        KnownCluster::new(own_client(settings)?.as_ref(), named)
+            .ok_or_else(|| Failure::new(Exit::Usage, why))
+    }
+
+    fn open(&self, output: &Output) -> Result<Vec<(&Directory, StoppedDir)>, Failure> {
         let mut opened = Vec::new();
-        for path in &self.directories {
-            match StoppedDir::open(path) {
-                Ok(dir) => opened.push((path.as_path(), dir)),
+        for given in &self.directories {
+            // A pattern such as `*` would let the supplier of a directory choose its source.
+            if let Some(source) = &given.source
+                && let whole = format!("{source}={}", given.path.display())
+                && Path::new(&whole).symlink_metadata().is_ok()
+            {
+                return Err(Failure::new(
+                    Exit::Usage,
+                    format!(
+                        "{whole} is also the name of a file: write NAME=./{whole}, or rename it"
+                    ),
+                ));
+            }
+            match StoppedDir::open(&given.path) {
+                Ok(dir) => opened.push((given, dir)),
+                // One damaged byte can look like another version.
                 Err(error @ StoreError::Version { .. }) => {
                     output.message(&format!("not used: {error}. If its file `version` is only damaged, correct that in a copy"))
                 }
@@ -78,52 +105,110 @@ impl Rescue {
     }
 }
 
-/// Returns words such as ` (node0, last written 2026-10-01 12:00:00 UTC)`.
-fn describe_origin(dir: &StoppedDir, cluster: &Cluster) -> String {
-    let writer = dir.log().and_then(|log| log.writer);
-    let name = writer
-        .and_then(|writer| cluster.name_of(&writer.key))
-        .map(String::from);
-    let time = dir
-        .modified()
-        .map(|time| format!("last written {}", utc(time)));
-    let known = Vec::from_iter(name.into_iter().chain(time));
-    if known.is_empty() {
-        return String::new();
+impl From<&str> for Directory {
+    fn from(text: &str) -> Self {
+        let named = text
+            .split_once('=')
+            .filter(|(name, _)| !name.contains(std::path::is_separator));
+        Self {
+            source: named.map(|(name, _)| name.into()),
+            path: named.map_or(text, |(_, path)| path).into(),
+        }
     }
-    format!(" ({})", known.join(", "))
 }
 
-/// Says which guarantees are gone.
+fn describe_directories(
+    opened: &[(&Directory, StoppedDir)],
+    found: &reconfiguration::Rescue,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (index, ((given, dir), finding)) in opened.iter().zip(&found.findings).enumerate() {
+        let writer = dir
+            .log()
+            .and_then(|log| log.writer)
+            .filter(|writer| writer.written_at_ms > 0);
+        let time = writer.map(|writer| format!("last written {}", date(writer.written_at_ms)));
+        let origin: Vec<_> = given.source.iter().cloned().chain(time).collect();
+        let origin = if origin.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", origin.join(", "))
+        };
+        lines.push(format!("{}{origin} is {finding}", given.path.display()));
+        lines.extend(dir.damage().map(|damage| format!("  {damage}")));
+        if found.dissenters.contains(&index) {
+            lines.push("  it claims that too many other replicas had lost records".into());
+        }
+    }
+    lines
+}
+
+fn describe_members(newest: &Cluster, trust: Trust) -> Vec<String> {
+    let origin = match trust {
+        Trust::Own => "the cluster file of your client",
+        Trust::Foreign => {
+            "a cluster file that enough directories confirm, except for the names and addresses of replicas"
+        }
+    };
+    let title = format!("these members and rights follow from {origin}:");
+    let members = statements(&newest.unchanged())
+        .into_iter()
+        .map(|line| format!("  {line}"));
+    [title].into_iter().chain(members).collect()
+}
+
+/// Says which guarantees the state has.
+fn describe_state(state: &RescuedState) -> Vec<String> {
+    let complete = match state.complete_until_ms {
+        Some(time) => format!("the data is complete up to {}", date(time)),
+        None => "these directories prove no time up to which the data is complete".into(),
+    };
+    match state.doubts {
+        Some(doubts) => [complete]
+            .into_iter()
+            .chain(describe_doubts(doubts))
+            .collect(),
+        None => vec![format!(
+            "{complete}, and no directory knows of later records"
+        )],
+    }
+}
+
 fn describe_doubts(doubts: Doubts) -> Vec<String> {
     let Doubts {
         whole,
         size,
         disputed,
         unauthorized,
+        has_later_records,
         may_lack_a_change,
+        has_forked,
     } = doubts;
     let needed = size.all_but_f();
     let mut lines = vec![
         "WARNING: the last writes may be missing, and taken tuples may return, so tasks may run again".to_owned(),
     ];
+    if has_forked {
+        lines.push("the cluster may have gone on without some of its data: erase no disk, and see `When a replica dissents` in docs/operations.md".into());
+    }
     if may_lack_a_change {
-        lines.push("all that happened after a change or a checkpoint may be missing: look for later directories, or a later cluster file".into());
+        lines.push("all that happened after a change or a checkpoint may be missing: look for later directories".into());
     } else if whole < needed {
         lines.push(format!(
-            "only {needed} whole directories would rule that out, and there are {whole}"
+            "only whole directories of {needed} replicas would rule that out, and there are {whole}"
         ));
-    } else {
-        lines.push("the directories contradict each other, so a replica was faulty: add a further one, or try without each in turn".into());
+    } else if has_later_records {
+        lines.push(
+            "other directories have records that the whole ones lack. These records are saved"
+                .into(),
+        );
     }
     if whole < size.weak_quorum() {
-        lines.push(
-            "if one of these replicas was malicious, it may also have hidden older data".into(),
-        );
+        lines.push("if one of these replicas was malicious, it may also have hidden older data, and changes that your client has not seen".into());
     }
     if disputed > 0 {
         lines.push(format!(
-            "kept {disputed} tuples that one directory calls taken, but another still has. If a replica had been down for long, leave out its directory"
+            "kept {disputed} tuples that may have been taken, because too few replicas confirm that. If you trust the owner of the newest directory, leave out the older ones"
         ));
     }
     if unauthorized > 0 {
@@ -132,4 +217,9 @@ fn describe_doubts(doubts: Doubts) -> Vec<String> {
         ));
     }
     lines
+}
+
+fn date(ms_since_1970: u64) -> String {
+    let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms_since_1970));
+    time.map_or("an impossible date".into(), utc)
 }

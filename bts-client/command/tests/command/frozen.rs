@@ -80,6 +80,7 @@ fn frozen_backup_has_its_contents() -> Outcome {
     let mut site = unpack()?;
     let restore = "bts restore backup.bts --cluster cluster.toml --data-dir replica-0.data";
     site.expect(&format!("rm -r replica-?.data && {restore}"), 0, "restored");
+    site.prepare_restore();
     check_cluster(&mut site)
 }
 

@@ -70,6 +70,16 @@ impl Site {
         add_member(self.path(), name, role).expect("the directory is ours")
     }
 
+    /// Prepares the missing data directories of four replicas, after a restore.
+    pub(crate) fn prepare_restore(&self) {
+        let each = "[ -e replica-$i.data ] || bts replica prepare restore --config replica-$i.toml";
+        self.expect(
+            &format!("set -e; for i in 0 1 2 3; do {each}; done"),
+            0,
+            "prepared",
+        );
+    }
+
     /// Stops a replica that runs on a thread.
     pub(crate) fn stop(&mut self, index: usize) {
         self.threads.as_mut().expect("threads").stop(index);

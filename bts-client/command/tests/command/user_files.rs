@@ -44,6 +44,8 @@ fn user_files_survive_a_replica() {
     refuses(&site, replica, 1, "is not empty");
     site.expect("rm mine/*; mkdir mine/lost+found", 0, "");
     refuses(&site, "bts replica check mine", 1, "it is empty");
+    refuses(&site, replica, 1, "Is its disk mounted?");
+    site.expect("mv replica-0.data/* mine", 0, "");
     let script = format!("{replica} & ann --timeout 20 out '(1)'; kill $!; wait; ls mine");
     site.expect(&script, 0, "process.lock");
 }

@@ -1,15 +1,13 @@
 //! What a rescue reads from a data directory, and whether it can take the directory's log as whole.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::configuration::Configuration;
-use crate::crypto::sign::SigningContext;
 use crate::file::{Block, FileRef};
 use crate::hash::FileId;
 use crate::ids::{PublicKey, ReplicaId};
-use crate::peer_wals::{KnownWal, Peers};
 use crate::reconfiguration::change::Transition;
+use crate::reconfiguration::start::{LogSummary, LogWriter};
 use crate::replica::Record;
 
 /// The data directory of a stopped replica, which may have been faulty. The methods return what can still be read, unverified.
@@ -18,6 +16,12 @@ pub trait DataDirectory {
 
     /// Describes the write-ahead log, if there is one.
     fn log(&self) -> Option<LogSummary>;
+
+    /// Returns whether all checksums of the log are right, so that a replica would start with it.
+    fn is_intact(&self) -> bool;
+
+    /// Returns whether the replica has stopped because too many of its peers had lost records.
+    fn dissents(&self) -> bool;
 
     /// Returns the records of the log, in the order of their numbers.
     fn records(&self) -> Box<dyn Iterator<Item = Record> + '_>;
@@ -29,45 +33,32 @@ pub trait DataDirectory {
     fn block(&self, file: &FileRef, index: u64) -> Option<Block>;
 }
 
-/// A write-ahead log, without its records.
-#[derive(Clone, Debug)]
-pub struct LogSummary {
-    /// The generation in which the log began.
-    pub generation: u64,
-    /// `None` if this part of the log is damaged.
-    pub writer: Option<LogWriter>,
-    /// Whether all checksums are right, so that a replica would start with this log.
-    pub is_intact: bool,
-}
-
-/// What a log says about its replica.
-#[derive(Clone, Debug)]
-pub struct LogWriter {
-    pub key: PublicKey,
-    /// What the replica's votes have signed.
-    pub context: SigningContext,
-    /// The id of the log, and its last record.
-    pub wal: KnownWal,
-    /// Whether the peers have accepted the log.
-    pub is_accepted: bool,
-    /// What the replica knew about the logs of its peers.
-    pub peers: Peers,
+/// A directory, and what the operator knows about its origin.
+#[derive(Clone, Copy)]
+pub struct SourcedDirectory<'a> {
+    /// The name of the replica whose owner has supplied the directory. The directory itself can claim any name.
+    pub source: Option<&'a str>,
+    pub directory: &'a dyn DataDirectory,
 }
 
 /// What a rescue has found in a directory. The files of large values are taken from all directories, whatever their logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// The log has all records that its replica has stored.
+    /// The log is intact, and no directory knows of later records of its replica.
     Whole,
     Damaged,
     /// This many records have wrong signatures, or contradict earlier ones.
     Invalid(u64),
-    /// `f+1` other directories know of records that this one lacks.
+    /// Another directory knows of records that this one lacks.
     OlderCopy,
-    /// An earlier directory is whole, and belongs to the same replica.
-    Repeated,
-    /// The replica has never served with this log, for example after it had lost its disk.
+    /// The replica has written to this log after it had lost records that another directory knows of.
+    RolledBack,
+    /// The replica has never served with this log.
     Unaccepted,
+    /// The operator has named no source, so the log is no witness.
+    UnknownSource,
+    /// The log names another replica than its source, or the source was no member. So the log is no witness.
+    OtherSource,
     /// The log is from before the last full change or checkpoint.
     Behind,
     /// No transition leads from the given configuration to that of the log.
@@ -85,6 +76,16 @@ impl Finding {
             Self::Behind | Self::Unproven | Self::Unreadable | Self::NoLog
         )
     }
+
+    /// Returns whether a replica has served with the log, in this generation or an earlier one.
+    pub(super) fn has_data(self) -> bool {
+        self == Self::Behind || (self.is_used() && self != Self::Unaccepted)
+    }
+
+    /// Returns whether the log has all records that its replica had stored when it last wrote.
+    pub(super) fn is_gapless(self) -> bool {
+        matches!(self, Self::Whole | Self::OlderCopy)
+    }
 }
 
 impl fmt::Display for Finding {
@@ -95,9 +96,11 @@ impl fmt::Display for Finding {
             Self::Invalid(records) => {
                 return write!(f, "faulty: {records} of its records are invalid, and the others are used");
             }
-            Self::OlderCopy => "an older copy: it is used, but lacks the last records",
-            Self::Repeated => "a second copy of the same replica",
+            Self::OlderCopy => "an older copy, according to another directory: it is used, but lacks the last records",
+            Self::RolledBack => "from a replica that had lost records, unless another directory lies: the rest is used",
             Self::Unaccepted => "new: the replica has never served with it",
+            Self::UnknownSource => "of unknown source: only its signed records are used. Write NAME=DIR if you know who has supplied it",
+            Self::OtherSource => "not the log of the replica that you have named: only its signed records are used",
             Self::Behind => "from before the last change or checkpoint: only its files are used",
             Self::Unproven => {
                 "not used: it is of another cluster, or the cluster file was edited or is from before a restore"
@@ -108,42 +111,62 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Returns the replica of a log that seems whole. Otherwise returns what is wrong with the log. `all` are the logs of all directories.
-pub(super) fn judge(
-    log: Option<&LogSummary>,
-    all: &[Option<LogSummary>],
+impl fmt::Debug for SourcedDirectory<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a directory from {:?}", self.source)
+    }
+}
+
+/// Returns the replica for which a directory from this source testifies. Otherwise returns why the directory is no witness.
+pub(super) fn witness_of(
+    directory: &dyn DataDirectory,
+    source: Option<PublicKey>,
     configuration: &Configuration,
 ) -> Result<ReplicaId, Finding> {
-    let log = log.ok_or(Finding::NoLog)?;
+    let log = directory.log().ok_or(Finding::NoLog)?;
     if log.generation < configuration.initial_generation() {
         return Err(Finding::Behind);
     }
-    if log.generation > configuration.initial_generation() {
+    let is_foreign = |writer: &LogWriter| writer.context != *configuration.signing_context();
+    if log.generation > configuration.initial_generation() || log.writer.iter().any(is_foreign) {
         return Err(Finding::Unproven);
     }
-    let writer = log.writer.as_ref().ok_or(Finding::Damaged)?;
-    let context = configuration.signing_context();
-    let replica = configuration.replica_of(&writer.key);
-    let replica = replica.filter(|_| writer.context == *context);
-    let replica = replica.ok_or(Finding::Unproven)?;
-    let knows_more = |peer: &&LogWriter| {
-        let known = peer
-            .peers
-            .get(&replica)
-            .filter(|_| peer.context == *context);
-        known.is_some_and(|known| {
-            known.incarnation != writer.wal.incarnation || known.position > writer.wal.position
-        })
+    let source = source.ok_or(Finding::UnknownSource)?;
+    let is_own = log.writer.is_none_or(|writer| writer.key == source);
+    configuration
+        .replica_of(&source)
+        .filter(|_| is_own)
+        .ok_or(Finding::OtherSource)
+}
+
+/// Judges the log of a witness, without its records. `all` are the writers of the logs of all directories.
+pub(super) fn judge(
+    directory: &dyn DataDirectory,
+    witness: ReplicaId,
+    all: &[LogWriter],
+) -> Finding {
+    let writer = directory.log().and_then(|log| log.writer);
+    let Some(writer) = writer.filter(|_| directory.is_intact()) else {
+        return Finding::Damaged;
     };
-    let peers = all.iter().flatten().flat_map(|log| &log.writer);
-    let accusers = BTreeSet::from_iter(peers.filter(knows_more).map(|peer| peer.key));
-    if !log.is_intact {
-        Err(Finding::Damaged)
-    } else if !writer.is_accepted {
-        Err(Finding::Unaccepted)
-    } else if accusers.len() >= configuration.size().weak_quorum() {
-        Err(Finding::OlderCopy)
-    } else {
-        Ok(replica)
+    if !writer.is_accepted {
+        return Finding::Unaccepted;
     }
+    let mut finding = Finding::Whole;
+    for other in all.iter().filter(|other| other.context == writer.context) {
+        let known = if other.key == writer.key {
+            other.is_accepted.then_some(other.wal)
+        } else {
+            other.peers.get(&witness).copied()
+        };
+        let Some(known) = known.filter(|known| writer.wal.lacks_records_of(*known)) else {
+            continue;
+        };
+        if known.incarnation != writer.wal.incarnation || other.written_at_ms < writer.written_at_ms
+        {
+            return Finding::RolledBack;
+        }
+        finding = Finding::OlderCopy;
+    }
+    finding
 }

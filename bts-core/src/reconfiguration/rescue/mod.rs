@@ -1,29 +1,36 @@
 //! Rescues (R-9.17): turns the data directories of stopped replicas into the state of a backup.
 //!
-//! A stopped replica votes no more, so its write-ahead log is as good as a snapshot. `n-f` whole logs are therefore merged by R-9.2.
-//! Fewer logs prove less, and `union.rs` keeps what they prove.
+//! Each directory is the statement of one replica, which may lie. Signed records prove themselves. Everything else needs
+//! *witnesses*: the replicas that the operator names as the sources of the directories, each counted once.
 
 mod directory;
+mod members;
 mod union;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use directory::{DataDirectory, Finding, LogSummary, LogWriter};
+use thiserror::Error;
+
+pub use directory::{DataDirectory, Finding, SourcedDirectory};
+use members::Lineage;
+pub use members::{ClusterFile, Trust};
 pub use union::Doubts;
+use union::{Log, unite};
 
 use super::archive::Manifest;
 use super::change::Transition;
 use super::files::Files;
 use super::initial_state::read_initial_state;
-use super::merge::{MergedState, merge};
 use super::merge_error::MergeError;
 use super::saved::SavedState;
-use super::snapshot::{Snapshot, write_snapshot};
+use super::snapshot::write_snapshot;
 use crate::codec;
 use crate::configuration::{Configuration, Genesis};
 use crate::hash::FileId;
-use crate::ids::ReplicaId;
+use crate::ids::{PublicKey, ReplicaId};
+use crate::limits::REPLICAS_MAX;
+use crate::quorum::reached_by;
 use crate::replica::Record;
 use crate::replica::kernel::Salvage;
 use crate::verified::Verifier;
@@ -33,101 +40,146 @@ use crate::verified::Verifier;
 pub struct Rescue {
     /// What each directory was good for, in the order of the directories.
     pub findings: Vec<Finding>,
-    /// `None` if no directory has usable data.
-    pub state: Option<RescuedState>,
+    /// The indexes of the directories which claim that the cluster went on after more than `f` replicas had lost records.
+    pub dissenters: Vec<usize>,
+    pub state: Result<RescuedState, NoState>,
+}
+
+/// Why directories give no state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum NoState {
+    #[error("no directory has usable data")]
+    NoData,
+    /// Logs of different generations cannot be united, so the operator must choose.
+    #[error(
+        "nothing proves that the newer directories have the data of the older ones. Erase none of them, rescue each group alone, and \
+         compare the results with `bts backup --verify`"
+    )]
+    TwoHistories,
 }
 
 /// The state that data directories prove.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RescuedState {
     /// The verified transitions from the given configuration to the newest one.
     pub transitions: Vec<Transition>,
     /// Names the stored state, like the genesis of a backup.
     pub genesis: Genesis,
-    /// `None` if the state has the effects of all operations that have ended.
+    /// No write is missing that ended before this time, in milliseconds since 1970 by the clocks of the replicas. `None` if the
+    /// directories prove no such time.
+    pub complete_until_ms: Option<u64>,
+    /// `None` if `n-f` logs are whole, and no directory knows of later records.
     pub doubts: Option<Doubts>,
 }
 
-/// Reads at most [`REPLICAS_MAX`](crate::limits::REPLICAS_MAX) directories of the cluster whose configuration was once `given`, and
-/// stores the newest state that they prove in `files`. Verifies each signature and hash. Fails only if `files` loses a file.
+/// Why a rescue has failed.
+#[derive(Clone, Debug, Error)]
+pub enum RescueError {
+    #[error("name fewer than {REPLICAS_MAX} directories")]
+    TooManyDirectories,
+    #[error("no replica has the name {name}: the names are {}", known.join(", "))]
+    UnknownSource { name: String, known: Vec<String> },
+    #[error(
+        "too few directories confirm the members and rights in this cluster file, so it may be forged. Omit --cluster to use the \
+         file of your own client, or name the directories of more replicas, each as NAME=DIR"
+    )]
+    UnconfirmedFile,
+    #[error(transparent)]
+    Merge(#[from] MergeError),
+}
+
+/// Stores the newest state that the directories prove in `files`. Verifies each signature and hash. The result does not depend on
+/// the order of the directories.
 pub fn rescue(
-    given: &Arc<Configuration>,
-    directories: &[&dyn DataDirectory],
+    file: &ClusterFile,
+    directories: &[SourcedDirectory<'_>],
     files: &dyn Files,
-) -> Result<Rescue, MergeError> {
-    let (transitions, configurations) = follow_transitions(given, directories);
+) -> Result<Rescue, RescueError> {
+    if directories.len() >= REPLICAS_MAX {
+        return Err(RescueError::TooManyDirectories);
+    }
+    let mut lineage = Lineage::follow(file, directories);
+    let mut sources = directories.iter().filter_map(|given| given.source);
+    if let Some(name) = sources.find(|name| !lineage.keys.contains_key(*name)) {
+        let known = lineage.keys.into_keys().collect();
+        return Err(RescueError::UnknownSource {
+            name: name.into(),
+            known,
+        });
+    }
+    let dissents = |index: &usize| {
+        let directory = directories[*index].directory;
+        directory.dissents() || lineage.dissent_of(directory).is_some()
+    };
+    let dissenters: Vec<_> = (0..directories.len()).filter(dissents).collect();
+    let misses_transition = directories
+        .iter()
+        .any(|given| lineage.misses_transition_of(given.directory));
+    if file.trust == Trust::Foreign {
+        lineage = lineage
+            .confirmed(directories)
+            .ok_or(RescueError::UnconfirmedFile)?;
+    }
     let mut findings = Vec::new();
-    for (age, configuration) in configurations.iter().rev().enumerate() {
-        let logs = Logs::read(configuration, directories, files);
-        if let Some((merged, mut doubts)) = logs.merge()? {
-            let may_be_stale = age > 0 || logs.findings.contains(&Finding::Unproven);
-            if may_be_stale {
-                doubts.get_or_insert(logs.doubts()).may_lack_a_change = true;
+    for (age, configuration) in lineage.stores().into_iter().enumerate() {
+        let logs = Logs::read(configuration, &lineage, directories, files);
+        if logs.used.is_empty() {
+            if age == 0 {
+                findings = logs.findings;
             }
-            let state = RescuedState {
-                transitions,
-                genesis: merged.begin_generation(&logs.verifier, &[], files),
-                doubts,
-            };
+            continue;
+        }
+        if logs.may_displace_data(&dissenters) {
             return Ok(Rescue {
                 findings: logs.findings,
-                state: Some(state),
+                dissenters,
+                state: Err(NoState::TwoHistories),
             });
         }
-        if age == 0 {
-            findings = logs.findings;
-        }
+        let (genesis, mut doubts) = logs.store()?;
+        doubts.may_lack_a_change =
+            age > 0 || misses_transition || logs.findings.contains(&Finding::Unproven);
+        doubts.has_forked |= !dissenters.is_empty();
+        let is_dated = !doubts.has_forked && !doubts.may_lack_a_change;
+        let state = Ok(RescuedState {
+            transitions: lineage.transitions.clone(),
+            genesis,
+            complete_until_ms: logs.complete_until_ms().filter(|_| is_dated),
+            doubts: doubts.exist().then_some(doubts),
+        });
+        return Ok(Rescue {
+            findings: logs.findings,
+            dissenters,
+            state,
+        });
     }
-    let state = None;
-    Ok(Rescue { findings, state })
+    Ok(Rescue {
+        findings,
+        dissenters,
+        state: Err(NoState::NoData),
+    })
 }
 
-/// Returns the valid transitions that lead on from `given`, and the last configuration of each genesis on their way, oldest first.
-fn follow_transitions(
-    given: &Arc<Configuration>,
-    directories: &[&dyn DataDirectory],
-) -> (Vec<Transition>, Vec<Arc<Configuration>>) {
-    let stored = directories
-        .iter()
-        .flat_map(|directory| directory.transitions());
-    let mut transitions = Vec::from_iter(stored);
-    transitions.sort_by_key(|transition| transition.generation);
-    let mut configurations = Vec::new();
-    let mut known = Arc::clone(given);
-    transitions.retain(|transition| {
-        let Ok(next) = transition.verify(&known) else {
-            return false;
-        };
-        // Replicas keep only the last checkpoint, so `known` may be much older than the configuration that has ended.
-        let ended = known.at(transition.generation - 1, transition.ended);
-        configurations.push(std::mem::replace(&mut known, Arc::new(next)));
-        configurations.push(Arc::new(ended));
-        true
-    });
-    configurations.push(known);
-    configurations.reverse();
-    configurations.dedup_by_key(|configuration| configuration.genesis());
-    configurations.reverse();
-    (transitions, configurations)
-}
-
-/// The logs that began with one genesis, as snapshots.
+/// The logs that began with one genesis.
 struct Logs<'a> {
     verifier: Verifier,
     files: &'a dyn Files,
     /// Whether `files` has the whole initial state.
     has_initial_state: bool,
     findings: Vec<Finding>,
-    /// The snapshots of distinct replicas that have lost no record.
-    whole: Vec<(ReplicaId, FileId)>,
-    /// The snapshots of all logs that could be read at least in part.
-    all: Vec<FileId>,
+    /// The logs that could be read at least in part.
+    used: BTreeSet<Log>,
+    /// When each witness last wrote to its newest log without gaps.
+    written_at_ms: BTreeMap<ReplicaId, u64>,
+    /// The sources of all logs, also of earlier generations. `None` stands for all unknown ones.
+    sources: BTreeSet<Option<PublicKey>>,
 }
 
 impl<'a> Logs<'a> {
     fn read(
         configuration: &Arc<Configuration>,
-        directories: &[&dyn DataDirectory],
+        lineage: &Lineage,
+        directories: &[SourcedDirectory<'_>],
         files: &'a dyn Files,
     ) -> Self {
         let copy = |genesis: Genesis| copy_archive(genesis.state, directories, files);
@@ -136,54 +188,105 @@ impl<'a> Logs<'a> {
             files,
             has_initial_state: configuration.genesis().and_then(copy).is_some(),
             findings: Vec::new(),
-            whole: Vec::new(),
-            all: Vec::new(),
+            used: BTreeSet::new(),
+            written_at_ms: BTreeMap::new(),
+            sources: BTreeSet::new(),
         };
-        let summaries = Vec::from_iter(directories.iter().map(|directory| directory.log()));
-        for (directory, summary) in directories.iter().zip(&summaries) {
-            let finding = match directory::judge(summary.as_ref(), &summaries, configuration) {
-                Ok(replica) => logs.add_intact(replica, *directory),
-                Err(finding) if finding.is_used() => logs.add_partial(finding, *directory),
-                Err(finding) => finding,
-            };
+        let writers: Vec<_> = directories
+            .iter()
+            .filter_map(|given| given.directory.log()?.writer)
+            .collect();
+        for given in directories {
+            let directory = given.directory;
+            let finding =
+                match directory::witness_of(directory, lineage.key_of(given), configuration) {
+                    Ok(witness) => match directory::judge(directory, witness, &writers) {
+                        finding if finding.is_gapless() => {
+                            logs.add_gapless(finding, witness, directory)
+                        }
+                        finding => logs.add_partial(finding, Some(witness), directory),
+                    },
+                    Err(finding) if finding.is_used() => logs.add_partial(finding, None, directory),
+                    Err(finding) => finding,
+                };
+            if finding.has_data() {
+                logs.sources.insert(
+                    lineage
+                        .key_of(given)
+                        .filter(|_| finding != Finding::OtherSource),
+                );
+            }
             logs.findings.push(finding);
         }
-        if logs.all.is_empty() && logs.has_initial_state {
-            let initial = logs.salvage_initial_state();
-            logs.all.push(write_snapshot(initial.live_records(), files));
+        // A few witnesses could omit entries of the initial state. But a dissenter may hold a state that it has refused.
+        let mut stored = directories
+            .iter()
+            .flat_map(|given| given.directory.transitions());
+        let is_entered = configuration.generation().is_restored()
+            || stored.any(|known| known.generation >= configuration.initial_generation());
+        if logs.has_initial_state
+            && (is_entered || !logs.used.is_empty())
+            && !logs.has_correct_witness()
+        {
+            let snapshot = write_snapshot(logs.salvage_initial_state().live_records(), files);
+            logs.used.insert(Log {
+                witness: None,
+                snapshot,
+                is_whole: false,
+            });
         }
         logs
     }
 
-    /// Adds a log that is whole, if all its records are valid.
-    fn add_intact(&mut self, replica: ReplicaId, directory: &dyn DataDirectory) -> Finding {
+    /// Adds a log that has no gaps, if all its records are valid.
+    fn add_gapless(
+        &mut self,
+        finding: Finding,
+        witness: ReplicaId,
+        directory: &dyn DataDirectory,
+    ) -> Finding {
         let mut salvage = Salvage::new(&self.verifier);
         let tally = salvage.replay(directory.records());
         let wrong = tally.invalid + tally.contradictory;
         if wrong > 0 {
             drop(salvage);
-            return self.add_partial(Finding::Invalid(wrong), directory);
+            return self.add_partial(Finding::Invalid(wrong), Some(witness), directory);
         }
-        let snapshot = write_snapshot(salvage.live_records(), self.files);
-        self.all.push(snapshot);
-        if self.whole.iter().any(|(other, _)| *other == replica) {
-            return Finding::Repeated;
+        self.used.insert(Log {
+            witness: Some(witness),
+            snapshot: write_snapshot(salvage.live_records(), self.files),
+            is_whole: finding == Finding::Whole,
+        });
+        if let Some(writer) = directory.log().and_then(|log| log.writer) {
+            let newest = self.written_at_ms.entry(witness).or_default();
+            *newest = writer.written_at_ms.max(*newest);
         }
-        self.whole.push((replica, snapshot));
-        Finding::Whole
+        finding
     }
 
     /// Adds a log that may lack records. Each log begins with the initial state, so the archive is a second copy of that part.
-    fn add_partial(&mut self, finding: Finding, directory: &dyn DataDirectory) -> Finding {
+    fn add_partial(
+        &mut self,
+        finding: Finding,
+        witness: Option<ReplicaId>,
+        directory: &dyn DataDirectory,
+    ) -> Finding {
         let mut salvage = self.salvage_initial_state();
         let tally = salvage.replay(directory.records());
-        if tally.valid + tally.contradictory == 0 && finding != Finding::Unaccepted {
-            return Finding::Unreadable;
+        // The empty log of a new disk must not pass for the data of a cluster.
+        if tally.valid + tally.contradictory == 0 {
+            return if finding == Finding::Unaccepted {
+                finding
+            } else {
+                Finding::Unreadable
+            };
         }
         let snapshot = write_snapshot(salvage.live_records(), self.files);
-        // The empty log of a new disk must not pass for the data of a cluster.
-        self.all
-            .extend((tally.valid + tally.contradictory > 0).then_some(snapshot));
+        self.used.insert(Log {
+            witness,
+            snapshot,
+            is_whole: false,
+        });
         finding
     }
 
@@ -201,52 +304,54 @@ impl<'a> Logs<'a> {
         salvage
     }
 
-    /// Returns the best state that the logs prove, or `None` if there are none.
-    fn merge(&self) -> Result<Option<(MergedState, Option<Doubts>)>, MergeError> {
-        if self.all.is_empty() {
-            return Ok(None);
-        }
-        let (verifier, files) = (&self.verifier, self.files);
-        let configuration = verifier.configuration();
-        if self.whole.len() >= configuration.size().all_but_f() {
-            let snapshots = Snapshot::read_all(verifier, &self.whole, files)?;
-            match merge(verifier, &Vec::from_iter(&snapshots), &[], files) {
-                Ok(merged) => return Ok(Some((merged, None))),
-                // Only a faulty replica causes these, and there are no further snapshots to wait for.
-                Err(MergeError::UnconfirmedRemoval(_) | MergeError::TooManyFaults(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let numbered = Vec::from_iter((0..).map(ReplicaId).zip(self.all.iter().copied()));
-        let snapshots = Snapshot::read_all(verifier, &numbered, files)?;
-        let read = || SavedState::read(configuration, files);
-        let initial = self.has_initial_state.then(read).transpose()?;
-        let mut doubts = self.doubts();
-        let merged = union::unite(verifier, &snapshots, initial.as_ref(), &mut doubts, files)?;
-        Ok(Some((merged, Some(doubts))))
+    fn has_correct_witness(&self) -> bool {
+        let witnesses: BTreeSet<_> = self.used.iter().filter_map(|log| log.witness).collect();
+        witnesses.len() >= self.verifier.configuration().size().weak_quorum()
     }
 
-    fn doubts(&self) -> Doubts {
-        Doubts {
-            whole: self.whole.len(),
-            size: self.verifier.configuration().size(),
-            disputed: 0,
-            unauthorized: 0,
-            may_lack_a_change: false,
-        }
+    /// Returns whether the logs of other generations may have data that these logs have never had, or hide.
+    fn may_displace_data(&self, dissenters: &[usize]) -> bool {
+        let is_displaced =
+            |index: &usize| matches!(self.findings[*index], Finding::Behind | Finding::Unproven);
+        let is_vouched_for = self.has_initial_state || self.has_correct_witness();
+        dissenters.iter().any(is_displaced)
+            || (!is_vouched_for && self.findings.contains(&Finding::Behind))
+    }
+
+    /// Stores the union of the logs as the initial state of a further generation.
+    fn store(&self) -> Result<(Genesis, Doubts), MergeError> {
+        let read = || SavedState::read(self.verifier.configuration(), self.files);
+        let initial = self.has_initial_state.then(read).transpose()?;
+        let (merged, doubts) = unite(
+            &self.verifier,
+            &self.used,
+            self.sources.len(),
+            initial.as_ref(),
+            self.files,
+        )?;
+        Ok((
+            merged.begin_generation(&self.verifier, &[], self.files),
+            doubts,
+        ))
+    }
+
+    /// Returns the time that the logs of `n-f` witnesses reach. A correct one of them has stored each earlier write.
+    fn complete_until_ms(&self) -> Option<u64> {
+        let needed = self.verifier.configuration().size().all_but_f();
+        reached_by(needed, self.written_at_ms.values().copied())
     }
 }
 
 /// Stores an archive in `files`, with each chunk from any directory that has it undamaged. Returns `None` if none has one of them.
 fn copy_archive(
     archive: FileId,
-    directories: &[&dyn DataDirectory],
+    directories: &[SourcedDirectory<'_>],
     files: &dyn Files,
 ) -> Option<()> {
     let copy = |file: FileId| {
         let mut copies = directories
             .iter()
-            .filter_map(|directory| directory.archived(file));
+            .filter_map(|given| given.directory.archived(file));
         let bytes = copies.find(|bytes| FileId::of(bytes) == file)?;
         files.write(file, &bytes);
         Some(bytes)

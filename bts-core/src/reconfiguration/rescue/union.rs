@@ -1,11 +1,11 @@
-//! Unites logs that are too few for . The union has each write and each decision that one of the logs proves. In doubt
-//! it keeps an entry, because a task that runs twice does less harm than one that is lost.
+//! Unites logs. The union has each write and each decision that one of the logs proves. In doubt it keeps an entry, because
+//! a task that runs twice does less harm than one that is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::consensus::choose::ReportedVotes;
-use crate::hash::Digest;
-use crate::ids::{TakeHash, VersionId};
+use crate::content::EntryPayload;
+use crate::hash::{Digest, FileId};
+use crate::ids::{ReplicaId, ReplicaSet, TakeHash, VersionId};
 use crate::quorum::ClusterSize;
 use crate::reconfiguration::archive::{ArchiveWriter, List, Manifest};
 use crate::reconfiguration::files::{Files, Unreadable};
@@ -15,96 +15,142 @@ use crate::reconfiguration::merge_error::MergeError;
 use crate::reconfiguration::saved::SavedState;
 use crate::reconfiguration::snapshot::Snapshot;
 use crate::tombstones::RemovedRanges;
-use crate::verified::Verifier;
+use crate::verified::{Verified, Verifier};
 
 /// Why a rescued state may lack the last writes, and may have tuples that were taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Doubts {
-    /// The number of whole logs. With at most `f`, a faulty replica among them could also have hidden older data.
+    /// The number of witnesses with whole logs. With at most `f`, a faulty replica among them could also have hidden older data.
     pub whole: usize,
     /// The size of the cluster that has written the logs.
     pub size: ClusterSize,
-    /// The entries that are kept although a log reports, without a proof, that they were removed.
+    /// The entries that are kept although they may have been removed.
     pub disputed: u64,
     /// The entries that are left out because nothing shows that their creators had the right to write them.
     pub unauthorized: u64,
+    /// Whether other logs have writes or decisions that all whole logs lack.
+    pub has_later_records: bool,
     /// Whether the cluster may have gone on after a change or a checkpoint, with data that no usable directory has.
     pub may_lack_a_change: bool,
+    /// Whether the cluster may have gone on after more than `f` replicas had lost records, so that it has two histories.
+    pub has_forked: bool,
 }
 
-/// Returns the union of snapshots, and counts its doubtful entries. `initial` is the state with which their logs began.
+/// The verified records of one directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Log {
+    pub(super) witness: Option<ReplicaId>,
+    pub(super) snapshot: FileId,
+    pub(super) is_whole: bool,
+}
+
+impl Doubts {
+    pub(super) fn exist(&self) -> bool {
+        self.whole < self.size.all_but_f()
+            || self.disputed > 0
+            || self.has_later_records
+            || self.may_lack_a_change
+            || self.has_forked
+    }
+}
+
+/// Returns the union of logs. `initial` is the state with which they began. The rescue has logs from this many `sources`.
 pub(super) fn unite(
     verifier: &Verifier,
-    snapshots: &[Snapshot],
+    logs: &BTreeSet<Log>,
+    sources: usize,
     initial: Option<&SavedState>,
-    doubts: &mut Doubts,
     files: &dyn Files,
-) -> Result<MergedState, MergeError> {
-    let weak_quorum = doubts.size.weak_quorum();
-    let reports = Vec::from_iter(snapshots.iter().map(|snapshot| &snapshot.removed));
-    // A tombstone has no signature. So it needs `f+1` logs, or as many as are whole.
-    let mut removed = RemovedRanges::in_at_least(doubts.whole.clamp(1, weak_quorum), &reports);
+) -> Result<(MergedState, Doubts), MergeError> {
+    let numbered: Vec<_> = (0..)
+        .map(ReplicaId)
+        .zip(logs.iter().map(|log| log.snapshot))
+        .collect();
+    let snapshots = Snapshot::read_all(verifier, &numbered, files)?;
+    let all: Vec<_> = logs.iter().zip(&snapshots).collect();
+    let whole: Vec<_> = all
+        .iter()
+        .copied()
+        .filter(|(log, _)| log.is_whole)
+        .collect();
+    let size = verifier.configuration().size();
+    let removed = find_removed(&all, initial, sources.clamp(1, size.weak_quorum()));
+    let mut merged = find_winners(&all, &removed, size);
+    merged.swapped = merged.replacements().collect();
+
+    let of_whole = find_winners(&whole, &removed, size);
+    let is_later = |id: &VersionId| of_whole.last_take(id).is_none_or(|last| last.id < *id);
+    let mut decided = snapshots.iter().flat_map(|snapshot| &snapshot.decided);
+    let disputed = merged.swapped.iter().filter(|id| is_disputed(&all, id));
+    let mut doubts = Doubts {
+        whole: count_witnesses(&whole),
+        size,
+        disputed: disputed.count() as u64,
+        unauthorized: 0,
+        has_later_records: merged.decided.keys().any(is_later),
+        may_lack_a_change: false,
+        has_forked: decided.any(|take| {
+            merged
+                .decided
+                .get(&take.id)
+                .is_some_and(|kept| kept.hash() != take.hash())
+        }),
+    };
+    let is_gone = |id: &VersionId| merged.last_take(id).is_some() || removed.contains(id);
+    merged.written = keep_written(verifier, &all, initial, is_gone, &mut doubts, files)?;
+    merged.removed = removed.into_ranges().collect();
+    Ok((merged, doubts))
+}
+
+/// A log with its contents.
+type ReadLog<'a> = (&'a Log, &'a Snapshot);
+
+/// Returns the entries whose decisions were collected. A tombstone has no signature, so it counts only with the `needed` witnesses.
+fn find_removed(
+    logs: &[ReadLog<'_>],
+    initial: Option<&SavedState>,
+    needed: usize,
+) -> RemovedRanges {
+    let mut copies = BTreeMap::<_, Vec<_>>::new();
+    for (log, snapshot) in logs {
+        if let Some(witness) = log.witness {
+            copies.entry(witness).or_default().push(&snapshot.removed);
+        }
+    }
+    // A removal is final, so the newest copy of a witness has the tombstones of all its copies.
+    let reports: Vec<_> = copies
+        .values()
+        .map(|of_one| RemovedRanges::in_at_least(1, of_one))
+        .collect();
+    let reports: Vec<_> = reports.iter().collect();
+    let mut removed = RemovedRanges::in_at_least(needed, &reports);
     for (session, ranges) in initial.iter().flat_map(|state| &state.decisions.removed) {
         for (first, last) in ranges {
             removed.insert_range(session, *first, *last);
         }
     }
-    let is_disputed = |id: &VersionId| reports.iter().any(|report| report.contains(id));
-    let mut merged = find_winners(snapshots, &removed, weak_quorum);
-    merged.swapped = merged.replacements().collect();
-    doubts.disputed = merged.swapped.iter().filter(|id| is_disputed(id)).count() as u64;
-
-    let policy = verifier.configuration().policy();
-    let inherited = initial.map(|state| forbidden_entries(state, files));
-    let inherited = inherited.transpose()?.unwrap_or_default();
-    let mut held = HeldEntries::new(verifier, &Vec::from_iter(snapshots), files);
-    let mut written = ArchiveWriter::after(Manifest::default(), files);
-    while let Some((item, holders)) = held.next()? {
-        let id = item.id();
-        if merged.last_take(id).is_some() || removed.contains(id) {
-            continue;
-        }
-        let is_allowed = || {
-            let entry = held.decode(&item);
-            entry.is_some_and(|entry| {
-                policy.allows_entry(&entry) || inherited.contains(&entry.leaf())
-            })
-        };
-        if holders >= weak_quorum || is_allowed() {
-            doubts.disputed += u64::from(is_disputed(id));
-            written.copy_entry(item.bytes(), item.source());
-        } else {
-            doubts.unauthorized += 1;
-        }
-    }
-    merged.written = written.into_manifest();
-    merged.removed = removed.into_ranges().collect();
-    Ok(merged)
+    removed
 }
 
 /// Returns a state with the decisions about the entries that are not removed, and with the take requests that have probably won.
-fn find_winners(
-    snapshots: &[Snapshot],
-    removed: &RemovedRanges,
-    weak_quorum: usize,
-) -> MergedState {
+fn find_winners(logs: &[ReadLog<'_>], removed: &RemovedRanges, size: ClusterSize) -> MergedState {
     let mut merged = MergedState::default();
-    let decided = snapshots.iter().flat_map(|snapshot| &snapshot.decided);
+    let snapshots = logs.iter().map(|(_, snapshot)| *snapshot);
+    let decided = snapshots.clone().flat_map(|snapshot| &snapshot.decided);
     for take in decided.filter(|take| !removed.contains(&take.id)) {
         merged
             .decided
             .entry(take.id.clone())
             .or_insert_with(|| take.clone());
     }
-    let open = BTreeSet::from_iter(snapshots.iter().flat_map(Snapshot::instances));
+    let open: BTreeSet<_> = snapshots.clone().flat_map(Snapshot::instances).collect();
     for id in open {
         let is_over = merged.last_take(id).is_some_and(|last| last.id >= *id);
-        let votes = Vec::from_iter(snapshots.iter().map(|snapshot| snapshot.reported_votes(id)));
         if !is_over
             && !removed.contains(id)
-            && let Some(hash) = probable_winner(&votes, weak_quorum)
+            && let Some(hash) = probable_winner(logs, id, size)
             && let Some(take) = snapshots
-                .iter()
+                .clone()
                 .find_map(|snapshot| snapshot.take(id, hash))
         {
             merged.recovered.insert(id.clone(), take.clone());
@@ -113,31 +159,84 @@ fn find_winners(
     merged
 }
 
-/// Returns the take request with the highest prepared certificate, or else one with `f+1` first votes. In both cases a correct
-/// replica has checked the rights of its client.
-fn probable_winner(votes: &[ReportedVotes], weak_quorum: usize) -> Option<TakeHash> {
-    if let Some((_, hash)) = votes.iter().filter_map(|votes| votes.prepared).max() {
+/// Returns the take request with the highest prepared certificate, or else the one with the most first votes, if these are from
+/// `f+1` witnesses. In both cases a correct replica has checked the rights of its client. With `n-f` whole logs, this is the decided
+/// request if there is one.
+fn probable_winner(logs: &[ReadLog<'_>], id: &VersionId, size: ClusterSize) -> Option<TakeHash> {
+    let prepared = logs
+        .iter()
+        .filter_map(|(_, snapshot)| snapshot.reported_votes(id).prepared);
+    if let Some((_, hash)) = prepared.max() {
         return Some(hash);
     }
-    let mut counts = BTreeMap::<TakeHash, usize>::new();
-    for hash in votes.iter().filter_map(|votes| votes.first) {
-        *counts.entry(hash).or_default() += 1;
+    let mut voters = BTreeMap::<TakeHash, Vec<_>>::new();
+    for &(log, snapshot) in logs {
+        if let Some(hash) = snapshot.reported_votes(id).first {
+            voters.entry(hash).or_default().push((log, snapshot));
+        }
     }
-    let (hash, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-    (count >= weak_quorum).then_some(hash)
+    let (votes, hash) = voters
+        .iter()
+        .map(|(hash, voters)| (count_witnesses(voters), *hash))
+        .max()?;
+    (votes >= size.weak_quorum()).then_some(hash)
 }
 
-/// Returns the hashes of the entries in an initial state that the policy no longer allows, such as those of excluded clients.
-fn forbidden_entries(
-    state: &SavedState,
+/// Stores the present contents of version 0, and counts the doubtful ones.
+fn keep_written(
+    verifier: &Verifier,
+    logs: &[ReadLog<'_>],
+    initial: Option<&SavedState>,
+    is_gone: impl Fn(&VersionId) -> bool,
+    doubts: &mut Doubts,
     files: &dyn Files,
-) -> Result<BTreeSet<Digest>, Unreadable> {
-    let policy = state.trusting.configuration().policy();
-    let mut forbidden = BTreeSet::new();
-    for signed in state.manifest.items(List::Entries, files) {
-        let entry = state.trusting.entry(signed?).ok();
-        let entry = entry.filter(|entry| !policy.allows_entry(entry));
-        forbidden.extend(entry.map(|entry| entry.leaf()));
+) -> Result<Manifest, MergeError> {
+    let configuration = verifier.configuration();
+    let inherited = initial.map(|state| entries_of(state, files)).transpose()?;
+    let is_inherited =
+        |entry: &Verified<EntryPayload>| inherited.iter().any(|all| all.contains(&entry.leaf()));
+    let snapshots: Vec<_> = logs.iter().map(|(_, snapshot)| *snapshot).collect();
+    let mut held = HeldEntries::new(verifier, &snapshots, files);
+    let mut written = ArchiveWriter::after(Manifest::default(), files);
+    while let Some((item, holders)) = held.next()? {
+        let id = item.id();
+        let Some(entry) = held.decode(&item).filter(|_| !is_gone(id)) else {
+            continue;
+        };
+        let holders: Vec<_> = holders
+            .iter()
+            .map(|number| logs[usize::from(number.0)])
+            .collect();
+        let is_confirmed =
+            count_witnesses(&holders) >= doubts.size.weak_quorum() || is_inherited(&entry);
+        // The replicas have forgotten which old entries were taken.
+        let may_be_replayed = !is_confirmed && configuration.generation().is_old_tuple(id);
+        if !is_confirmed && !configuration.policy().allows_entry(&entry) {
+            doubts.unauthorized += 1;
+        } else if !may_be_replayed || inherited.is_none() {
+            doubts.disputed += u64::from(may_be_replayed || is_disputed(logs, id));
+            doubts.has_later_records |= !holders.iter().any(|(log, _)| log.is_whole);
+            written.copy_entry(item.bytes(), item.source());
+        }
     }
-    Ok(forbidden)
+    Ok(written.into_manifest())
+}
+
+fn count_witnesses(logs: &[ReadLog<'_>]) -> usize {
+    let witnesses = logs.iter().filter_map(|(log, _)| log.witness);
+    witnesses.collect::<ReplicaSet>().len()
+}
+
+fn is_disputed(logs: &[ReadLog<'_>], id: &VersionId) -> bool {
+    logs.iter()
+        .any(|(_, snapshot)| snapshot.removed.contains(id))
+}
+
+/// Returns the hashes of the entries in an initial state.
+fn entries_of(state: &SavedState, files: &dyn Files) -> Result<BTreeSet<Digest>, Unreadable> {
+    let mut hashes = BTreeSet::new();
+    for signed in state.manifest.items(List::Entries, files) {
+        hashes.extend(state.trusting.entry(signed?).map(|entry| entry.leaf()));
+    }
+    Ok(hashes)
 }

@@ -8,6 +8,7 @@ mod maintenance;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
@@ -374,6 +375,8 @@ impl DiskStore {
         // The headers of the file and of the frame are filled in later.
         let mut batch = vec![0; BODY];
         changes.saved = state.tail_saved + compression::pack(records, &mut batch);
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        changes.written_at_ms = now.as_millis() as u64;
         batch.extend(codec::encode(&changes));
         let number = (state.batches + 1, state.hash);
         let at = log.tail().end;

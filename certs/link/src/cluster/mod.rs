@@ -18,7 +18,7 @@ use bts_core::generation::Generation;
 use bts_core::hash::{Digest, Domain, FileId, Hasher};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::quorum::ClusterSize;
-use bts_core::reconfiguration::{ConfigurationChange, InvalidChange, Transition};
+use bts_core::reconfiguration::{Abstention, ConfigurationChange, InvalidChange, Transition};
 use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::Spanned;
@@ -176,6 +176,24 @@ impl Cluster {
     /// Returns all replicas in order.
     pub fn replicas(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
         self.configuration.replicas().zip(&self.replicas)
+    }
+
+    /// Says why the replica with this name takes no part, and what operators can do.
+    pub fn describe_abstention(&self, name: &str, abstention: &Abstention) -> String {
+        let Abstention::Dissents(dissent) = abstention else {
+            let faults = self.configuration.size().faults();
+            return format!(
+                "its disk is empty, and waits for `bts admin repair {name}`. If more than {faults} of the disks are empty, mount the \
+                 right ones, or use `bts rescue`"
+            );
+        };
+        let name_of = |key| self.name_of(key).unwrap_or("an unknown replica");
+        let accused: Vec<_> = dissent.accused.iter().map(name_of).collect();
+        format!(
+            "it claims that {} have lost records, so it may have the last copy of the data. Erase no disk, and see \
+             `When a replica dissents` in docs/operations.md",
+            accused.join(", ")
+        )
     }
 
     /// Returns the name of the replica or client with this public key.

@@ -18,8 +18,8 @@ pub struct Versions {
 impl Versions {
     /// The versions of this program. A release keeps the newest version of its predecessor.
     pub const OURS: Self = Self {
-        oldest: 20,
-        newest: 20,
+        oldest: 21,
+        newest: 21,
     };
 
     /// Returns the greeting that names these versions.

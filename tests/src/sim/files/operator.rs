@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bts_core::file::{FileReply, FileReport, FileRequest, lost_files};
 use bts_core::hash::Digest;
-use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId};
-use bts_core::reconfiguration::{ConfigurationChange, CopyProgress, Selection};
+use bts_core::ids::{DiskId, Incarnation, PublicKey, ReplicaId};
+use bts_core::reconfiguration::{ConfigurationChange, CopyProgress, Preparation, Selection};
 
 use super::backup::{self, Saved};
 use super::ledger::Kept;
@@ -14,8 +14,9 @@ use super::plan::Procedure;
 use super::stage::{RETRY_US, Stage};
 use crate::kit::constants::RESTART_US;
 use crate::kit::rng::Rng;
-use crate::sim::disk::Disk;
+use crate::sim::data_dirs::DataDir;
 use crate::sim::file_disk::FileDisk;
+use crate::sim::host::LogOrigin;
 use crate::sim::world::World;
 
 /// The key numbers of the operators that approve the changes.
@@ -76,12 +77,13 @@ async fn repair(stage: &Stage, rng: &mut Rng) {
     let turn = stage.configuration().number() as usize + usize::from(rng.chance(200));
     let victim = members[turn % members.len()];
     stage.say(|| format!("the disk of {victim} is erased"));
-    stage.world().erase_disk(victim, rng);
+    let disk = stage.world().erase_disk(victim, rng);
     stage.check();
     stage.sleep(RESTART_US + rng.below(300_000)).await;
     stage.world().restart_replica(victim);
     stage.sleep(rng.below(1_000_000)).await;
-    let change = stage.world().change_to(None);
+    let mut change = stage.world().change_to(None);
+    change.repairs.push(disk);
     apply(stage, &change).await;
     stage.mark("disk repaired");
 }
@@ -244,18 +246,14 @@ impl World {
         ConfigurationChange::new(ending, infos, faults, ending.policy().clone())
     }
 
-    /// Stops a replica, and erases its files and its write-ahead log. It begins another log with the initial state.
-    fn erase_disk(&mut self, id: ReplicaId, rng: &mut Rng) {
-        self.crash_replica(id);
-        let current = Arc::clone(&self.configuration);
-        let node = self.node(id);
-        node.disk = Disk::new(Incarnation(rng.number()));
-        if current.genesis().is_some() {
-            let records = node.host.archives.initial_records(&current);
-            node.disk.append((1..).map(Lsn).zip(records).collect());
-        }
-        node.lost = true;
+    /// Stops a replica, and prepares an empty disk for its repair.
+    fn erase_disk(&mut self, id: ReplicaId, rng: &mut Rng) -> DiskId {
+        let disk = DiskId(rng.number());
+        let origin = LogOrigin::Prepared(Preparation::Repair(disk));
+        self.mount(id, DataDir::empty(origin, Incarnation(0)));
+        self.node(id).lost = true;
         self.erase_files(id);
+        disk
     }
 
     /// Turns a replica off for good.

@@ -6,13 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bts_certs::directory::replace_and_keep;
-use bts_client::Config;
 use bts_client::backup::Backup;
 use bts_link::cluster::Cluster;
 use bts_replica::{RestoredDir, StoreError};
 
 use crate::cluster::authorities;
-use crate::cluster::backup::{DOUBTS, failure, utc};
+use crate::cluster::backup::{DOUBTS, failure, own_client, utc};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use plan::{Choices, Sources};
@@ -69,7 +68,7 @@ impl Restore {
         let cluster = self.cluster.display();
         let data_dir = self.data_dir.display();
         output.line(&format!(
-            "restored: give {cluster} to all replicas and clients, and {data_dir} to one replica. Start the others with empty data directories"
+            "restored: give {cluster} to all replicas and clients, and {data_dir} to one replica. On the others, move the old data aside, and run `bts replica prepare restore`"
         ))?;
         Ok(Exit::Done)
     }
@@ -78,14 +77,10 @@ impl Restore {
     fn plan(&self, saved: &Backup, settings: &Path, output: &Output) -> Result<Cluster, Failure> {
         let file = Cluster::load(&self.cluster);
         let file = file.map_err(|error| Failure::new(Exit::Usage, error))?;
-        let client = match Config::load(settings) {
-            Ok(config) => Some(config.cluster().unchanged()),
-            Err(error) if settings != Config::default_path() => return Err(error.into()),
-            Err(_) => {
-                output.message("this computer has no usable client, so changes after the backup count only if the cluster file has them");
-                None
-            }
-        };
+        let client = own_client(settings)?.map(|config| config.cluster().unchanged());
+        if client.is_none() {
+            output.message("this computer has no usable client, so changes after the backup count only if the cluster file has them");
+        }
         let sources = Sources::new(saved.cluster().unchanged(), file.unchanged(), client);
         let roots = authorities::read(&self.authority)?;
         let plan = sources.with_authorities(&roots).plan(self.choices);

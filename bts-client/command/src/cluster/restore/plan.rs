@@ -281,6 +281,7 @@ mod tests {
                 ..Policy::default()
             },
             drops: Vec::new(),
+            repairs: Vec::new(),
         }
     }
 

@@ -21,6 +21,7 @@ fn restore(site: &mut Site, backup: &str) -> String {
     site.threads = None;
     let restore = format!("bts restore {backup} --cluster cluster.toml --data-dir replica-0.data");
     let printed = site.expect(&format!("rm -r replica-?.data; {restore}"), 0, "restored");
+    site.prepare_restore();
     start_replicas(site);
     printed
 }

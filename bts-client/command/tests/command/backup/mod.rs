@@ -1,5 +1,6 @@
 //! `bts backup` and `bts restore`.
 
+mod disks;
 mod files;
 mod rescue;
 mod rights;
@@ -36,6 +37,7 @@ fn restore(site: &mut Site) {
     }
     let restore = "bts restore all --cluster cluster.toml --data-dir replica-2.data";
     site.expect(restore, 0, "restored: give cluster.toml");
+    site.prepare_restore();
     start_replicas(site);
 }
 

@@ -10,7 +10,8 @@ use bts_cluster::{Cluster, durable};
 use crate::authority::{Authority, DAY};
 use crate::site::{Outcome, Site};
 
-const RESCUE: &str = "bts rescue --cluster cluster.toml";
+/// `named` gives each directory the name of its replica.
+const RESCUE: &str = r#"named() { for dir; do echo ${dir%.data}=$dir; done; } && bts rescue"#;
 const WARNING: &str = "the last writes may be missing, and taken tuples may return";
 const FILL: &str = r#"head -c 300000 /dev/urandom > scan; alice out '("scan")' --file scan && alice key set owner alice"#;
 const HAS_DATA: &str =
@@ -24,6 +25,7 @@ fn restore(site: &mut Site, arguments: &str) -> String {
     let restore =
         format!("bts restore {arguments} --cluster cluster.toml --data-dir replica-3.data");
     let printed = site.expect(&format!("rm -rf replica-?.data; {restore}"), 0, "restored");
+    site.prepare_restore();
     start(site);
     printed
 }
@@ -46,15 +48,19 @@ fn rescue_r917_reads_the_disks_that_are_left() {
         0,
         "replica-0, replica-1, replica-2, replica-3: holds 1 file",
     );
-    site.expect(&format!("{RESCUE} replica-0.data x"), 2, "stop it first");
+    site.expect(
+        &format!("{RESCUE} $(named replica-0.data) x"),
+        2,
+        "stop it first",
+    );
     site.threads = None;
 
     let state = "find replica-?.data -printf '%p %s %T@\n' | sort | cksum";
     let before = site.expect(state, 0, "");
     let shown = site.expect(
-        &format!("{RESCUE} replica-[012].data all"),
+        &format!("{RESCUE} $(named replica-[012].data) all"),
         0,
-        "no write is missing",
+        "UTC, and no directory knows of later records",
     );
     assert!(
         shown.contains("(replica-1, last written 20") && shown.contains("3 tuples, 1 key, 1 file"),
@@ -62,21 +68,21 @@ fn rescue_r917_reads_the_disks_that_are_left() {
     );
     let other_version = "cp -a replica-3.data odd && echo 59 >odd/version";
     let shown = site.expect(
-        &format!("{other_version} && {RESCUE} odd replica-[012].data skipped"),
+        &format!("{other_version} && {RESCUE} odd $(named replica-[012].data) skipped"),
         0,
-        "no write is missing",
+        "UTC, and no directory knows of later records",
     );
     assert!(
         shown.contains("not used: odd has data version 59"),
         "{shown}"
     );
     site.expect(
-        &format!("{RESCUE} replica-0.data one"),
+        &format!("{RESCUE} $(named replica-0.data) one"),
         0,
         "may also have hidden older data",
     );
     site.expect(
-        &format!("{RESCUE} replica-[01].data"),
+        &format!("{RESCUE} $(named replica-[01].data)"),
         2,
         "names the backup to create",
     );
@@ -96,6 +102,42 @@ fn rescue_r917_reads_the_disks_that_are_left() {
         "{shown}"
     );
 
+    check_sources(&site);
+    check_damage(&mut site);
+}
+
+/// Neither a cluster file nor a directory counts for more than its supplier.
+fn check_sources(site: &Site) {
+    let forge = r#"sed 's/^operators = .*/operators = ["eve"]/' cluster.toml >forged.toml"#;
+    let all = "$(named replica-?.data)";
+    site.expect(
+        &format!("{forge} && {RESCUE} --cluster forged.toml {all} x"),
+        2,
+        "it may be forged",
+    );
+    let elsewhere =
+        format!("unset BTS_CONFIG; export XDG_CONFIG_HOME=$PWD; {RESCUE} --cluster cluster.toml");
+    site.expect(&format!("{elsewhere} {all} confirmed"), 0, "operator ann");
+    site.expect(
+        &format!("{elsewhere} $(named replica-0.data) x"),
+        2,
+        "it may be forged",
+    );
+    site.expect(&format!("{RESCUE} replica-?.data unnamed"), 0, WARNING);
+    let from_one = "$(for dir in replica-?.data; do echo replica-0=$dir; done)";
+    site.expect(
+        &format!("{RESCUE} {from_one} relabelled"),
+        0,
+        "and there are 1",
+    );
+    site.expect(
+        &format!("{RESCUE} paris=replica-0.data x"),
+        2,
+        "no replica has the name paris",
+    );
+}
+
+fn check_damage(site: &mut Site) {
     // Each of two directories has damage in another block of the file, and one in its log.
     let overwrite = |files: &str, at: u32| {
         format!(
@@ -106,22 +148,26 @@ fn rescue_r917_reads_the_disks_that_are_left() {
     site.expect(&overwrite("replica-1.data/files/*", 200_000), 0, "");
     site.expect(&overwrite("replica-1.data/generation-1/log-*", 500), 0, "");
     site.expect(
-        &format!("{RESCUE} replica-0.data x"),
+        &format!("{RESCUE} $(named replica-0.data) x"),
         6,
         r#"for the tuple ("scan", "...")"#,
     );
     site.expect(
-        &format!("{RESCUE} replica-0.data x --without-lost-files"),
+        &format!("{RESCUE} $(named replica-0.data) x --without-lost-files"),
         0,
         "left out a lost file",
     );
-    let shown = site.expect(&format!("{RESCUE} replica-[01].data two"), 0, WARNING);
+    let shown = site.expect(
+        &format!("{RESCUE} $(named replica-[01].data) two"),
+        0,
+        WARNING,
+    );
     assert!(
         shown.contains("is damaged: the rest of its log is used"),
         "{shown}"
     );
     site.expect("bts backup --verify two", 0, WARNING);
-    assert!(restore(&mut site, "two").contains(WARNING));
+    assert!(restore(site, "two").contains(WARNING));
     site.until(HAS_DATA, 0, "alice");
     site.expect(
         "alice rdp --all '(string)' | sort | xargs",
@@ -195,9 +241,9 @@ fn rescue_and_restore_lead_to_a_new_authority_but_one_operator_does_not() -> Out
         "the cluster requires \"CN=old\"",
     );
     site.expect(
-        &format!("{RESCUE} replica-?.data all"),
+        &format!("{RESCUE} $(named replica-?.data) all"),
         0,
-        "no write is missing",
+        "UTC, and no directory knows of later records",
     );
     restore(&mut site, "all --authority new.pem");
     site.until(&format!("ann status && {HAS_DATA}"), 0, "alice");

@@ -1,0 +1,181 @@
+//! Finds out which configurations the cluster has had: its members, and their rights.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::directory::{DataDirectory, SourcedDirectory};
+use crate::codec;
+use crate::configuration::{Configuration, ReplicaInfo};
+use crate::ids::PublicKey;
+use crate::reconfiguration::change::Transition;
+use crate::reconfiguration::dissent::Dissent;
+use crate::reconfiguration::start::LogWriter;
+
+/// The cluster file from which a rescue starts. It may be older than the last change.
+#[derive(Clone, Debug)]
+pub struct ClusterFile {
+    pub configuration: Arc<Configuration>,
+    pub replicas: Vec<ReplicaInfo>,
+    /// The transitions that the operator's client remembers, which the directories may withhold.
+    pub transitions: Vec<Transition>,
+    pub trust: Trust,
+}
+
+/// Where a cluster file comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trust {
+    /// The operator's own client uses it.
+    Own,
+    /// Somebody may have forged it, so witnesses must confirm it.
+    Foreign,
+}
+
+/// The configurations that follow from a cluster file. If one of them is real, so are all later ones.
+pub(super) struct Lineage {
+    /// The verified transitions, oldest first.
+    pub(super) transitions: Vec<Transition>,
+    /// Oldest first, and never empty.
+    configurations: Vec<Arc<Configuration>>,
+    /// The key of the replica that has had each name last.
+    pub(super) keys: BTreeMap<String, PublicKey>,
+}
+
+impl Lineage {
+    /// Follows the valid transitions that the client or any directory has.
+    pub(super) fn follow(file: &ClusterFile, directories: &[SourcedDirectory<'_>]) -> Self {
+        let stored = directories
+            .iter()
+            .flat_map(|given| given.directory.transitions());
+        let mut transitions: Vec<_> = stored.collect();
+        transitions.sort_by_cached_key(codec::encode);
+        // If the cluster has two histories, that of the directories counts.
+        transitions.extend(file.transitions.clone());
+        transitions.sort_by_key(|transition| transition.generation);
+        let mut configurations = Vec::new();
+        let mut known = Arc::clone(&file.configuration);
+        transitions.retain(|transition| {
+            let Ok(next) = transition.verify(&known) else {
+                return false;
+            };
+            // Replicas keep only the last checkpoint, so `known` may be much older than the configuration that has ended.
+            let ended = known.at(transition.generation - 1, transition.ended);
+            configurations.push(std::mem::replace(&mut known, Arc::new(next)));
+            configurations.push(Arc::new(ended));
+            true
+        });
+        configurations.push(known);
+        let changes = transitions.iter().filter_map(Transition::change);
+        let replicas = file
+            .replicas
+            .iter()
+            .chain(changes.flat_map(|change| &change.replicas));
+        let keys = replicas
+            .map(|replica| (replica.name.clone(), replica.key))
+            .collect();
+        Self {
+            transitions,
+            configurations,
+            keys,
+        }
+    }
+
+    /// Drops the configurations before the first one that enough witnesses have reached. Returns `None` if there is none.
+    ///
+    /// A forger also chooses `f`. So the witnesses must be at least two, and most of the named sources.
+    pub(super) fn confirmed(mut self, directories: &[SourcedDirectory<'_>]) -> Option<Self> {
+        let with_logs = directories
+            .iter()
+            .filter(|given| given.directory.log().is_some());
+        let named: Vec<_> = with_logs
+            .filter_map(|given| Some((self.key_of(given)?, given.directory)))
+            .collect();
+        let sources: BTreeSet<_> = named.iter().map(|(key, _)| *key).collect();
+        let mut witnesses = BTreeSet::new();
+        let first = self.configurations.iter().position(|configuration| {
+            let confirming = named
+                .iter()
+                .filter(|(key, directory)| has_stopped_in(*directory, *key, configuration));
+            witnesses.extend(confirming.map(|(key, _)| *key));
+            let members = configuration
+                .keys()
+                .iter()
+                .filter(|key| witnesses.contains(*key))
+                .count();
+            members >= configuration.size().weak_quorum().max(2) && 2 * members > sources.len()
+        })?;
+        self.configurations.drain(..first);
+        Some(self)
+    }
+
+    /// Returns the key of the replica that the operator has named as the source of a directory.
+    pub(super) fn key_of(&self, given: &SourcedDirectory<'_>) -> Option<PublicKey> {
+        self.keys.get(given.source?).copied()
+    }
+
+    /// Returns the last configuration of each genesis, newest first.
+    pub(super) fn stores(&self) -> Vec<&Arc<Configuration>> {
+        let mut last: Vec<_> = self.configurations.iter().rev().collect();
+        last.dedup_by_key(|configuration| configuration.genesis());
+        last
+    }
+
+    /// Returns whether a directory has a transition that leads beyond these configurations, or to others.
+    pub(super) fn misses_transition_of(&self, directory: &dyn DataDirectory) -> bool {
+        let first = self.configurations[0].generation().number;
+        let mut later = directory
+            .transitions()
+            .into_iter()
+            .filter(|stored| stored.generation > first);
+        later.any(|stored| {
+            let is_same = |known: &Transition| {
+                known.generation == stored.generation && known.successor == stored.successor
+            };
+            !self.transitions.iter().any(is_same)
+        })
+    }
+
+    /// Returns the dissent with which the replica of a directory would answer the transition that ends its log.
+    pub(super) fn dissent_of(&self, directory: &dyn DataDirectory) -> Option<Dissent> {
+        let log = directory.log()?;
+        let LogWriter { key, context, .. } = *log.writer.as_ref()?;
+        let mut configurations = self.configurations.iter();
+        let own = configurations.rfind(|known| *known.signing_context() == context)?;
+        let mut transitions = self.transitions.iter();
+        let ending = transitions.find(|next| next.generation > own.generation().number)?;
+        Dissent::from_transition(ending, key, &log.view()?, own)
+    }
+}
+
+/// Returns whether a directory is that of its source, and this is the newest configuration that it knows.
+fn has_stopped_in(
+    directory: &dyn DataDirectory,
+    source: PublicKey,
+    configuration: &Configuration,
+) -> bool {
+    let Some((began, writer)) = directory
+        .log()
+        .and_then(|log| Some((log.generation, log.writer?)))
+    else {
+        return false;
+    };
+    let transitions = directory.transitions();
+    let changes = transitions
+        .iter()
+        .filter(|stored| stored.change().is_some());
+    let changed = changes.filter_map(|change| change.configuration(configuration).ok());
+    let (_, terms) = changed
+        .map(|next| (next.number(), next.terms()))
+        .fold(writer.terms, Ord::max);
+    let generation = configuration.generation().number;
+    let has_generation = match transitions.last() {
+        Some(last) => {
+            last.generation == generation
+                && last.successor.genesis.or(last.ended) == configuration.genesis()
+        }
+        None => began == generation && writer.context == *configuration.signing_context(),
+    };
+    writer.key == source
+        && has_generation
+        && terms == configuration.terms()
+        && writer.context.cluster == configuration.signing_context().cluster
+}
