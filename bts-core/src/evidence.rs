@@ -102,7 +102,10 @@ impl Evidence {
     fn conflict(&self) -> Option<(VersionId, Ballot)> {
         match self.kind {
             Kind::First | Kind::Prepare | Kind::Commit => {
-                self.conflict_of(|vote: Statement| (vote.id, vote.ballot))
+                // A correct replica signs the same statement again in a later generation.
+                let decode = |signed: &SignedBytes| Statement::from_payload(&signed.payload).ok();
+                let (one, other) = (decode(&self.statements[0])?, decode(&self.statements[1])?);
+                one.conflicts_with(&other).then_some((one.id, one.ballot))
             }
             Kind::Promise => {
                 self.conflict_of(|promise: PromisePayload| (promise.id, promise.ballot))

@@ -62,9 +62,9 @@ impl Liar {
             return None;
         };
         let (kind, payload) = batch.votes.first()?;
-        let mut statement: Statement = codec::decode_payload(payload).ok()?;
+        let (mut statement, generation): (Statement, u64) = codec::decode_payload(payload).ok()?;
         statement.hash.0.0[0] ^= 1;
-        let (batch, _) = VoteBatch::sign(signer, *id, vec![(*kind, statement)]);
+        let (batch, _) = VoteBatch::sign(signer, *id, generation, vec![(*kind, statement)]);
         Some(Outgoing::Peer(*peer, PeerMessage::Votes(batch)))
     }
 }

@@ -18,7 +18,7 @@ use crate::limits::MERKLE_PATH_MAX;
 use crate::quorum::ClusterSize;
 use crate::verified::Verifier;
 
-/// The signed payload of a vote: the value that it supports in a ballot of an instance.
+/// The value that a vote supports in a ballot of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Statement {
     pub id: VersionId,
@@ -27,6 +27,16 @@ pub struct Statement {
 }
 
 impl Statement {
+    /// Returns the payload of a vote that a replica signs in this generation.
+    pub fn to_payload(&self, generation: u64) -> Vec<u8> {
+        codec::encode(&(self, generation))
+    }
+
+    /// Decodes the payload of a vote, and ignores its generation.
+    pub fn from_payload(payload: &[u8]) -> Result<Self, DecodeError> {
+        Ok(decode_canonical(payload)?.0)
+    }
+
     /// Checks that the ballot fits the kind of vote: first votes belong to ballot 0, prepare votes to higher ones.
     pub fn well_formed(&self, kind: VoteKind) -> Result<(), Malformed> {
         let fits_ballot = match kind {
@@ -80,7 +90,7 @@ impl VoteKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedVote {
     pub kind: VoteKind,
-    /// The encoded [`Statement`].
+    /// The result of [`Statement::to_payload`].
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
     /// The alleged voter.
@@ -90,8 +100,14 @@ pub struct SignedVote {
 
 impl SignedVote {
     /// Signs a vote of this replica.
-    pub fn new(signer: &Signer, replica: ReplicaId, kind: VoteKind, statement: &Statement) -> Self {
-        let payload = codec::encode(statement);
+    pub fn new(
+        signer: &Signer,
+        replica: ReplicaId,
+        generation: u64,
+        kind: VoteKind,
+        statement: &Statement,
+    ) -> Self {
+        let payload = statement.to_payload(generation);
         let signature = signer.sign_batch(&[(kind.signed_kind(), &payload)]).pop();
         Self {
             kind,
@@ -105,7 +121,7 @@ impl SignedVote {
 /// Votes of one replica in wire format. One signature covers all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteBatch {
-    /// The kind and the encoded [`Statement`] of each vote.
+    /// The kind and the [payload](Statement::to_payload) of each vote.
     pub votes: Vec<(VoteKind, ByteBuf)>,
     /// The signature of the root of the Merkle tree over these votes.
     #[serde(with = "serde_bytes")]
@@ -118,11 +134,12 @@ impl VoteBatch {
     pub fn sign(
         signer: &Signer,
         replica: ReplicaId,
+        generation: u64,
         votes: Vec<(VoteKind, Statement)>,
     ) -> (Self, Vec<VerifiedVote>) {
         let payloads: Vec<_> = votes
             .iter()
-            .map(|(_, statement)| codec::encode(statement))
+            .map(|(_, statement)| statement.to_payload(generation))
             .collect();
         let kinds = votes.iter().map(|(kind, _)| *kind);
         let signed: Vec<_> = kinds
@@ -141,6 +158,7 @@ impl VoteBatch {
         let own = votes.into_iter().zip(payloads).zip(signatures);
         let own = own.map(|(((kind, statement), payload), signature)| VerifiedVote {
             statement,
+            generation,
             signed: SignedVote {
                 kind,
                 payload,
@@ -152,11 +170,11 @@ impl VoteBatch {
     }
 }
 
-/// Votes of one kind for one statement in wire format. Their payload is the same, so it is included once.
+/// Votes of one kind and generation for one statement in wire format. Their payload is the same, so it is included once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumCertificate {
     pub kind: VoteKind,
-    /// The encoded [`Statement`].
+    /// The result of [`Statement::to_payload`].
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
     /// The voters, with their signatures.
@@ -282,12 +300,18 @@ impl fmt::Debug for ValidQuorumCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedVote {
     statement: Statement,
+    generation: u64,
     signed: SignedVote,
 }
 
 impl VerifiedVote {
     pub fn statement(&self) -> &Statement {
         &self.statement
+    }
+
+    /// Returns the generation in which the vote was signed.
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 
     pub fn signed(&self) -> &SignedVote {
@@ -314,8 +338,10 @@ impl Verifier {
         let signatures = self.verify_batch(&key, &signed, &batch.signature)?;
         let votes = batch.votes.into_iter().zip(signatures);
         let votes = votes.map(|((kind, payload), signature)| {
+            let (statement, generation) = self.vote_payload(kind, &payload)?;
             Ok(VerifiedVote {
-                statement: self.statement(kind, &payload)?,
+                statement,
+                generation,
                 signed: SignedVote {
                     kind,
                     payload: payload.into_vec(),
@@ -328,10 +354,11 @@ impl Verifier {
     }
 
     pub fn vote(&self, vote: SignedVote) -> Result<VerifiedVote, InvalidMessage> {
-        let statement = self.statement(vote.kind, &vote.payload)?;
+        let (statement, generation) = self.vote_payload(vote.kind, &vote.payload)?;
         self.vote_signature(vote.kind, &vote.payload, vote.replica, &vote.signature)?;
         Ok(VerifiedVote {
             statement,
+            generation,
             signed: vote,
         })
     }
@@ -342,7 +369,7 @@ impl Verifier {
         &self,
         certificate: QuorumCertificate,
     ) -> Result<ValidQuorumCertificate, InvalidMessage> {
-        let statement = self.statement(certificate.kind, &certificate.payload)?;
+        let (statement, _) = self.vote_payload(certificate.kind, &certificate.payload)?;
         if certificate.inherited.is_some() {
             return self.inherited(certificate, statement);
         }
@@ -401,10 +428,20 @@ impl Verifier {
         }
     }
 
-    fn statement(&self, kind: VoteKind, payload: &[u8]) -> Result<Statement, InvalidMessage> {
-        let statement: Statement = decode_canonical(payload)?;
+    /// Returns the statement and the generation of a vote. Refuses a later generation, because a faulty replica could otherwise
+    /// relay a decision into a backup that precedes the decision.
+    fn vote_payload(
+        &self,
+        kind: VoteKind,
+        payload: &[u8],
+    ) -> Result<(Statement, u64), InvalidMessage> {
+        let (statement, generation) =
+            decode_canonical(payload).map_err(InvalidMessage::Undecodable)?;
         statement.well_formed(kind)?;
-        Ok(statement)
+        if generation > self.configuration().generation().number {
+            return Err(InvalidMessage::NotRecent(generation));
+        }
+        Ok((statement, generation))
     }
 
     fn vote_signature(
@@ -424,12 +461,11 @@ impl Verifier {
 }
 
 /// Decodes a vote, and accepts only the canonical encoding. So equal votes have the same payload, and fit into one certificate.
-fn decode_canonical(payload: &[u8]) -> Result<Statement, InvalidMessage> {
-    let statement: Statement =
-        codec::decode_payload(payload).map_err(InvalidMessage::Undecodable)?;
-    if codec::encode(&statement) == payload {
-        Ok(statement)
+fn decode_canonical(payload: &[u8]) -> Result<(Statement, u64), DecodeError> {
+    let (statement, generation): (Statement, u64) = codec::decode_payload(payload)?;
+    if statement.to_payload(generation) == payload {
+        Ok((statement, generation))
     } else {
-        Err(InvalidMessage::Undecodable(DecodeError::NotCanonical))
+        Err(DecodeError::NotCanonical)
     }
 }

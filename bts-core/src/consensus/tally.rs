@@ -6,7 +6,8 @@ use super::certificate::{
 use crate::ids::ReplicaId;
 use crate::quorum::ClusterSize;
 
-/// The first vote of each replica, and its prepare and commit votes of the highest ballot.
+/// The first vote of each replica, and its prepare and commit votes of the highest ballot. A certificate needs votes of one
+/// generation. So a vote that its replica has signed again after a light transition replaces the earlier one.
 #[derive(Clone, Debug, Default)]
 pub struct Votes {
     /// Sorted by kind and voter.
@@ -27,7 +28,8 @@ impl Votes {
         if earlier.statement().conflicts_with(vote.statement()) {
             return Some([earlier.signed().clone(), vote.signed().clone()]);
         }
-        if vote.statement().ballot > earlier.statement().ballot {
+        let order = |vote: &VerifiedVote| (vote.statement().ballot, vote.generation());
+        if order(&vote) > order(earlier) {
             *earlier = vote;
         }
         None
@@ -79,9 +81,12 @@ impl Votes {
         prepared.or_else(|| self.certificate(VoteKind::First, size.quorum(), size))
     }
 
-    /// Returns the number of first votes for the leading value, and whether another value has any.
+    /// Returns the number of first votes for the leading value in all generations, and whether another value has any.
     pub fn leading(&self) -> (usize, bool) {
-        let equal = |vote: &VerifiedVote| self.equal_to(vote).count();
+        let equal = |vote: &VerifiedVote| {
+            let agrees = |other: &&VerifiedVote| other.statement().hash == vote.statement().hash;
+            self.of(VoteKind::First).filter(agrees).count()
+        };
         let most = self.of(VoteKind::First).map(equal).max().unwrap_or(0);
         (most, self.of(VoteKind::First).count() > most)
     }

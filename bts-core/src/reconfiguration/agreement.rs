@@ -312,7 +312,14 @@ impl Agreement {
     }
 
     fn sign_vote(&self, kind: VoteKind, outcome: &StopOutcome) -> SignedVote {
-        SignedVote::new(&self.signer, self.me, kind, &self.statement(outcome))
+        let generation = self.verifier.configuration().generation().number;
+        SignedVote::new(
+            &self.signer,
+            self.me,
+            generation,
+            kind,
+            &self.statement(outcome),
+        )
     }
 
     fn statement(&self, outcome: &StopOutcome) -> Statement {

@@ -174,7 +174,7 @@ impl<'a> ArchiveWriter<'a> {
         let list = List::Certificates;
         if self.open[list as usize].is_empty()
             && self.manifest.chunks(list).next().is_some()
-            && let Ok(Statement { id, .. }) = codec::decode_payload(&certificate.payload)
+            && let Ok(Statement { id, .. }) = Statement::from_payload(&certificate.payload)
         {
             self.add(List::Notes, &Note::CertificatesFrom(id));
         }

@@ -1,8 +1,7 @@
 //! Merges the snapshots of a backup. The operator does this, while the replicas serve the next generation.
 //!
-//! Each correct replica copies its state when it ends the generation. A faulty one can write its snapshot later. Later entries and
-//! take requests name a later generation, so they are invalid in the merge. But no client signs an expiry, so each needs `f+1`
-//! snapshots.
+//! Each correct replica copies its state when it ends the generation. A faulty one can write its snapshot later. Later entries, take
+//! requests and votes name a later generation. The merge verifies as the generation that has ended, so they are invalid.
 
 use std::sync::Arc;
 
@@ -83,7 +82,7 @@ impl BackupMerge {
         let mut choice = usable.clone();
         let least = self.ending.configuration().size().all_but_f();
         while usable != self.too_few && choice.len() >= least {
-            let doubtful = match self.merge_choice(&choice, files) {
+            match self.merge_choice(&choice, files) {
                 Ok(genesis) => return Ok(BackupProgress::Complete(genesis)),
                 Err(MergeError::Unreadable(unreadable)) => return Err(unreadable),
                 Err(MergeError::LacksCertificates(lacking)) => {
@@ -94,16 +93,14 @@ impl BackupMerge {
                 }
                 Err(MergeError::Invalid(replica)) => {
                     self.snapshots.discard(replica);
-                    replica
+                    choice.retain(|other| *other != replica);
                 }
-                Err(MergeError::UnconfirmedExpiry(replica)) => replica,
                 Err(
                     MergeError::TooFew
                     | MergeError::UnconfirmedRemoval(_)
                     | MergeError::TooManyFaults(_),
                 ) => break,
-            };
-            choice.retain(|replica| *replica != doubtful);
+            }
         }
         self.too_few = usable;
         Ok(BackupProgress::Incomplete)
@@ -112,9 +109,7 @@ impl BackupMerge {
     fn merge_choice(&self, choice: &[ReplicaId], files: &dyn Files) -> Result<Genesis, MergeError> {
         let name = |replica: &ReplicaId| (*replica, self.snapshots.of(*replica).1);
         let named: Vec<_> = choice.iter().map(name).collect();
-        let mut snapshots = Snapshot::read_all(&self.ending, &named, files)?;
-        let size = self.ending.configuration().size();
-        Snapshot::confirm_expiries(&mut snapshots, size.weak_quorum())?;
+        let snapshots = Snapshot::read_all(&self.ending, &named, files)?;
         let merged = merge(&self.ending, &Vec::from_iter(&snapshots), &[], files)?;
         drop(snapshots);
         Ok(merged.begin_generation(&self.ending, &[], files))

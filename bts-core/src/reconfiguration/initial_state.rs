@@ -117,11 +117,12 @@ fn merkle_tree<'a>(
     Tree::new(takes.into_iter().map(leaf).collect())
 }
 
-/// Returns the statement of the votes for a take request. Its ballot does not matter any more.
+/// Returns the payload of the votes for a take request. Their ballot and generation do not matter any more.
 fn statement_of(take: &Verified<TakeRequest>) -> Vec<u8> {
-    codec::encode(&Statement {
+    let statement = Statement {
         id: take.id.clone(),
         ballot: Ballot(1),
         hash: take.hash(),
-    })
+    };
+    statement.to_payload(0)
 }

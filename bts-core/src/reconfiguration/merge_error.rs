@@ -20,9 +20,6 @@ pub enum MergeError {
     /// The snapshots do not show whether this entry was removed. The merge needs further snapshots.
     #[error("too few snapshots show whether entry {0} was removed")]
     UnconfirmedRemoval(VersionId),
-    /// Too few snapshots of a backup show that an expiry in the snapshot of this replica came before the backup.
-    #[error("too few snapshots confirm an expiry in that of replica {0}")]
-    UnconfirmedExpiry(ReplicaId),
     /// There are two decisions about one version of an entry, or a prepared certificate without its take request. So more than `f`
     /// replicas are faulty.
     #[error(

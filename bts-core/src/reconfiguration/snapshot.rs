@@ -150,56 +150,6 @@ impl Snapshot {
         Ok(snapshots)
     }
 
-    /// Checks that `needed` snapshots of a backup confirm each decided expiry, and forgets prepared expiries that they do not
-    /// confirm. At least `f+1` correct replicas have voted for an expiry that was decided before the backup.
-    pub(super) fn confirm_expiries(
-        snapshots: &mut [Self],
-        needed: usize,
-    ) -> Result<(), MergeError> {
-        let last_taken: Vec<_> = snapshots.iter().map(Self::last_taken).collect();
-        let is_confirmed = |expiry: &Verified<TakeRequest>| {
-            let id = &expiry.id;
-            let confirms = |(snapshot, last_taken): &(&Self, &BTreeMap<VersionId, u64>)| {
-                last_taken.get(&id.at(0)) >= Some(&id.version())
-                    || snapshot.removed.contains(id)
-                    || snapshot.take(id, expiry.hash()).is_some()
-            };
-            snapshots.iter().zip(&last_taken).filter(confirms).count() >= needed
-        };
-        let is_doubtful = |take: &Verified<TakeRequest>| take.is_expiry() && !is_confirmed(take);
-        if let Some(doubtful) = snapshots
-            .iter()
-            .find(|snapshot| snapshot.decided.iter().any(is_doubtful))
-        {
-            return Err(MergeError::UnconfirmedExpiry(doubtful.replica));
-        }
-        let votes = snapshots
-            .iter()
-            .flat_map(|snapshot| snapshot.votes.values());
-        let prepared = votes.filter_map(|votes| Some(&votes.prepared.as_ref()?.1));
-        let doubtful = prepared.filter(|take| is_doubtful(take));
-        let doubtful: BTreeSet<_> = doubtful.map(|take| take.hash()).collect();
-        for votes in snapshots
-            .iter_mut()
-            .flat_map(|snapshot| snapshot.votes.values_mut())
-        {
-            votes
-                .prepared
-                .take_if(|(_, take)| doubtful.contains(&take.hash()));
-        }
-        Ok(())
-    }
-
-    /// Returns the highest version of each entry whose decision the replica has kept, by version 0 of the entry.
-    fn last_taken(&self) -> BTreeMap<VersionId, u64> {
-        let mut last_taken = BTreeMap::new();
-        for take in &self.decided {
-            let last = last_taken.entry(take.id.at(0)).or_default();
-            *last = take.id.version().max(*last);
-        }
-        last_taken
-    }
-
     /// Returns whether the replica reports that the entry was removed, without a decision about this version.
     pub(super) fn reports_removed(&self, id: &VersionId) -> bool {
         self.removed.contains(id) && !self.decided_before_removal.contains(id)
@@ -248,7 +198,7 @@ impl Snapshot {
 
     /// Accepts an unproven winner. Returns `None` if the certificate is invalid.
     fn prove(&mut self, ending: &Verifier, certificate: QuorumCertificate) -> Option<()> {
-        let statement: Statement = codec::decode_payload(&certificate.payload).ok()?;
+        let statement = Statement::from_payload(&certificate.payload).ok()?;
         let Some(winner) = self.unproven.remove(&statement.hash) else {
             return Some(());
         };

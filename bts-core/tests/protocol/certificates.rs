@@ -1,6 +1,5 @@
 //! Every change to a valid certificate or decision is refused, and for the right reason.
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, QuorumCertificate, VoteKind};
 use bts_core::content::{DecidedTake, Decision};
 use bts_core::ids::{ReplicaId, VersionId};
@@ -55,7 +54,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
             );
         }
         for other in altered(&stmt) {
-            let payload = codec::encode(&other);
+            let payload = other.to_payload(0);
             let replayed = QuorumCertificate {
                 payload,
                 ..good.clone()

@@ -206,7 +206,7 @@ fn codec_random_bytes_never_panic() {
         let _ = codec::decode_payload::<EntryPayload>(&bytes);
         let _ = codec::decode_payload::<TakeRequest>(&bytes);
         let _ = codec::decode_payload::<PromisePayload>(&bytes);
-        let _ = codec::decode_payload::<Statement>(&bytes);
+        let _ = Statement::from_payload(&bytes);
         Ok(())
     };
     let strategy = prop_oneof![random, small];

@@ -31,7 +31,7 @@ fn votes(keys: &Keys) -> VoteBatch {
             statement(&entry_id(), 0, some_hash(number)),
         )
     };
-    VoteBatch::sign(&keys.replicas[1], VOTER, vec![vote(1), vote(2)]).0
+    VoteBatch::sign(&keys.replicas[1], VOTER, 0, vec![vote(1), vote(2)]).0
 }
 
 #[test]

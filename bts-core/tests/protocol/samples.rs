@@ -99,7 +99,7 @@ impl Samples {
     pub(crate) fn votes(&self) -> VoteBatch {
         let stmt = |ballot| self.statement(ballot);
         let votes = vec![(VoteKind::First, stmt(0)), (VoteKind::Prepare, stmt(2))];
-        let (batch, _) = VoteBatch::sign(&self.cluster.replicas[0], ReplicaId(0), votes);
+        let (batch, _) = VoteBatch::sign(&self.cluster.replicas[0], ReplicaId(0), 0, votes);
         batch
     }
 

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{SignedVote, Statement, VoteBatch, VoteKind};
 use bts_core::crypto::sign::{BatchSignature, Kind};
@@ -39,7 +38,7 @@ fn root_message(configuration: &Configuration, signer: &PublicKey, payload: &[u8
 fn vote_with(signature: [u8; 64], replica: u16) -> SignedVote {
     SignedVote {
         kind: VoteKind::First,
-        payload: codec::encode(&sample_statement()),
+        payload: sample_statement().to_payload(0),
         replica: ReplicaId(replica),
         signature: BatchSignature {
             of_root: signature,
@@ -58,7 +57,7 @@ fn signature_a12_with_a_small_order_point_is_refused() {
     let message = root_message(
         &cluster.configuration,
         &cluster.key(3),
-        &codec::encode(&sample_statement()),
+        &sample_statement().to_payload(0),
     );
     let hash = Sha512::new()
         .chain_update(NEUTRAL)
@@ -98,7 +97,7 @@ fn signature_a12_by_a_small_order_key_is_refused() {
     keys.push(weak);
     let configuration =
         Configuration::new(ClusterId([9; 32]), 1, keys, 1, Policy::default()).unwrap();
-    let message = root_message(&configuration, &weak, &codec::encode(&sample_statement()));
+    let message = root_message(&configuration, &weak, &sample_statement().to_payload(0));
     let any = SigningKey::from_bytes(&[50; 32]);
     let mut signature = [0; 64];
     signature[..32].copy_from_slice(&public(&any).0);
@@ -161,7 +160,7 @@ fn signature_of_a_batch_is_checked_once() {
     let cluster = Keys::of_four();
     let stmt = |number| statement(&entry_id(), 0, some_hash(number));
     let votes = (0..10).map(|number| (VoteKind::First, stmt(number)));
-    let (batch, _) = VoteBatch::sign(&cluster.replicas[1], ReplicaId(1), votes.collect());
+    let (batch, _) = VoteBatch::sign(&cluster.replicas[1], ReplicaId(1), 0, votes.collect());
     for vote in votes_of(&cluster.configuration, ReplicaId(1), &batch) {
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
         assert!(cluster.verifier.vote(vote).is_ok());

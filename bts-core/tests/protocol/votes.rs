@@ -1,6 +1,6 @@
 //! Every change to a valid vote is refused, and for the right reason.
 
-use bts_core::codec::{self, DecodeError};
+use bts_core::codec::DecodeError;
 use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::crypto::sign::Kind;
@@ -57,7 +57,7 @@ fn vote_every_change_is_refused() {
         let bad = Err(InvalidMessage::BadSignature(cluster.key(1)));
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
         for other in altered(&stmt) {
-            let payload = codec::encode(&other);
+            let payload = other.to_payload(0);
             let forged = edited(&vote, |vote| vote.payload = payload);
             assert_eq!(cluster.verifier.vote(forged), bad, "{stmt} as {other}");
         }
@@ -91,7 +91,7 @@ fn vote_with_another_kind_is_refused() {
 
 #[test]
 fn vote_of_another_cluster_or_configuration_is_refused() {
-    let here = Keys::of_four();
+    let here = Keys::of_four().at(1);
     let elsewhere = [
         keys_of(4, 1, 1, [8; 32]),
         keys_after_a_checkpoint(),
@@ -136,11 +136,11 @@ fn vote_a12_has_one_encoding() {
             signature,
         })
     };
-    let canonical = codec::encode(&stmt);
+    let canonical = stmt.to_payload(0);
     assert!(signature(canonical.clone()).is_ok());
-    // The last field has 32 bytes, after its length. The byte 251 announces a number of two bytes.
+    // The hash has 32 bytes, between its length and the generation. The byte 251 announces a number of two bytes.
     let mut wasteful = canonical.clone();
-    let length = canonical.len() - 33;
+    let length = canonical.len() - 34;
     wasteful.splice(length..=length, [251, 32, 0]);
     let undecodable = |error| Err(InvalidMessage::Undecodable(error));
     assert_eq!(signature(wasteful), undecodable(DecodeError::NotCanonical));
@@ -177,7 +177,7 @@ fn vote_with_an_endless_merkle_path_is_refused() {
 #[test]
 fn vote_every_flipped_bit_is_refused() {
     let cluster = Keys::of_four();
-    let stmt = codec::encode(&statements()[1].1);
+    let stmt = statements()[1].1.to_payload(0);
     let batch = [
         (Kind::Prepare, stmt.as_slice()),
         (Kind::Commit, &stmt),

@@ -1,4 +1,4 @@
-//! The merge of a backup, beside a faulty replica that writes its snapshot late.
+//! The merge of a backup, beside a faulty replica that writes its snapshot late or relays later decisions.
 
 use std::sync::Arc;
 
@@ -7,12 +7,15 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::HeldContent;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Session, SpaceName};
+use bts_core::message::PeerMessage;
 use bts_core::reconfiguration::{BackupMerge, BackupProgress, MergedState, sign_snapshot};
-use bts_core::replica::Record;
+use bts_core::replica::{Input, Record};
 use bts_core::tuple::Tuple;
 use bts_test_signing::archives::MemoryFiles;
-use bts_test_signing::forge::ClientForge;
+use bts_test_signing::forge::{ClientForge, first_statement};
 use bts_test_signing::{Keys, key, signer};
+
+use crate::support::World;
 
 /// The backup that ends generation 0. The correct replicas hold one entry.
 struct Fixture {
@@ -84,10 +87,18 @@ fn backup_r912_has_nothing_that_happened_after_it() {
         take.generation = 1;
         fixture.decided(&fixture.client.sign_take(&take))
     };
-    let later_expiry = |fixture: &Fixture| fixture.decided(&fixture.expiry());
+    let later_expiry = |fixture: &Fixture| {
+        Record::Decided(
+            fixture
+                .keys
+                .at(1)
+                .decision(&fixture.expiry(), VoteKind::Commit, 1, 0..3),
+        )
+    };
     let later_prepared = |fixture: &Fixture| {
         let prepared = fixture
             .keys
+            .at(1)
             .decision(&fixture.expiry(), VoteKind::Prepare, 1, 0..3);
         Record::CommitVote(prepared.certificate, prepared.take)
     };
@@ -124,4 +135,48 @@ fn backup_r98_makes_no_request_old() {
     let after_backups = Keys::of_four().at(5);
     let merged = MergedState::default().forget(&after_backups.verifier, &[]);
     assert!(!merged.is_old(0));
+}
+
+#[test]
+fn backup_r912_replica_refuses_a_decision_until_it_enters_the_generation_of_the_votes() {
+    let (mut world, client, target) = World::with_entry(&[0]);
+    let decision = world
+        .keys
+        .at(1)
+        .decision(&client.take(&target, 1), VoteKind::Commit, 1, 1..4);
+    world.peer(3, 0, PeerMessage::Decide(decision.clone()));
+    assert_eq!(world.decided(0, &target.id), None);
+    world.step(0, Input::Reconfigured(world.keys.at(2).configuration));
+    world.peer(2, 0, PeerMessage::Decide(decision));
+    assert!(world.decided(0, &target.id).is_some());
+}
+
+#[test]
+fn backup_r912_vote_names_the_generation_in_which_it_is_signed() {
+    let (mut world, client, target) = World::with_entry(&[0]);
+    let (take, next) = (client.take(&target, 1), world.keys.at(1).configuration);
+    let payload = first_statement(&next, &take)
+        .expect("a take request")
+        .to_payload(1);
+    world.send_take(&client, &[0], &take);
+    world.step(0, Input::Reconfigured(next));
+    world.pass_ms(100);
+    let is_signed_again = |message: &PeerMessage| matches!(message, PeerMessage::Votes(batch) if *batch.votes[0].1 == payload);
+    assert!(world.sent(is_signed_again) > 0);
+}
+
+#[test]
+fn backup_r916_votes_that_are_signed_again_decide() {
+    let (mut world, client, target) = World::with_entry(&[0]);
+    let take = client.take(&target, 1);
+    world.send_take(&client, &[0], &take);
+    world.votes(&[1, 2], 0, VoteKind::Commit, 1, &take);
+    let next = world.keys.at(1);
+    world.step(0, Input::Reconfigured(Arc::clone(&next.configuration)));
+    world.keys = next;
+    world.votes(&[3], 0, VoteKind::Commit, 1, &take);
+    assert_eq!(world.decided(0, &target.id), None);
+    world.votes(&[1, 2], 0, VoteKind::Commit, 1, &take);
+    assert!(world.decided(0, &target.id).is_some());
+    assert_eq!(world.report(&client, 0).evidence, []);
 }

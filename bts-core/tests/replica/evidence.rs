@@ -55,8 +55,7 @@ fn evidence_r89_votes_of_a_correct_replica_prove_nothing() {
         .verify(cluster(&world))
         .err()
     };
-    let other_vote: Statement =
-        bts_core::codec::decode_payload(&valid.statements[1].payload).expect("a vote");
+    let other_vote = Statement::from_payload(&valid.statements[1].payload).expect("a vote");
     let (later, elsewhere) = (
         statement(&other_vote.id, 2, other_vote.hash),
         statement(&other_vote.id.next(), 1, other_vote.hash),
@@ -82,4 +81,19 @@ fn evidence_r89_votes_of_a_correct_replica_prove_nothing() {
         valid.verify(ClusterId([1; 32])),
         Err(InvalidEvidence::BadSignature)
     );
+}
+
+#[test]
+fn evidence_r89_generation_of_a_vote_does_not_matter() {
+    let (world, valid, _) = equivocation();
+    for (original, refusal) in valid
+        .statements
+        .iter()
+        .zip([Some(InvalidEvidence::NoConflict), None])
+    {
+        let said = Statement::from_payload(&original.payload).expect("a vote");
+        let mut evidence = valid.clone();
+        evidence.statements[1] = world.keys.replicas[3].sign(Kind::Commit, said.to_payload(1));
+        assert_eq!(evidence.verify(cluster(&world)).err(), refusal);
+    }
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
@@ -161,7 +160,7 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
     assert_eq!(first, not_inherited, "the first configuration has none");
     let other = statement(&entry, 1, second.hash(&inherited.take));
     let forgeries: [&dyn Fn(&mut QuorumCertificate); 5] = [
-        &|forged| forged.payload = codec::encode(&other),
+        &|forged| forged.payload = other.to_payload(0),
         &|forged| forged.inherited = Some(Box::new([])),
         &|forged| forged.kind = VoteKind::Prepare,
         &|forged| forged.votes = old.certificate.votes.clone(),

@@ -1,6 +1,5 @@
 //! Finds out what replicas hold, have logged and have sent.
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::Decision;
@@ -198,7 +197,7 @@ impl World {
             ((*by, *to) == (from, first_peer)).then_some(&batch.votes)
         });
         let of_kind = sent.flatten().filter(|(sent, _)| *sent == kind);
-        let decode = |payload| codec::decode_payload(payload).expect("a valid vote");
+        let decode = |payload| Statement::from_payload(payload).expect("a valid vote");
         of_kind.map(|(_, payload)| decode(payload)).collect()
     }
 
@@ -235,7 +234,7 @@ impl World {
 
 /// Returns the statement that the votes of a certificate are for.
 pub(crate) fn statement_of(certificate: &QuorumCertificate) -> Statement {
-    codec::decode_payload(&certificate.payload).expect("a valid statement")
+    Statement::from_payload(&certificate.payload).expect("a valid statement")
 }
 
 /// Returns whether an answer is a refusal because of a limit.

@@ -150,7 +150,7 @@ where
     }
 
     /// Continues in the configuration after a light transition. The state of the machine is then that at the end of
-    /// the previous generation. No later message leaves on a connection of that generation, so a backup has one instant.
+    /// the previous generation. No later message leaves on a connection of that generation.
     pub(crate) fn continue_in(&mut self, next: &Cluster) {
         self.disconnect_clients(STOPPED);
         self.disconnect_peers();

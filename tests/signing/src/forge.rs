@@ -28,6 +28,7 @@ pub struct ReplicaForge {
     key: SigningKey,
     context: SigningContext,
     signer: Signer,
+    generation: u64,
 }
 
 impl ReplicaForge {
@@ -36,12 +37,18 @@ impl ReplicaForge {
             id,
             signer: signer(configuration, key.clone()),
             key,
+            generation: configuration.generation().number,
             context: *configuration.signing_context(),
         }
     }
 
     pub fn id(&self) -> ReplicaId {
         self.id
+    }
+
+    /// Continues after a light transition.
+    pub fn enter(&mut self, next: &Configuration) {
+        self.generation = next.generation().number;
     }
 
     /// Returns the same key for another cluster. Its signatures are invalid in this one.
@@ -59,12 +66,12 @@ impl ReplicaForge {
 
     /// Signs a vote, even if it contradicts earlier ones.
     pub fn vote(&self, kind: VoteKind, statement: &Statement) -> SignedVote {
-        SignedVote::new(&self.signer, self.id, kind, statement)
+        SignedVote::new(&self.signer, self.id, self.generation, kind, statement)
     }
 
     /// Signs several votes together, even if they contradict earlier ones. There must be at least one.
     pub fn votes(&self, votes: Vec<(VoteKind, Statement)>) -> VoteBatch {
-        VoteBatch::sign(&self.signer, self.id, votes).0
+        VoteBatch::sign(&self.signer, self.id, self.generation, votes).0
     }
 
     /// Signs a vote in the name of another replica.

@@ -129,12 +129,20 @@ impl Keys {
     }
 
     pub fn vote(&self, by: u16, kind: VoteKind, statement: &Statement) -> SignedVote {
-        SignedVote::new(self.replica(by), ReplicaId(by), kind, statement)
+        let generation = self.configuration.generation().number;
+        SignedVote::new(self.replica(by), ReplicaId(by), generation, kind, statement)
     }
 
     /// Returns a vote as a replica sends it to its peers.
     pub fn batch(&self, by: u16, kind: VoteKind, statement: Statement) -> VoteBatch {
-        VoteBatch::sign(self.replica(by), ReplicaId(by), vec![(kind, statement)]).0
+        let generation = self.configuration.generation().number;
+        VoteBatch::sign(
+            self.replica(by),
+            ReplicaId(by),
+            generation,
+            vec![(kind, statement)],
+        )
+        .0
     }
 
     /// Returns a certificate with the votes of these replicas, even if they are too few.
@@ -149,7 +157,7 @@ impl Keys {
             .map(|voter| self.vote(voter, kind, statement));
         QuorumCertificate {
             kind,
-            payload: codec::encode(statement),
+            payload: statement.to_payload(self.configuration.generation().number),
             votes: votes.map(|vote| (vote.replica, vote.signature)).collect(),
             inherited: None,
         }

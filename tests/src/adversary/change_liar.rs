@@ -321,7 +321,13 @@ impl ChangeLiar {
     fn vote(&self, ending: &Configuration, kind: VoteKind, statement: &Statement) -> SignedVote {
         let me = ending.replica_of(&public(&self.key));
         let signer = signer(&ending.for_stop(self.stop), self.key.clone());
-        SignedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, statement)
+        SignedVote::new(
+            &signer,
+            me.unwrap_or(ReplicaId(0)),
+            ending.generation().number,
+            kind,
+            statement,
+        )
     }
 
     fn tells(&mut self, lie: Lie) -> bool {

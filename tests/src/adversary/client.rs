@@ -233,7 +233,7 @@ impl MaliciousClient {
             let knowledge = self.adversaries.knowledge();
             let (other, _) = knowledge.certificates.first()?;
             Some(QuorumCertificate {
-                payload: bts_core::codec::encode(statement),
+                payload: statement.to_payload(0),
                 ..other.clone()
             })
         })

@@ -195,8 +195,7 @@ fn entry_of(record: &Record) -> Option<VersionId> {
             Some(entry.id)
         }
         Record::Decided(decision) => {
-            let statement =
-                codec::decode_payload::<Statement>(&decision.certificate.payload).ok()?;
+            let statement = Statement::from_payload(&decision.certificate.payload).ok()?;
             Some(statement.id)
         }
         Record::PrepareVote(id, ..) => Some(id.clone()),

@@ -89,6 +89,11 @@ impl Adversaries {
         match input {
             Input::Client(_, request) => self.learn(&Message::Request(request.clone())),
             Input::Peer(from, message) => self.learn_from(*from, message),
+            Input::Reconfigured(next) => {
+                for forge in &mut self.knowledge().replicas {
+                    forge.enter(next);
+                }
+            }
             _ => {}
         }
     }
@@ -209,7 +214,7 @@ impl Knowledge {
     }
 
     fn learn_vote(&mut self, vote: SignedVote) {
-        if let Ok(statement) = codec::decode_payload::<Statement>(&vote.payload) {
+        if let Ok(statement) = Statement::from_payload(&vote.payload) {
             let votes = self.votes.entry(statement).or_default();
             votes.insert((vote.replica, vote.kind), vote);
         }
@@ -220,7 +225,7 @@ impl Knowledge {
             .certificates
             .iter()
             .any(|(known, _)| known == certificate);
-        if let (false, Ok(statement)) = (known, codec::decode_payload(&certificate.payload)) {
+        if let (false, Ok(statement)) = (known, Statement::from_payload(&certificate.payload)) {
             keep(&mut self.certificates, (certificate.clone(), statement));
         }
     }
@@ -231,7 +236,7 @@ impl Knowledge {
         }
         self.learn_certificate(&decision.certificate);
         keep(&mut self.decisions, decision.clone());
-        let statement = codec::decode_payload::<Statement>(&decision.certificate.payload);
+        let statement = Statement::from_payload(&decision.certificate.payload);
         let Ok(Statement { id, hash, .. }) = statement else {
             return;
         };

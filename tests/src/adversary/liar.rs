@@ -81,6 +81,9 @@ impl ReplicaMachine for Liar {}
 impl StateMachine for Liar {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.context.adversaries.learn_input(&input);
+        if let Input::Reconfigured(next) = &input {
+            self.context.forge.enter(next);
+        }
         let heard = message_of(&input);
         let mut ignore = false;
         for (misbehavior, per_mille) in &self.misbehaviors {

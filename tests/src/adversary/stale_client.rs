@@ -89,7 +89,7 @@ fn forged_decision(take: &SignedBytes, configuration: &Configuration) -> Option<
     };
     let certificate = QuorumCertificate {
         kind: VoteKind::Commit,
-        payload: codec::encode(&statement),
+        payload: statement.to_payload(0),
         votes: Vec::new(),
         inherited: Some(Box::new([])),
     };

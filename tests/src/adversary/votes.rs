@@ -1,7 +1,6 @@
 //! The false votes of a [liar](super::liar): votes for everything, for take requests that do not exist, different ones for each
 //! replica, and late ones.
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, Statement, VoteBatch, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
@@ -159,7 +158,7 @@ pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
 pub(crate) fn votes_in(batch: &VoteBatch) -> Votes {
     let votes = batch.votes.iter();
     let votes = votes.filter_map(|(kind, payload)| {
-        let statement = codec::decode_payload::<Statement>(payload).ok()?;
+        let statement = Statement::from_payload(payload).ok()?;
         Some((*kind, statement))
     });
     votes.collect()

@@ -3,7 +3,6 @@
 //! ends there.
 
 use bts_core::client::Outcome;
-use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
@@ -327,11 +326,10 @@ fn relabel(
     certificate: &QuorumCertificate,
     change: impl FnOnce(&mut Statement),
 ) -> QuorumCertificate {
-    let mut statement: Statement =
-        codec::decode_payload(&certificate.payload).expect("a statement");
+    let mut statement = Statement::from_payload(&certificate.payload).expect("a statement");
     change(&mut statement);
     QuorumCertificate {
-        payload: codec::encode(&statement),
+        payload: statement.to_payload(0),
         ..certificate.clone()
     }
 }

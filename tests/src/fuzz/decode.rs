@@ -132,7 +132,7 @@ fn of_take(bytes: &[u8]) {
 }
 
 fn of_statement(bytes: &[u8]) {
-    let Some(statement) = round_trip::<Statement>(bytes, codec::decode_payload) else {
+    let Some((statement, _)) = round_trip::<(Statement, u64)>(bytes, codec::decode_payload) else {
         return;
     };
     check_versions(&statement.id);

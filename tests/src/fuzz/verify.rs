@@ -183,7 +183,7 @@ impl Claim<'_> {
         let batch = self.read(bytes, |keys, _, batch| keys.sign_batch(voter, batch));
         let votes = batch.map(|batch| self.verifier.votes(voter, batch));
         for vote in votes.into_iter().flatten().flatten() {
-            let encoded = codec::encode(vote.statement());
+            let encoded = vote.statement().to_payload(vote.generation());
             assert_eq!(encoded, vote.signed().payload, "votes have one encoding");
             assert_eq!(self.verifier.vote(vote.signed().clone()), Ok(vote));
         }

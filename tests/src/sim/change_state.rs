@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{SignedVote, Statement};
 use bts_core::crypto::sign::SignedBytes;
@@ -169,5 +168,5 @@ impl Agreement {
 }
 
 fn statement_of(vote: &SignedVote) -> Statement {
-    codec::decode_payload(&vote.payload).expect("the statement of a vote")
+    Statement::from_payload(&vote.payload).expect("the statement of a vote")
 }

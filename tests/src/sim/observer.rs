@@ -213,16 +213,15 @@ impl Observer {
                     self.votes.contains_key(&voting)
                 }
                 Record::Promise(promise, _) => self.promised.contains(&parts::mark(promise)),
-                Record::CommitVote(prepared, _) => {
-                    codec::decode_payload::<Statement>(&prepared.payload).is_ok_and(|statement| {
+                Record::CommitVote(prepared, _) => Statement::from_payload(&prepared.payload)
+                    .is_ok_and(|statement| {
                         self.votes.contains_key(&(
                             id,
                             VoteKind::Commit,
                             statement.id,
                             statement.ballot,
                         ))
-                    })
-                }
+                    }),
                 Record::Entry(..)
                 | Record::Decided(_)
                 | Record::Collected(..)
@@ -360,8 +359,7 @@ impl Observer {
     }
 
     fn on_decision(&mut self, from: Node, decision: &Decision) {
-        let Ok(statement) = codec::decode_payload::<Statement>(&decision.certificate.payload)
-        else {
+        let Ok(statement) = Statement::from_payload(&decision.certificate.payload) else {
             return;
         };
         self.coverage
@@ -406,7 +404,7 @@ impl Observer {
             return;
         }
         for (kind, payload) in &batch.votes {
-            let Ok(statement) = codec::decode_payload::<Statement>(payload) else {
+            let Ok(statement) = Statement::from_payload(payload) else {
                 continue;
             };
             let voting = (voter, *kind, statement.id.clone(), statement.ballot);

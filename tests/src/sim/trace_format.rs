@@ -153,7 +153,7 @@ fn promise_of(signed: &SignedBytes) -> String {
 }
 
 fn statement(payload: &[u8]) -> String {
-    match codec::decode_payload::<Statement>(payload) {
+    match Statement::from_payload(payload) {
         Ok(statement) => statement.to_string(),
         Err(error) => format!("({error})"),
     }

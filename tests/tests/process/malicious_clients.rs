@@ -286,7 +286,7 @@ fn forged(
         ballot,
         hash: take_hash_of(scripted.configuration(), take),
     };
-    let vote = |replica| SignedVote::new(scripted.signer(), replica, kind, &statement);
+    let vote = |replica| SignedVote::new(scripted.signer(), replica, 0, kind, &statement);
     let votes: Vec<_> = scripted.configuration().replicas().map(vote).collect();
     certificate(&votes).expect("a cluster has replicas")
 }

@@ -189,7 +189,7 @@ fn two_votes(site: &Site, signer: &str, takes: [u8; 2]) -> String {
     let vote = |take| {
         let id = bts_core::key::id(&SpaceName::new("jobs").expect("a name"), "key", 0);
         let (ballot, hash) = (Ballot::ZERO, TakeHash(Digest([take; 32])));
-        signer.sign(Kind::First, codec::encode(&Statement { id, ballot, hash }))
+        signer.sign(Kind::First, Statement { id, ballot, hash }.to_payload(0))
     };
     format!("{}:", codec::DATA_VERSION)
         + &bts_link::hex(&codec::encode(&Evidence {

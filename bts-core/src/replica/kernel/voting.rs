@@ -105,7 +105,8 @@ impl Kernel {
     /// Signs votes together, and sends them to all peers. Returns them, so that the replica can count its own votes.
     pub(crate) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
         let votes = votes.into_iter().map(DurableVote::into_parts).collect();
-        let (batch, own) = VoteBatch::sign(&self.signer, self.me, votes);
+        let generation = self.configuration().generation().number;
+        let (batch, own) = VoteBatch::sign(&self.signer, self.me, generation, votes);
         for peer in self.peers().iter() {
             let votes = PeerMessage::Votes(batch.clone());
             self.outbox.send_durable(Outgoing::Peer(peer, votes));

@@ -1,6 +1,5 @@
 //! The parts of random messages. Most are known parts that are combined at random. Others are new, and signed by faulty nodes.
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, NewTuple};
@@ -229,7 +228,7 @@ impl RandomMessages<'_> {
                 let other = self.collected(kind, &other)?;
                 certificate.votes.extend(other.votes);
             }
-            2 => certificate.payload = codec::encode(&self.statement(id)?),
+            2 => certificate.payload = self.statement(id)?.to_payload(0),
             _ => {}
         }
         Some(certificate)

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use bts_core::codec;
 use bts_core::consensus::ballot::proposer;
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::content::Decision;
@@ -372,7 +371,7 @@ fn carries(envelope: &Envelope, kind: VoteKind, statement: &Statement) -> bool {
     let Message::Peer(PeerMessage::Votes(batch)) = &envelope.message else {
         return false;
     };
-    let payload = codec::encode(statement);
+    let payload = statement.to_payload(0);
     let mut votes = batch.votes.iter();
     votes.any(|(of, vote)| *of == kind && **vote == payload)
 }

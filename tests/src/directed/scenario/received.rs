@@ -42,7 +42,7 @@ impl Scenario {
                 _ => None,
             });
         let own = self.c.forge(FAULTY).vote(kind, statement);
-        let payload = codec::encode(statement);
+        let payload = statement.to_payload(0);
         let mut votes: Vec<SignedVote> = Vec::new();
         for vote in heard.flatten().chain([own]) {
             let fits = vote.kind == kind && vote.payload == payload;

@@ -3,7 +3,6 @@
 
 use std::fmt;
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
@@ -247,7 +246,7 @@ impl Messages {
 
     /// Returns the entry that a decision is about.
     pub(super) fn decided(&self, decision: &Decision) -> Option<Entry> {
-        let said: Statement = codec::decode_payload(&decision.certificate.payload).ok()?;
+        let said = Statement::from_payload(&decision.certificate.payload).ok()?;
         self.entry(&said.id)
     }
 

@@ -268,7 +268,7 @@ impl SentVotes {
             return;
         };
         for (kind, payload) in &batch.votes {
-            let vote: Statement = codec::decode_payload(payload).expect("a statement");
+            let vote = Statement::from_payload(payload).expect("a statement");
             let vote = (vote.ballot.0 as u8, messages.pick(vote.hash));
             match kind {
                 VoteKind::First => self.first = Some(vote.1),

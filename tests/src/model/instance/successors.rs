@@ -253,7 +253,7 @@ impl Successors {
     }
 
     fn vote_of(&self, payload: &[u8]) -> (u8, Pick) {
-        let vote: Statement = codec::decode_payload(payload).expect("a statement");
+        let vote = Statement::from_payload(payload).expect("a statement");
         let pick = self
             .values
             .iter()

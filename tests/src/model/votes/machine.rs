@@ -8,10 +8,10 @@ use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ClientId, ReplicaId};
+use bts_core::key;
 use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
-use bts_core::{codec, key};
 
 use crate::adversary::forge;
 use crate::kit::machine::handle;
@@ -135,7 +135,7 @@ impl SignedMessages {
             return None;
         };
         let (_, payload) = batch.votes.iter().find(|vote| vote.0 == VoteKind::Commit)?;
-        let statement: Statement = codec::decode_payload(payload).expect("a vote");
+        let statement = Statement::from_payload(payload).expect("a vote");
         (statement.ballot == Ballot::ZERO)
             .then(|| ReplicaOutput::Committed(self.number_of(statement.hash.0)))
     }

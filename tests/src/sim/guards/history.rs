@@ -118,7 +118,7 @@ impl History {
                 });
             }
             Record::CommitVote(certificate, take) => {
-                let statement: Statement = decode(&certificate.payload);
+                let (statement, _): (Statement, u64) = decode(&certificate.payload);
                 self.log_vote(at, VoteKind::Commit, statement.ballot, take);
             }
             Record::Promise(signed, _) => {

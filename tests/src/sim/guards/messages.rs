@@ -46,7 +46,7 @@ fn check_for_peer(view: &View, message: &PeerMessage) -> Checked {
         PeerMessage::Votes(batch) => batch.votes.iter().try_for_each(|(kind, payload)| {
             require(
                 "message_is_durable",
-                has_voted(view, *kind, &decode(payload)),
+                has_voted(view, *kind, &decode::<(Statement, u64)>(payload).0),
             )
         }),
         PeerMessage::Promise { promise, .. } => {

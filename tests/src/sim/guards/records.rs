@@ -24,7 +24,7 @@ pub(super) fn check(view: &View, record: &Record) -> Checked {
         Record::Promise(promise, _) => send_promise(view, &decode(&promise.payload)),
         Record::PrepareVote(id, ballot, hash) => prepare_vote(view, id, *ballot, *hash),
         Record::CommitVote(certificate, take) => {
-            let statement: Statement = decode(&certificate.payload);
+            let (statement, _): (Statement, u64) = decode(&certificate.payload);
             commit_vote(view, statement.ballot, &view.own.take(take))
         }
         Record::Decided(decision) => apply_decision(view, &view.own.take(&decision.take)),

@@ -157,5 +157,5 @@ impl View<'_> {
 /// Returns the ballot of the prepared certificate in a promise.
 pub(super) fn prepared_in(promise: &PromisePayload) -> Option<Ballot> {
     let certificate = promise.prepared.as_ref()?;
-    Some(decode::<Statement>(&certificate.payload).ballot)
+    Some(decode::<(Statement, u64)>(&certificate.payload).0.ballot)
 }
