@@ -3,19 +3,22 @@
 //! * The snapshots of all correct replicas suffice.
 //! * The backup has each entry that was acknowledged before it began, unless an earlier take request or expiry has removed it.
 //! * It has no entry, take request or expiry from after it.
+//! * It is one instant: a correct replica has voted for each winner before its snapshot, and no child has expired before its parent
+//!   was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bts_core::codec;
-use bts_core::configuration::Genesis;
+use bts_core::configuration::{Configuration, Genesis};
 use bts_core::content::TakeRequest;
 use bts_core::generation::Generation;
 use bts_core::hash::FileId;
-use bts_core::ids::{ReplicaId, VersionId};
+use bts_core::ids::{Lsn, ReplicaId, TakeHash, VersionId};
 use bts_core::reconfiguration::{BackupMerge, BackupProgress, sign_snapshot};
 use bts_core::replica::Record;
 use bts_test_signing::archives::MemoryFiles;
+use bts_test_signing::forge::take_hash_of;
 use bts_test_signing::signer;
 
 use super::change_check::entry_in;
@@ -37,6 +40,35 @@ impl World {
             files: MemoryFiles::default(),
             ended_at: self.moment,
         });
+    }
+
+    /// Notes the votes and decisions that a correct replica logs in this configuration.
+    pub(super) fn note_votes(
+        &mut self,
+        id: ReplicaId,
+        own: &Configuration,
+        records: &[(Lsn, Record)],
+    ) {
+        let generation = own.generation().number;
+        for (_, record) in records {
+            let hash = match record {
+                Record::FirstVote(take) => take_hash_of(own, take),
+                Record::PrepareVote(_, _, hash) => *hash,
+                Record::Decided(decision) => {
+                    let voted_in = self
+                        .changes
+                        .voted_in
+                        .get(&take_hash_of(own, &decision.take));
+                    if voted_in > Some(&generation) {
+                        self.changes.misled = Some(id);
+                    }
+                    continue;
+                }
+                _ => continue,
+            };
+            let earliest = self.changes.voted_in.entry(hash).or_insert(generation);
+            *earliest = generation.min(*earliest);
+        }
     }
 
     /// Copies the snapshot of a correct replica.
@@ -72,6 +104,8 @@ impl World {
         if let Err(why) = checked {
             let generation = backup.next.generation().number;
             self.violation(format!("the backup before generation {generation} {why}"));
+        } else if let Some(id) = self.changes.misled {
+            self.violation(format!("{id} has applied a decision of a later generation"));
         }
     }
 
@@ -125,9 +159,25 @@ impl World {
             .filter_map(entry_in)
             .map(|entry| entry.1)
             .collect();
+        self.check_parents(&kept, &present)?;
+        let is_later = |hash: &TakeHash| self.changes.voted_in.get(hash) >= Some(&next);
+        let mut later = self
+            .observer
+            .takes()
+            .filter(|(hash, _)| is_later(hash))
+            .map(|(_, seen)| &seen.payload);
+        if let Some(take) = later.find(|take| kept.contains(take)) {
+            let kind = if take.is_expiry() { "expiry" } else { "take" };
+            return Err(format!(
+                "has the {kind} of {}, whose votes came later",
+                take.id
+            ));
+        }
         let may_be_taken = |id: &VersionId| {
-            let mut takes = self.observer.takes().map(|(_, seen)| &seen.payload);
-            takes.any(|take| take.id == *id && take.generation < next)
+            let mut takes = self.observer.takes();
+            takes.any(|(hash, seen)| {
+                seen.payload.id == *id && seen.payload.generation < next && !is_later(hash)
+            })
         };
         let mut missing = backup
             .acknowledged
@@ -135,6 +185,34 @@ impl World {
             .filter(|id| !present.contains(id));
         let lost = missing.find(|id| !may_be_taken(id));
         lost.map_or(Ok(()), |id| Err(format!("loses {id}")))
+    }
+
+    /// Checks that the parent of each expired content is removed. Otherwise a tuple could lack its file.
+    fn check_parents(
+        &self,
+        kept: &[TakeRequest],
+        present: &BTreeSet<VersionId>,
+    ) -> Result<(), String> {
+        let parent_of = |take: &TakeRequest| {
+            let attributes = self
+                .contents
+                .stored
+                .get(&take.content)?
+                .new
+                .attributes
+                .as_ref()?;
+            attributes.expiry.as_ref()?.parent.as_deref()
+        };
+        let remains = |parent: &&VersionId| {
+            let taken = kept.iter().map(|take| &take.id);
+            let last = taken
+                .filter(|id| id.is_key() && id.at(0) == parent.at(0))
+                .max();
+            present.contains(&parent.at(0)) || last.is_some_and(|last| last < *parent)
+        };
+        let expiries = kept.iter().filter(|take| take.is_expiry());
+        let parent = expiries.filter_map(parent_of).find(remains);
+        parent.map_or(Ok(()), |id| Err(format!("has {id} without its child")))
     }
 }
 

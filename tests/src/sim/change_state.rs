@@ -49,6 +49,12 @@ pub(super) struct Changes {
     pub(super) commits_from: Ballot,
     /// The records of all generations that have ended, which attackers replay.
     pub(super) past: Vec<Record>,
+    /// The earliest generation in which a correct replica has voted for each take request.
+    pub(super) voted_in: BTreeMap<TakeHash, u64>,
+    /// The replica whose reconfigurer loses all replies, and so learns of no transition.
+    pub(super) left_behind: Option<ReplicaId>,
+    /// A replica that has applied a decision in a generation before that of its votes.
+    pub(super) misled: Option<ReplicaId>,
     /// The last backup, until it is checked.
     pub(super) backup: Option<Backup>,
 }

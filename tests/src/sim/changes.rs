@@ -102,6 +102,7 @@ impl Run {
             self.world.begin_hardship(rng);
         }
         let backs_up = rng.chance(300);
+        let lag = backs_up.then(|| self.draw_lag()).flatten();
         if backs_up {
             self.world.keep_asking_for_backup(ending.id());
         }
@@ -127,6 +128,9 @@ impl Run {
                 && (groups == 0 || current.number() > ending.number())
                 && (!makes_checkpoint || current.genesis() != ending.genesis())
         };
+        if let Some(lag) = lag {
+            self.leave_replica_behind(lag);
+        }
         self.run(rng.below(FAULTS_US), has_ended);
         self.world.check_rescue();
         self.heal_all_but(absent);
@@ -142,6 +146,16 @@ impl Run {
             self.heal_all_but(absent);
         }
         self.require("an approved change completes", has_ended);
+        self.add_stale_client(rng);
+        if self.world.changes.backup.is_some() {
+            self.plan_work_and_faults(rng);
+            self.run(FAULTS_US, |_| false);
+            self.heal_all_but(absent);
+            self.world.check_backup(rng);
+        }
+    }
+
+    fn add_stale_client(&mut self, rng: &mut Rng) {
         let next = Arc::clone(&self.world.configuration);
         let identity = client_id(
             &self.world.setup.client_key(STALE),
@@ -155,12 +169,6 @@ impl Run {
         let stale = self.world.add_client_machine(machine, identity, false);
         self.world.clients[stale].configuration = next;
         self.world.connect_client(stale, 5_000);
-        if self.world.changes.backup.is_some() {
-            self.plan_work_and_faults(rng);
-            self.run(FAULTS_US, |_| false);
-            self.heal_all_but(absent);
-            self.world.check_backup(rng);
-        }
     }
 
     fn heal_all_but(&mut self, absent: &[Node]) {
@@ -172,7 +180,7 @@ impl Run {
     }
 
     /// Plans operations and faults for the time of one change.
-    fn plan_work_and_faults(&mut self, rng: &mut Rng) {
+    pub(super) fn plan_work_and_faults(&mut self, rng: &mut Rng) {
         let mut params = RunParams {
             faults_us: FAULTS_US,
             ..self.params.clone()

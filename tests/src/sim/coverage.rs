@@ -91,6 +91,7 @@ pub const REQUIRED: &[&str] = &[
     "checkpoint made",
     "light change",
     "backup merged",
+    "decision relayed across generations",
     "rescued from enough disks",
     "rescued from too few disks",
     "key forgotten",

@@ -118,6 +118,10 @@ impl World {
         let Some(own) = self.configuration_of(Node::Replica(id)) else {
             return;
         };
+        if self.is_correct(Node::Replica(id)) {
+            self.note_votes(id, &own, &out.records);
+            self.relay_decisions(&own, &out.records);
+        }
         let members = self.members(&own);
         let Some(node) = self.replicas.get_mut(&id) else {
             return;

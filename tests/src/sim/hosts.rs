@@ -121,6 +121,9 @@ impl World {
     }
 
     fn drive_host(&mut self, id: ReplicaId, input: Input) {
+        if self.changes.left_behind == Some(id) && matches!(input, Input::Reply(..)) {
+            return;
+        }
         let (now_us, wished_store) = (
             self.now_us(),
             self.changes.check.checkpoint_wishes.last().copied(),

@@ -57,6 +57,7 @@ mod operations;
 mod outages;
 mod phases;
 mod power;
+mod relays;
 mod replicators;
 mod rescues;
 mod secrets;
