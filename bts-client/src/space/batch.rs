@@ -1,5 +1,6 @@
 //! Operations on many tuples at once.
 
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -8,8 +9,9 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
 
-use super::convert::read;
+use super::convert::{read, read_tuple};
 use super::encoding::Decoded;
+use super::take::Taken;
 use super::{Mode, Space, TupleId};
 use crate::calls;
 use crate::error::Error;
@@ -79,34 +81,66 @@ impl<M: Mode> Space<M> {
         query: Q,
     ) -> Result<Vec<Q::Found>, Error> {
         calls::run(async {
-            let (mut taken, mut taking) = (Vec::new(), FuturesUnordered::new());
-            let (mut wanted, mut size, mut error) = (limit, 0, None);
-            loop {
-                while wanted > 0 && taking.len() < CONCURRENT_TAKES {
-                    taking.push(self.take_one::<Q>(query.template(), false));
-                    wanted -= 1;
-                }
-                match taking.next().await {
-                    Some(Ok(Some(tuple))) => {
-                        size += tuple.large_bytes();
-                        wanted = if size > self.size_limit { 0 } else { wanted };
-                        taken.push(tuple);
-                        calls::note_progress();
-                    }
-                    Some(Ok(None)) => wanted = 0,
-                    Some(Err(failed)) => (wanted, error) = (0, Some(failed)),
-                    None => break,
-                }
-            }
-            match error.filter(|_| taken.is_empty()) {
-                Some(error) => Err(error),
-                None => taken
-                    .into_iter()
-                    .map(|taken| read::<Q>(taken.keep()))
-                    .collect(),
-            }
+            let taken = self.take_many(limit, query).await?.into_iter();
+            taken.map(|taken| read::<Q>(taken.keep())).collect()
         })
         .await
+    }
+
+    /// Works like [`take_up_to`](Self::take_up_to), but passes each tuple to `consume`. Puts back those for which `consume` fails, as
+    /// [`take_and_consume`](Self::take_and_consume) does.
+    #[doc(hidden)]
+    pub async fn take_up_to_and_consume<Q: Query, E>(
+        &self,
+        limit: usize,
+        query: Q,
+        mut consume: impl FnMut(Q::Found) -> Result<(), E>,
+    ) -> Result<(), Error> {
+        calls::run(async {
+            let mut refused = Vec::new();
+            for taken in self.take_many(limit, query).await? {
+                let tuple = read_tuple::<Q>(&taken.found().tuple, taken.found().author())?;
+                match calls::outside(|| consume(tuple)) {
+                    Ok(()) => drop(taken.keep()),
+                    Err(_) => refused.push(taken),
+                }
+            }
+            if refused.is_empty() {
+                return Ok(());
+            }
+            let writes = Vec::from_iter(refused.iter_mut().map(Taken::put_back));
+            let writing = stream::iter(writes).buffer_unordered(CONCURRENT_WRITES);
+            // One failed write must not cancel the others.
+            let all = writing.fold(Ok(()), |all, written| ready(all.and(written)));
+            self.entries.write_in_background(|_| all).await
+        })
+        .await
+    }
+
+    async fn take_many<Q: Query>(&self, limit: usize, query: Q) -> Result<Vec<Taken<M>>, Error> {
+        let (mut taken, mut taking) = (Vec::new(), FuturesUnordered::new());
+        let (mut wanted, mut size, mut error) = (limit, 0, None);
+        loop {
+            while wanted > 0 && taking.len() < CONCURRENT_TAKES {
+                taking.push(self.take_one::<Q>(query.template(), false));
+                wanted -= 1;
+            }
+            match taking.next().await {
+                Some(Ok(Some(tuple))) => {
+                    size += tuple.large_bytes();
+                    wanted = if size > self.size_limit { 0 } else { wanted };
+                    taken.push(tuple);
+                    calls::note_progress();
+                }
+                Some(Ok(None)) => wanted = 0,
+                Some(Err(failed)) => (wanted, error) = (0, Some(failed)),
+                None => break,
+            }
+        }
+        match error.filter(|_| taken.is_empty()) {
+            Some(error) => Err(error),
+            None => Ok(taken),
+        }
     }
 
     /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or

@@ -139,7 +139,10 @@ impl Output {
     pub(crate) fn write(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut stdout = io::stdout().lock();
         match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-            Err(error) if self.needs_reader || error.kind() != ErrorKind::BrokenPipe => {
+            Err(error) if self.needs_reader => {
+                Err(Failure::new(Exit::Failed, format!("cannot print: {error}")))
+            }
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => {
                 let text = String::from_utf8_lossy(bytes);
                 let lost = format!("cannot print: {error}\nthe output was: {}", text.trim_end());
                 Err(Failure::new(Exit::Failed, lost))

@@ -56,13 +56,9 @@ pub(crate) async fn run<M: Mode>(
                 .await?;
             Ok(Exit::found(is_found.get()))
         }
-        TupleCommand::In(read) => taker.take(space, read, true).await,
-        TupleCommand::Inp { read, up_to } if up_to.get() == 1 => {
-            taker.take(space, read, false).await
-        }
-        // If printing fails, the error message contains the tuples.
+        TupleCommand::In(read) => taker.take(space, read, Wanted::Next).await,
         TupleCommand::Inp { read, up_to } => {
-            taker.found(read, &space.take_up_to(up_to.get(), query(read)?).await?)
+            taker.take(space, read, Wanted::UpTo(up_to.get())).await
         }
         TupleCommand::Swap(swap) | TupleCommand::Swapp(swap) => {
             let (space, query) = (swap.ttl.apply(space), (&swap.template).with_author());
@@ -70,7 +66,11 @@ pub(crate) async fn run<M: Mode>(
                 TupleCommand::Swap(_) => Some(space.swap(query, replacement(swap)?).await?),
                 _ => space.swapp(query, replacement(swap)?).await?,
             };
-            taker.lines(swap.authors, old.as_slice())
+            // Other clients may have seen the replacement, so the old tuple cannot go back.
+            let printed = taker.lines(swap.authors, old.as_slice());
+            printed.map_err(|failure| {
+                taker.with_tuples(failure, "the swap stays in effect", old.as_slice())
+            })
         }
         TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
         TupleCommand::Purge { template, .. } => {
@@ -168,26 +168,62 @@ fn with_bar<M: Mode>(space: &Space<M>, title: &'static str) -> Space<M> {
     })
 }
 
+/// The tuples that a command takes.
+enum Wanted {
+    /// One tuple, for which the command waits.
+    Next,
+    UpTo(usize),
+}
+
 struct Printer<'a> {
     client: &'a Client,
     output: &'a Output,
 }
 
 impl Printer<'_> {
-    /// Takes a tuple and prints it.
+    /// Takes tuples and prints them. If printing one fails, it goes back, and so do all after it.
     async fn take<M: Mode>(
         &self,
         space: &Space<M>,
         read: &Read,
-        wait: bool,
+        wanted: Wanted,
     ) -> Result<Exit, Failure> {
-        let print = |found| match self.found(read, &[found]) {
-            // If printing a field fails, the client puts the tuple back. A whole tuple appears in the error message instead.
-            Err(failure) if read.field.is_some() => Err(failure),
-            printed => Ok(printed),
+        let (mut printed, mut unprinted) = (Ok(Exit::NotFound), Vec::new());
+        let print = |found| {
+            if printed.is_ok() {
+                printed = self.found(read, std::slice::from_ref(&found));
+            }
+            printed
+                .as_ref()
+                .map(drop)
+                .map_err(|_| unprinted.push(found))
         };
-        let printed = space.take_and_consume(query(read)?, wait, print).await?;
-        printed.map_or(Ok(Exit::NotFound), |printed| printed?)
+        let query = query(read)?;
+        let taken = match wanted {
+            Wanted::Next => space.take_and_consume(query, true, print).await.map(drop),
+            Wanted::UpTo(limit) => space.take_up_to_and_consume(limit, query, print).await,
+        };
+        match (printed, taken) {
+            (Ok(exit), Ok(())) => Ok(exit),
+            (Ok(_), Err(error)) => Err(error.into()),
+            (Err(mut failure), Ok(())) => {
+                failure.message += "\neach tuple that was not printed is back in the space";
+                Err(failure)
+            }
+            (Err(failure), Err(error)) => {
+                let why = format!("cannot put the tuples back: {error}");
+                Err(self.with_tuples(failure, &why, &unprinted))
+            }
+        }
+    }
+
+    /// Adds tuples that may exist nowhere else to an error message.
+    fn with_tuples(&self, mut failure: Failure, why: &str, tuples: &[Authored<Tuple>]) -> Failure {
+        failure.message += &format!("\n{why}");
+        for tuple in tuples {
+            failure.message += &format!("\nthe tuple was: {}", self.output.show(&tuple.value));
+        }
+        failure
     }
 
     fn found(&self, read: &Read, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {

@@ -10,7 +10,7 @@ use bts_core::ids::{Ballot, SpaceName, TakeHash};
 
 /// `yes` runs until the pipe is closed.
 #[test]
-fn shell_closed_pipe_is_an_error_for_taken_tuples() {
+fn shell_taken_tuples_that_cannot_be_printed_go_back() {
     expect_script(&[
         (
             "bts out '(1)'; { yes; bts in --field 0 '(_)'; } | true; bts count '(_)'",
@@ -23,14 +23,14 @@ fn shell_closed_pipe_is_an_error_for_taken_tuples() {
             "(1) without author\n{\"tuple\":[1],\"author\":null}\n",
         ),
         (
-            "{ yes; bts in '(_)' 2> errors; } | true; grep -c 'was: (1)' errors",
+            "{ yes; bts in '(_)' 2> errors; } | true; grep -q 'is back' errors && bts count '(1)'",
             0,
             "1\n",
         ),
         (
-            "bts out '(2)'; { yes; bts inp --up-to 2 '(_)' 2> errors; } | true; grep -c 'was: (2)' errors",
+            "bts out '(2)'; for how in '' --json '--up-to 5'; do bts inp $how '(_)' > /dev/full 2>&1; echo $?; done; bts inp --up-to 5 '(_)' | sort",
             0,
-            "1\n",
+            "6\n6\n6\n(1)\n(2)\n",
         ),
         (
             "bts out '(3)'; { yes; bts swap '(_)' '(4)' 2> errors; } | true; grep -c 'was: (3)' errors",
