@@ -51,6 +51,42 @@ pub(super) fn describe(
     let state = SavedState::read(saved.configuration(), archive)?;
     let mut lost = state.stored_files();
     lost.retain(|file, _| is_lost(file));
+    describe_all(saved, &state, archive, &lost)
+}
+
+/// Describes the files to which tuples of a backup refer, but which no stored anchor names.
+pub(super) fn describe_unanchored(
+    saved: &Cluster,
+    archive: &dyn Files,
+) -> Result<Vec<LostFile>, Unreadable> {
+    let state = SavedState::read(saved.configuration(), archive)?;
+    let (stored, mut missing) = (state.stored_files(), StoredFiles::new());
+    state.for_each_tuple(archive, |entry, tuple| {
+        let references = tuple.fields().iter().filter_map(Reference::parse);
+        #[cfg(feature = "tasks")]
+        let references = references.chain(crate::tasks::files_of(tuple));
+        for Reference { author, root, .. } in references {
+            let space = entry.space().files();
+            let file = FileRef {
+                space,
+                author,
+                root,
+            };
+            // Nobody stores an empty file.
+            if root.length > 0 && !stored.contains_key(&file) {
+                missing.entry(file).or_default().insert(entry.clone());
+            }
+        }
+    })?;
+    describe_all(saved, &state, archive, &missing)
+}
+
+fn describe_all(
+    saved: &Cluster,
+    state: &SavedState,
+    archive: &dyn Files,
+    lost: &StoredFiles,
+) -> Result<Vec<LostFile>, Unreadable> {
     if lost.is_empty() {
         return Ok(Vec::new());
     }

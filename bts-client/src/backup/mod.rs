@@ -24,7 +24,7 @@ pub use error::BackupError;
 use file::Writer;
 pub use file::{Backup, IfLost, Saved};
 pub use lost::LostFile;
-use lost::{describe, stored_files};
+use lost::{describe, describe_unanchored, stored_files};
 #[doc(hidden)]
 pub use rescue::rescue;
 use scratch::Scratch;
@@ -141,6 +141,16 @@ impl Backup {
     pub fn omitted_files(&self) -> Result<Vec<LostFile>, BackupError> {
         let described = describe(&self.cluster, self, |file| self.omits(file));
         Ok(described.map_err(RestoreError::from)?)
+    }
+
+    /// Returns the files to which tuples or tasks refer, but which the cluster did not store, for example after operators dropped them.
+    /// The call does not see references within sealed tuples or within other files.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Restore`] if the saved state is damaged.
+    pub fn missing_files(&self) -> Result<Vec<LostFile>, BackupError> {
+        Ok(describe_unanchored(&self.cluster, self).map_err(RestoreError::from)?)
     }
 
     /// Passes each large value to `target`, with the bytes that a replica stores. `bts_replica::restore_file` is such a target.

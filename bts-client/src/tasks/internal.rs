@@ -51,6 +51,21 @@ pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
     names.filter(|_| is_task)
 }
 
+/// Returns the files that the parcels name, in a tuple that looks like a task or one of its runs. Nothing is verified.
+#[cfg(feature = "admin")]
+pub(crate) fn files_of(task: &Tuple) -> Vec<crate::large::reference::Reference> {
+    use super::record::Form;
+    use super::record::parcel::Parcel;
+
+    let fields = queue_and_id(task).map_or(&[][..], |_| task.fields());
+    let open = |field: &Field| Parcel::open(Form::Files, field.clone()).ok()?.manifest;
+    let mut files = Vec::new();
+    for manifest in fields.iter().filter_map(open) {
+        files.extend(manifest.files.values().map(|file| manifest.reference(file)));
+    }
+    files
+}
+
 /// Returns whether queues wait with this template. Those of workers match tasks and runs, so they name no first field.
 pub fn is_internal_template(template: &Template) -> bool {
     let patterns = template.patterns();

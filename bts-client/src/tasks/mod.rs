@@ -74,7 +74,7 @@ pub use handle::Handle;
 pub use holdup::{Cause, Holdup};
 pub use info::TaskInfo;
 #[cfg(feature = "admin")]
-pub(crate) use internal::queue_and_id;
+pub(crate) use internal::{files_of, queue_and_id};
 pub use internal::{is_internal, is_internal_template};
 pub use logs::LogPart;
 pub use map::{Batching, Feed, Job, JobPlan, Map, MapProgress, Reuse};

@@ -101,22 +101,33 @@ impl SavedState {
         files: &dyn Files,
     ) -> Result<BTreeMap<VersionId, Tuple>, Unreadable> {
         let mut tuples = BTreeMap::new();
+        self.for_each_tuple(files, |entry, tuple| {
+            if entries.contains(entry) {
+                tuples.insert(entry.clone(), tuple.clone());
+            }
+        })?;
+        Ok(tuples)
+    }
+
+    /// Passes each present tuple to `visit`, with version 0 of its entry. Reads all chunks of the state.
+    pub fn for_each_tuple(
+        &self,
+        files: &dyn Files,
+        mut visit: impl FnMut(&VersionId, &Tuple),
+    ) -> Result<(), Unreadable> {
         for signed in self.manifest.items(List::Entries, files) {
-            if let Ok(entry) = self.trusting.entry(signed?)
-                && entries.contains(&entry.id)
-            {
-                tuples.insert(entry.id.clone(), entry.tuple.clone());
+            if let Ok(entry) = self.trusting.entry(signed?) {
+                visit(&entry.id, &entry.tuple);
             }
         }
-        for id in entries {
+        for id in &self.decisions.swapped {
             if let Some(swap) = self.decisions.last_take(id)
                 && let Some(new) = &swap.replacement
-                && self.decisions.swapped.contains(&swap.id.next())
             {
-                tuples.insert(id.clone(), new.tuple.clone());
+                visit(&id.at(0), &new.tuple);
             }
         }
-        Ok(tuples)
+        Ok(())
     }
 }
 

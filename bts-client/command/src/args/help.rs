@@ -40,6 +40,7 @@ Exit codes:
      disputed; verify: the receipt is refused;
      tasks cancel, retry, rm: a task is in the wrong state;
      admin repair: another replica lacks data;
+     backup --verify: a reference has no file;
      status: a problem, but with a quorum; evidence: none was found, or the
      file proves nothing
   2  mistake in the arguments, the settings or a file; there is no such task

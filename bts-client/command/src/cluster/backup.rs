@@ -18,13 +18,14 @@ use crate::output::table::table;
 
 /// Nobody watches a backup, so it waits longer for restarting replicas than other commands do.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const NO_FILE: &str = "a reference has no file";
 pub(crate) const DOUBTS: &str = "WARNING: this backup was rescued from too few directories: the last writes may be missing, and taken tuples may return";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backup {
     /// The file to create, or to verify
     file: PathBuf,
-    /// Read all of an existing backup, check its hashes, and print what it has. Needs no cluster and no settings
+    /// Read all of an existing backup, check its hashes and references, and print what it has. Needs no cluster and no settings
     #[arg(long, conflicts_with = "without_lost_files")]
     pub(crate) verify: bool,
     #[command(flatten)]
@@ -70,6 +71,9 @@ impl Backup {
         let spaces = saved.verify().map_err(failure)?;
         let omitted = saved.omitted_files().map_err(failure)?;
         let omitted = Vec::from_iter(omitted.iter().map(ToString::to_string));
+        let missing = saved.missing_files().map_err(failure)?;
+        let missing = Vec::from_iter(missing.iter().map(ToString::to_string));
+        let exit = Exit::found(missing.is_empty());
         let cluster = saved.cluster();
         let policy = cluster.configuration().policy();
         let name = |key: &PublicKey| policy.name_of(key).map_or(key.to_string(), String::from);
@@ -89,10 +93,11 @@ impl Backup {
                 "clients": clients,
                 "spaces": Value::from_iter(spaces),
                 "omitted": omitted,
+                "missing": missing,
                 "may_lack_writes": saved.may_lack_writes(),
             });
             output.line(&json.to_string())?;
-            return Ok(Exit::Done);
+            return Ok(exit);
         }
         output.line(&format!("made       {made}"))?;
         output.line(&format!("cluster    {}", cluster.id()))?;
@@ -111,8 +116,14 @@ impl Backup {
                 .map(|file| format!("lacks a lost file: {file}")),
         )?;
         output.lines(saved.may_lack_writes().then_some(DOUBTS))?;
-        output.line(&format!("intact: {}", describe(total(&spaces))))?;
-        Ok(Exit::Done)
+        output.lines(missing.iter().map(|file| format!("{NO_FILE}: {file}")))?;
+        let verdict = if missing.is_empty() {
+            "intact"
+        } else {
+            "restorable, but some tuples lack their files"
+        };
+        output.line(&format!("{verdict}: {}", describe(total(&spaces))))?;
+        Ok(exit)
     }
 }
 

@@ -6,13 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bts_certs::directory::replace_and_keep;
-use bts_client::Config;
 use bts_client::backup::Backup;
+use bts_client::{Config, Lease};
 use bts_link::cluster::Cluster;
 use bts_replica::{RestoredDir, StoreError};
 
 use crate::cluster::authorities;
-use crate::cluster::backup::{DOUBTS, failure, utc};
+use crate::cluster::backup::{DOUBTS, NO_FILE, failure, utc};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use plan::{Choices, Sources};
@@ -49,6 +49,15 @@ impl Restore {
         for file in saved.omitted_files().map_err(failure)? {
             output.message(&format!("the backup was made without a lost file: {file}"));
         }
+        for file in saved.missing_files().map_err(failure)? {
+            output.message(&format!("{NO_FILE}: {file}"));
+        }
+        // The backup cannot show the leases that began after it, so only the longest TTL is a bound.
+        output.message(&format!(
+            "the restore frees all locks and leases, also those taken after the backup. Their holders may run on for one TTL, \
+             up to {} minutes, after the old replicas have stopped. Stop the holders, or wait that long before you start the cluster",
+            Lease::TTL_MAX.as_secs() / 60
+        ));
         if self.dry_run {
             saved.verify().map_err(failure)?;
             output.message("nothing was written: run the command without --dry-run to restore");

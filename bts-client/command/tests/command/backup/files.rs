@@ -64,6 +64,12 @@ fn lost_files_are_shown_and_named_and_can_be_given_up() {
     }
     site.expect("ann admin change --drop-lost-files", 0, "done");
     site.until("ann status --ready && ann backup all", 0, "saved");
+    let printed = site.expect("bts backup --verify all", 1, names[0]);
+    assert!(
+        printed.contains(names[1]) && !printed.contains("kept"),
+        "{printed}"
+    );
+    site.expect("bts backup --verify most", 0, "lacks a lost file");
 
     assert!(restore(&mut site, "most").contains(names[0]));
     site.until("ann status --ready", 0, "");

@@ -35,7 +35,9 @@ fn restore(site: &mut Site) {
             .expect("it has stored data");
     }
     let restore = "bts restore all --cluster cluster.toml --data-dir replica-2.data";
-    site.expect(restore, 0, "restored: give cluster.toml");
+    let printed = site.expect(restore, 0, "restored: give cluster.toml");
+    assert!(printed.contains("holders may run on for one TTL, up to 10 minutes"));
+    assert!(!printed.contains("has no file"), "{printed}");
     start_replicas(site);
 }
 
