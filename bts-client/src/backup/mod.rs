@@ -11,7 +11,7 @@ mod rescue;
 mod scratch;
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
 
@@ -37,6 +37,15 @@ use crate::admin::{AdminError, Operator};
 const CLOCK_SKEW_MS: u64 = 60_000;
 /// A backup begins again at most this often. Each attempt fetches only the tuples that have changed, but all files.
 const RETRIES_MAX: usize = 8;
+
+/// The result of [`lost_files`].
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Losses {
+    pub files: Vec<LostFile>,
+    /// The names of the present and removed replicas that may have one of the files, because they have not answered.
+    pub silent: BTreeSet<String>,
+}
 
 /// Saves the cluster in a new file. The backup has the effects of all operations that ended before the call, with all their files.
 /// Clients keep working. The directory of the file needs about twice its length meanwhile.
@@ -83,10 +92,10 @@ pub async fn save(
 /// Returns the files that `q` replicas report as lost, and that the operator cannot read either: at most about a thousand. Only a
 /// backup shows an operator all tuples, so the call fetches one, without its files, into the directory for temporary files.
 #[doc(hidden)]
-pub async fn lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, BackupError> {
-    let reported = operator.lost_files().await?;
+pub async fn lost_files(operator: &mut Operator) -> Result<Losses, BackupError> {
+    let (reported, removed) = operator.lost_files().await?;
     if reported.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Losses::default());
     }
     let scratch = Scratch::beside(&std::env::temp_dir().join("backup"))?;
     let unreadable = |unreadable| scratch.lost(unreadable);
@@ -99,8 +108,12 @@ pub async fn lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Backup
             .map_err(unreadable)?
             .into_keys();
         let suspects = files.filter(|file| reported.contains(&file.name()));
-        let lost = pins.find_lost(suspects.collect()).await?;
-        describe(&saved, &scratch, |file| lost.contains(file)).map_err(unreadable)
+        let lost = pins.find_lost(suspects.collect(), &removed).await?;
+        Ok(Losses {
+            files: describe(&saved, &scratch, |file| lost.contains_key(file))
+                .map_err(unreadable)?,
+            silent: lost.into_values().flatten().collect(),
+        })
     };
     let found = pins.keep_during(finding).await;
     pins.release().await;

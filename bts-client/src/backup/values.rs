@@ -1,6 +1,6 @@
 //! Copies the files of a backup. The replicas keep them meanwhile, although clients may remove their tuples.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -115,20 +115,29 @@ impl Pins {
         Ok(lost)
     }
 
-    /// Reads stored files, and returns the lost ones.
+    /// Reads stored files, also from `removed` replicas. Returns the lost ones, each with the names of the replicas that may have it.
     pub(super) async fn find_lost(
         &self,
         files: Vec<FileRef>,
-    ) -> Result<BTreeSet<FileRef>, BackupError> {
+        removed: &[FileLink],
+    ) -> Result<BTreeMap<FileRef, Vec<String>>, BackupError> {
+        let links = [&self.links, removed].concat();
         let if_lost = async |file: FileRef| {
-            let mut download = self.download(&file);
+            let mut download = Download::new(file.clone(), Chain::new(file.root), links.clone());
             loop {
                 match self.next(&mut download).await? {
                     Next::Block(_) => {}
                     Next::End => return Ok::<_, BackupError>(None),
-                    Next::Lost => return Ok(Some(file)),
+                    Next::Lost => break,
                 }
             }
+            let silent = links
+                .iter()
+                .filter(|link| download.lacking().may_be_at(&link.replica()));
+            Ok(Some((
+                file,
+                silent.map(|link| link.name().into()).collect(),
+            )))
         };
         let read = stream::iter(files)
             .map(if_lost)

@@ -77,7 +77,9 @@ impl Replicator {
         // A replica that was removed, or has just restarted, may have the only copy of a file.
         let is_rescue = match (role, &request) {
             (Role::Replica, _) => true,
-            (Role::Operator, FileRequest::Get(file, _)) => self.is_on_disk(&file.name()),
+            (Role::Operator, FileRequest::Get(file, _)) => {
+                self.is_on_disk(&file.name()) || self.is_removed()
+            }
             (Role::Operator | Role::Client, _) => false,
         };
         if !is_rescue && self.serving().is_none() {
@@ -168,6 +170,12 @@ impl Replicator {
         Ok(Answer::Later)
     }
 
+    /// A removed replica never starts again, so it tells an operator at once that it lacks a file.
+    fn is_removed(&self) -> bool {
+        let own = PublicKey(self.key.verifying_key().to_bytes());
+        self.latest.replica_of(&own).is_none()
+    }
+
     fn is_on_disk(&self, name: &Digest) -> bool {
         match &self.phase {
             Phase::Waiting(listing) => listing.contains_key(name),
@@ -191,6 +199,7 @@ impl Replicator {
             initial_generation: self.latest.initial_generation(),
             summary: self.summary(),
             lost: Vec::new(),
+            removed: Vec::new(),
         };
         match role {
             Role::Replica => return Err(FileRefusal::Forbidden),

@@ -20,6 +20,7 @@ mod initial_state;
 mod journal;
 mod keys;
 mod limits;
+mod lost_files;
 mod merge;
 mod merge_random;
 mod patches;

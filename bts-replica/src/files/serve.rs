@@ -6,7 +6,8 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::crypto::sign::Signer;
 use bts_core::file::{
-    BLOCK_BYTES, Block, FRAME_BYTES_MAX, FileReply, FileReport, FileRequest, StorageSignature,
+    BLOCK_BYTES, Block, FRAME_BYTES_MAX, FileReply, FileReport, FileRequest, REPORTED_REMOVED_MAX,
+    StorageSignature,
 };
 use bts_core::ids::{ClientId, PublicKey, Session};
 use bts_core::message::Hello;
@@ -93,7 +94,14 @@ impl Files {
             return lie_about_files(&signer, &request);
         }
         let input = Input::Request(connection, key, request);
-        self.ask(connection, input).await
+        let mut reply = self.ask(connection, input).await;
+        if let FileReply::Report(report) = &mut reply
+            && !report.lost.is_empty()
+        {
+            report.removed = self.history().removed_replicas();
+            report.removed.truncate(REPORTED_REMOVED_MAX);
+        }
+        reply
     }
 }
 

@@ -125,6 +125,11 @@ impl FileLink {
         self.state.replica
     }
 
+    /// Returns the name of the replica.
+    pub fn name(&self) -> &str {
+        &self.state.name
+    }
+
     /// Queues a request. Requests leave in the order of these calls.
     pub fn request(&self, request: FileRequest) -> PendingReply {
         let (to, reply) = oneshot::channel();

@@ -42,7 +42,7 @@ pub(crate) enum Admin {
     /// the change only adds clients or rights. Otherwise they wait until it is complete. A new replica must be running already.
     ///
     /// After a change of the replicas, the command waits until the files are copied.
-    Change(ChangeArgs),
+    Change(Box<ChangeArgs>),
     /// Give a replica a new copy of the data, because its disk is empty, old or damaged.
     ///
     /// The replica must be running. Do not restart one that reports damage. If it does not start, move its data directory away.
@@ -76,6 +76,9 @@ pub(crate) struct ChangeArgs {
     /// Give up the files that no replica has any more. Their tuples and tasks stay unreadable
     #[arg(long)]
     drop_lost_files: bool,
+    /// Give up the lost files although this replica, which may have a copy, does not answer
+    #[arg(long, value_name = "NAME", requires = "drop_lost_files")]
+    without_replica: Vec<String>,
     /// Number of replicas that may be faulty [default: the maximum if --add-replica or --remove changes the number of replicas]
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
@@ -129,7 +132,7 @@ async fn change(
 ) -> Result<Exit, Failure> {
     let mut lost_files = Vec::new();
     if options.drop_lost_files {
-        lost_files = find_lost_files(&mut operator).await?;
+        lost_files = find_lost_files(&mut operator, options, output).await?;
     }
     let usage = |why| Failure::new(Exit::Usage, why);
     let policy = operator.cluster().configuration().policy();
@@ -199,15 +202,37 @@ fn ask_for_approvals(given: usize, needed: usize, output: &Output) -> Result<Exi
     Ok(Exit::Done)
 }
 
-/// Returns the files that a change may drop. Fails if there are none.
-async fn find_lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Failure> {
+/// Returns the files that a change may drop. Fails if there are none, or if a replica may have one, unless the operator has named it.
+async fn find_lost_files(
+    operator: &mut Operator,
+    options: &ChangeArgs,
+    output: &Output,
+) -> Result<Vec<LostFile>, Failure> {
     let found = backup::lost_files(operator).await;
     let found = found.map_err(crate::cluster::backup::failure)?;
-    if found.is_empty() {
+    if found.files.is_empty() {
         let why = "no file is lost, so nothing was changed: see `bts status`";
         return Err(Failure::new(Exit::NotFound, why));
     }
-    Ok(found)
+    let mut lacking = String::new();
+    for name in &found.silent {
+        output.line(&format!(
+            "the replica {name} has not answered, and may have the last copy of a file"
+        ))?;
+        if !options.without_replica.contains(name) {
+            lacking += &format!(" --without-replica {name}");
+        }
+    }
+    if !lacking.is_empty() {
+        let advice = format!(
+            "nothing was changed: start these replicas, also removed ones. If their data is gone for good, add{lacking}"
+        );
+        if !options.dry_run {
+            return Err(Failure::new(Exit::Usage, advice));
+        }
+        output.message(&advice);
+    }
+    Ok(found.files)
 }
 
 /// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas copy their files. Returns the

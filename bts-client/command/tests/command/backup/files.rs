@@ -139,3 +139,27 @@ fn anchors_without_files_block_no_backup_and_no_restored_cluster() {
     site.expect("ann admin repair replica-0", 1, "repaired replica-0, but");
     site.expect("ann rdp --field 1 '(1, bytes)' | cmp - in", 0, "");
 }
+
+/// Of two removed replicas, one still runs, and says that it lacks the file.
+#[test]
+fn lost_files_are_dropped_only_after_all_replicas_were_asked() {
+    let mut site = Site::create(durable(6, &["ann"], &["ann"]));
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 6, 0).expect("settings"));
+    site.expect(
+        "head -c 100000 /dev/urandom > in; ann out '(1)' --file in",
+        0,
+        "",
+    );
+    site.expect(
+        "ann admin change --remove replica-4 --remove replica-5",
+        0,
+        "done",
+    );
+    site.stop(3);
+    site.stop(4);
+    site.expect("rm -f replica-[0125].data/files/*", 0, "");
+    let change = "ann admin change --drop-lost-files --without-replica replica-3";
+    let printed = site.until(change, 2, "add --without-replica replica-4\n");
+    assert!(printed.contains("replica-3 has not answered"), "{printed}");
+    site.expect(&format!("{change} --without-replica replica-4"), 0, "done");
+}
