@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{SignedVote, Statement};
 use bts_core::crypto::sign::SignedBytes;
@@ -50,6 +49,12 @@ pub(super) struct Changes {
     pub(super) commits_from: Ballot,
     /// The records of all generations that have ended, which attackers replay.
     pub(super) past: Vec<Record>,
+    /// The earliest generation in which a correct replica has voted for each take request.
+    pub(super) voted_in: BTreeMap<TakeHash, u64>,
+    /// The replica whose reconfigurer loses all replies, and so learns of no transition.
+    pub(super) left_behind: Option<ReplicaId>,
+    /// A replica that has applied a decision in a generation before that of its votes.
+    pub(super) misled: Option<ReplicaId>,
     /// The last backup, until it is checked.
     pub(super) backup: Option<Backup>,
 }
@@ -169,5 +174,5 @@ impl Agreement {
 }
 
 fn statement_of(vote: &SignedVote) -> Statement {
-    codec::decode_payload(&vote.payload).expect("the statement of a vote")
+    Statement::from_payload(&vote.payload).expect("the statement of a vote")
 }
