@@ -155,7 +155,11 @@ fn prepare(
         }
         Purpose::Restore => {
             once_per_restore(&settings, &path.with_extension("restored"), || {
-                prepare_for(Preparation::FirstStart)
+                match data_dir::preparation(dir) {
+                    // One replica gets the directory that `bts restore` has prepared.
+                    Ok(Some(Preparation::FirstStart)) => Ok(()),
+                    _ => prepare_for(Preparation::FirstStart),
+                }
             })?;
             println!("prepared {shown}: start the replica");
         }

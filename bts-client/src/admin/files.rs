@@ -5,11 +5,11 @@ use std::future::ready;
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_core::file::{FileReply, FileReport, FileRequest, lost_files, removed_replicas};
+use bts_core::file::{FileReply, FileReport, FileRequest, lost_files};
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::CopyProgress;
-use bts_link::{FileLink, ask_all, is_usable_name};
+use bts_link::{FileLink, ask_all};
 use futures_util::{Stream, StreamExt};
 use tokio::time::{Instant, sleep};
 
@@ -77,9 +77,14 @@ impl Operator {
         }
     }
 
-    /// Returns the names of the files that `q` replicas report as lost, but at most about a thousand. Also returns links to the removed
-    /// replicas, which may have copies.
-    pub(crate) async fn lost_files(&self) -> Result<(BTreeSet<Digest>, Vec<FileLink>), AdminError> {
+    /// Returns links to the removed replicas, which may have copies of lost files.
+    pub(crate) fn removed_links(&self) -> Vec<FileLink> {
+        let open = |replica| FileLink::open(&self.identity, &self.cluster, replica);
+        self.cluster.removed().iter().map(open).collect()
+    }
+
+    /// Returns the names of the files that `q` replicas report as lost, but at most about a thousand.
+    pub(crate) async fn lost_files(&self) -> Result<BTreeSet<Digest>, AdminError> {
         self.check_is_operator()?;
         let configuration = self.cluster.configuration();
         let links = self.file_links();
@@ -87,19 +92,9 @@ impl Operator {
         let reports = answers
             .into_iter()
             .filter_map(|(replica, report)| Some((replica, report?)));
-        let mut reports = BTreeMap::from_iter(reports);
-        for report in reports.values_mut() {
-            // Operators copy these names into commands.
-            report
-                .removed
-                .retain(|replica| is_usable_name(&replica.name));
-        }
+        let reports = BTreeMap::from_iter(reports);
         if reports.len() >= configuration.size().quorum() {
-            let open = |replica| FileLink::open(&self.identity, &self.cluster, &replica);
-            let removed = removed_replicas(configuration, &reports)
-                .into_iter()
-                .map(open);
-            return Ok((lost_files(configuration, &reports), removed.collect()));
+            return Ok(lost_files(configuration, &reports));
         }
         let silent = self.replicas().into_iter();
         let silent = silent.filter(|replica| !reports.contains_key(&replica.key));

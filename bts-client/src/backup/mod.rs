@@ -93,10 +93,11 @@ pub async fn save(
 /// backup shows an operator all tuples, so the call fetches one, without its files, into the directory for temporary files.
 #[doc(hidden)]
 pub async fn lost_files(operator: &mut Operator) -> Result<Losses, BackupError> {
-    let (reported, removed) = operator.lost_files().await?;
+    let reported = operator.lost_files().await?;
     if reported.is_empty() {
         return Ok(Losses::default());
     }
+    let removed = operator.removed_links();
     let scratch = Scratch::beside(&std::env::temp_dir().join("backup"))?;
     let unreadable = |unreadable| scratch.lost(unreadable);
     let pins = Pins::begin_backup(operator).await?;

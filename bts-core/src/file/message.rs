@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{BLOCK_BYTES, Block, FileRef, Root, StorageSignature};
 use crate::codec;
-use crate::configuration::ReplicaInfo;
 use crate::hash::Digest;
 use crate::ids::{PublicKey, VersionId};
 
@@ -14,8 +13,6 @@ pub const FRAME_BYTES_MAX: usize = BLOCK_BYTES + 1024;
 pub const REPORTED_CLIENTS_MAX: usize = 256;
 /// Maximum number of lost files in a [`FileReport`].
 pub const REPORTED_LOST_MAX: usize = 1024;
-/// Maximum number of removed replicas in a [`FileReport`].
-pub const REPORTED_REMOVED_MAX: usize = 50;
 
 /// A request on a connection for files. The replica answers the requests in their order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +122,4 @@ pub struct FileReport {
     /// The lowest [names](FileRef::name) of lost files. Only operators get them.
     #[serde(deserialize_with = "codec::at_most::<REPORTED_LOST_MAX, _, _>")]
     pub lost: Vec<Digest>,
-    /// The removed replicas, which may still have the files in `lost`. The driver adds them, because only it knows addresses.
-    #[serde(deserialize_with = "codec::at_most::<REPORTED_REMOVED_MAX, _, _>")]
-    pub removed: Vec<ReplicaInfo>,
 }

@@ -26,9 +26,9 @@ pub use chain::{
 };
 pub use message::{
     FRAME_BYTES_MAX, FileCount, FileRefusal, FileReply, FileReport, FileRequest, FileSummary, Lack,
-    REPORTED_CLIENTS_MAX, REPORTED_LOST_MAX, REPORTED_REMOVED_MAX,
+    REPORTED_CLIENTS_MAX, REPORTED_LOST_MAX,
 };
-pub use verdict::{Lacking, lost_files, removed_replicas};
+pub use verdict::{Lacking, lost_files};
 
 /// Maximum length of a file, in bytes.
 pub const FILE_BYTES_MAX: u64 = 1 << 40;

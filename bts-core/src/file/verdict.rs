@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FileReport, Lack};
-use crate::configuration::{Configuration, ReplicaInfo};
+use crate::configuration::Configuration;
 use crate::hash::Digest;
 use crate::ids::PublicKey;
 
@@ -60,27 +60,4 @@ pub fn lost_files(
     }
     reporters.retain(|_, replicas| replicas.len() >= configuration.size().quorum());
     reporters.into_keys().collect()
-}
-
-/// Returns the removed replicas that `f+1` replicas report. Fewer could prevent each drop, by inventing ever new ones. Cluster
-/// files may differ in names and addresses, so the most frequent ones count.
-pub fn removed_replicas(
-    configuration: &Configuration,
-    reports: &BTreeMap<PublicKey, FileReport>,
-) -> Vec<ReplicaInfo> {
-    let mut by_key = BTreeMap::<PublicKey, BTreeMap<PublicKey, &ReplicaInfo>>::new();
-    for (reporter, report) in reports {
-        for removed in &report.removed {
-            by_key
-                .entry(removed.key)
-                .or_default()
-                .insert(*reporter, removed);
-        }
-    }
-    by_key.retain(|_, told| told.len() >= configuration.size().weak_quorum());
-    let most_frequent = |told: BTreeMap<_, &ReplicaInfo>| {
-        let frequency = |one: &&ReplicaInfo| told.values().filter(|other| *other == one).count();
-        told.values().copied().max_by_key(frequency).cloned()
-    };
-    by_key.into_values().filter_map(most_frequent).collect()
 }

@@ -325,6 +325,15 @@ impl Transition {
             None => Ok(known.at(self.generation, genesis)),
         }
     }
+
+    /// Returns the generation in which the logs of the ended configuration began.
+    pub(super) fn ended_since(&self) -> u64 {
+        self.ended.map_or(0, |ended| ended.generation.number)
+    }
+
+    fn is_checkpoint(&self) -> bool {
+        self.change().is_none() && !self.successor.is_light()
+    }
 }
 
 /// A replica keeps the transitions of this many checkpoints, so that an absent peer can check the one that has ended its log.
@@ -339,10 +348,8 @@ impl Transitions {
     pub fn add(&mut self, transition: Transition) -> Vec<u64> {
         let backup = self.0.pop_if(|last| last.successor.is_backup());
         self.0.push(transition);
-        let is_checkpoint =
-            |kept: &Transition| kept.change().is_none() && !kept.successor.is_light();
-        let checkpoints = self.0.iter().filter(|kept| is_checkpoint(kept)).count();
-        let oldest = self.0.extract_if(.., |kept| is_checkpoint(kept));
+        let checkpoints = self.checkpoints();
+        let oldest = self.0.extract_if(.., |kept| kept.is_checkpoint());
         let needless = oldest
             .take(checkpoints.saturating_sub(CHECKPOINTS_KEPT))
             .chain(backup);
@@ -361,11 +368,16 @@ impl Transitions {
         later.find(|kept| kept.change().is_some()).or(last)
     }
 
-    /// Works like [`after`](Self::after), but for a peer that has a log: it skips no kept checkpoint.
+    /// Works like [`after`](Self::after), but for a peer that has a log: it skips only checkpoints that are too old to be kept.
+    /// A replica that has merely missed one leaves the answer to those that have it.
     pub fn next_after(&self, generation: u64) -> Option<&Transition> {
-        self.0
-            .iter()
-            .find(|transition| transition.generation > generation)
+        let next = self.0.iter().find(|kept| kept.generation > generation)?;
+        let skips = next.ended_since() > generation;
+        (!skips || self.checkpoints() >= CHECKPOINTS_KEPT).then_some(next)
+    }
+
+    fn checkpoints(&self) -> usize {
+        self.0.iter().filter(|kept| kept.is_checkpoint()).count()
     }
 }
 

@@ -59,7 +59,7 @@ impl Dissent {
             return Self::against(merged.filter_map(has_lost).collect(), current);
         }
         // The replica may have missed checkpoints, but none that began a generation through which it has lived.
-        let began = transition.ended.map_or(0, |ended| ended.generation.number);
+        let began = transition.ended_since();
         let is_fork = began <= current.generation().number;
         let voters = transition.certificate.votes.iter().map(|(voter, _)| *voter);
         Self::against(voters.filter(|_| is_fork).collect(), current)

@@ -326,6 +326,9 @@ impl Reconfigurer {
             }
             ChangeRequest::Wish(of, _) => match self.transitions.next_after(of.generation) {
                 Some(transition) => ChangeReply::Ended(Box::new(transition.clone())),
+                None if of.generation < current.generation => {
+                    ChangeReply::Refused("it does not know how that generation has ended".into())
+                }
                 None => self.status(of, is_peer),
             },
             ChangeRequest::Status(of)

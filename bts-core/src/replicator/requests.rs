@@ -199,7 +199,6 @@ impl Replicator {
             initial_generation: self.latest.initial_generation(),
             summary: self.summary(),
             lost: Vec::new(),
-            removed: Vec::new(),
         };
         match role {
             Role::Replica => return Err(FileRefusal::Forbidden),

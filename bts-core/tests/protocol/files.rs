@@ -1,6 +1,6 @@
 //! Chains of blocks, and exhaustive checks of what readers and replicas conclude from `f` lies.
 
-use bts_core::configuration::{Configuration, Policy, ReplicaInfo};
+use bts_core::configuration::{Configuration, Policy};
 use bts_core::file::{
     BLOCK_BYTES, Block, Chain, ChainBuilder, FileCount, FileRef, FileRefusal, FileReply,
     FileReport, FileRequest, FileSummary, Lack, Lacking, Root, StorageSignature,
@@ -51,11 +51,6 @@ impl Samples {
             initial_generation: 7,
             summary,
             lost: vec![file(3).0.hash],
-            removed: vec![ReplicaInfo {
-                name: "oslo".into(),
-                address: "oslo:7400".into(),
-                key: self.cluster.key(3),
-            }],
         };
         vec![
             ("file.has", FileReply::Has(2)),

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, ReplicaInfo};
+use bts_core::consensus::certificate::VoteKind;
 use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
-    ClusterFile, Doubts, Finding, LogSummary, LogWriter, SourcedDirectory, Trust, rescue,
+    Agreement, ClusterFile, Doubts, Finding, LogSummary, LogWriter, SourcedDirectory, Successor,
+    Transition, Transitions, Trust, rescue,
 };
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
-use bts_test_signing::policy_of;
+use bts_test_signing::{Keys, policy_of, statement};
 
 use crate::merge::merge_logs;
 use crate::random_history::{RandomHistory, Rng};
@@ -111,6 +113,35 @@ fn try_rescue(
 
 fn rescued(world: &World, disks: &[MemoryDirectory]) -> Rescued {
     try_rescue(world, &world.keys.configuration, disks).expect("a log is usable")
+}
+
+/// Returns the disk of a replica after a checkpoint with the present state of the world, and the keys of the next generation.
+fn after_checkpoint(world: &World, ending: &Keys, replica: u16) -> (MemoryDirectory, Keys) {
+    let merged = merge_logs(world, &[]);
+    let initial = merged.unforgotten(&ending.configuration);
+    let next = ending.after_checkpoint(initial.genesis);
+    let generation = initial.genesis.generation.number;
+    let successor = Successor {
+        genesis: Some(initial.genesis),
+        ..Successor::light(None)
+    };
+    let voted = statement(&Agreement::id(), 1, successor.hash());
+    let mut disk = disk(world, replica);
+    disk.transitions = vec![Transition {
+        generation,
+        ended: ending.configuration.genesis(),
+        stop: 0,
+        successor,
+        certificate: ending
+            .for_stop(0)
+            .certificate(VoteKind::Commit, &voted, 0..3),
+    }];
+    let log = disk.log.as_mut().expect("a log");
+    log.generation = generation;
+    log.writer.as_mut().expect("a writer").context = *next.configuration.signing_context();
+    disk.records = initial.records;
+    disk.archives = merged.files;
+    (disk, next)
 }
 
 fn tombstone(id: &VersionId) -> Record {
@@ -261,7 +292,51 @@ fn rescue_r917_makes_nothing_of_new_or_foreign_logs() {
     let found = try_rescue(&world, &world.keys.configuration, &[new]);
     assert_eq!(found.err(), Some(vec![Finding::Unaccepted]));
     world.out(&client, 1, task(1), &ALL);
-    let other = bts_test_signing::Keys::new(11..15, 1).configuration;
+    let other = Keys::new(11..15, 1).configuration;
     let found = try_rescue(&world, &other, &[disk(&world, 1)]);
     assert_eq!(found.err(), Some(vec![Finding::Unproven]));
+}
+
+#[test]
+fn rescue_r917_does_not_choose_between_two_ends_of_a_generation() {
+    let (mut world, client) = World::with_client(&ALL);
+    let (empty, _) = after_checkpoint(&world, &world.keys, 0);
+    world.out(&client, 1, task(1), &ALL);
+    let (full, _) = after_checkpoint(&world, &world.keys, 1);
+    assert_eq!(
+        rescued(&world, std::slice::from_ref(&full)).written.len(),
+        1
+    );
+    assert!(try_rescue(&world, &world.keys.configuration, &[empty, full]).is_err());
+}
+
+#[test]
+fn rescue_r917_lets_one_directory_displace_a_log_only_with_proof() {
+    let (world, _) = World::with_client(&ALL);
+    let (first, next) = after_checkpoint(&world, &world.keys, 0);
+    let (mut second, _) = after_checkpoint(&world, &next, 0);
+    let displaces = |newer: &MemoryDirectory| {
+        let disks = [newer.clone(), disk(&world, 1)];
+        try_rescue(&world, &world.keys.configuration, &disks).is_ok()
+    };
+    assert!(!displaces(&second), "it hides how the log has ended");
+    second.transitions.splice(..0, first.transitions);
+    assert!(displaces(&second));
+    second.archives = MemoryFiles::default();
+    assert!(!displaces(&second), "it hides the initial state");
+}
+
+#[test]
+fn dissent_r919_peer_skips_only_checkpoints_that_are_too_old() {
+    let (world, _) = World::with_client(&ALL);
+    let (_missed, mut keys) = after_checkpoint(&world, &world.keys, 0);
+    let mut kept = Transitions::default();
+    for _ in 0..100 {
+        assert!(kept.next_after(0).is_none());
+        let (mut disk, next) = after_checkpoint(&world, &keys, 0);
+        kept.add(disk.transitions.remove(0));
+        keys = next;
+        assert_eq!(kept.next_after(1).map(|next| next.generation), Some(2));
+    }
+    assert!(kept.next_after(0).is_some());
 }

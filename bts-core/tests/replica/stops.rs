@@ -172,12 +172,8 @@ impl Cluster {
     }
 
     fn handle(&mut self, replica: usize, input: Input) {
-        let place = |key| {
-            self.keys
-                .configuration
-                .replica_of(&key)
-                .map(|replica| usize::from(replica.0))
-        };
+        let configuration = &self.keys.configuration;
+        let place = |key| Some(usize::from(configuration.replica_of(&key)?.0));
         let asker = match &input {
             Input::Request(from, _) => place(*from),
             _ => None,

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::crypto::sign::Signer;
 use bts_core::file::{
-    BLOCK_BYTES, Block, FRAME_BYTES_MAX, FileReply, FileReport, FileRequest, REPORTED_REMOVED_MAX,
-    StorageSignature,
+    BLOCK_BYTES, Block, FRAME_BYTES_MAX, FileReply, FileReport, FileRequest, StorageSignature,
 };
 use bts_core::ids::{ClientId, PublicKey, Session};
 use bts_core::message::Hello;
@@ -94,14 +93,7 @@ impl Files {
             return lie_about_files(&signer, &request);
         }
         let input = Input::Request(connection, key, request);
-        let mut reply = self.ask(connection, input).await;
-        if let FileReply::Report(report) = &mut reply
-            && !report.lost.is_empty()
-        {
-            report.removed = self.history().removed_replicas();
-            report.removed.truncate(REPORTED_REMOVED_MAX);
-        }
-        reply
+        self.ask(connection, input).await
     }
 }
 

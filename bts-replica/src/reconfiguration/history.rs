@@ -94,19 +94,6 @@ impl History {
         self.settings.cluster.configuration().initial_generation()
     }
 
-    /// Returns the known replicas that the current configuration lacks. Those that were removed last come first.
-    pub(crate) fn removed_replicas(&self) -> Vec<ReplicaInfo> {
-        let lacks = |cluster: &Cluster, replica: &ReplicaInfo| {
-            cluster.configuration().replica_of(&replica.key).is_none()
-        };
-        let mut removed = Vec::from_iter(self.replicas.values().cloned());
-        removed.retain(|replica| lacks(&self.settings.cluster, replica));
-        if let Some(previous) = &self.previous {
-            removed.sort_by_key(|replica| lacks(previous, replica));
-        }
-        removed
-    }
-
     /// Returns the data directory, unless the replica stores nothing.
     pub(crate) fn dir(&self) -> Option<DataDir> {
         match &self.settings.durability {
@@ -143,13 +130,6 @@ impl History {
         if before.configuration().keys() != self.settings.cluster.configuration().keys() {
             self.previous = Some(before);
         }
-        // The cluster file may be newer than the transition.
-        let named = transition
-            .change()
-            .into_iter()
-            .flat_map(|change| &change.replicas);
-        self.replicas
-            .extend(named.map(|replica| (replica.key, replica.clone())));
         self.replicas.extend(replicas_of(&self.settings.cluster));
     }
 }

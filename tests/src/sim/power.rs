@@ -66,7 +66,8 @@ impl World {
 
     /// Restarts a crashed replica with what is left of its log.
     pub fn restart_replica(&mut self, id: ReplicaId) {
-        if let Err(why) = self.start_with(id, &Arc::clone(&self.first)) {
+        let given = Arc::clone(self.cluster_files.get(&id).unwrap_or(&self.first));
+        if let Err(why) = self.start_with(id, &given) {
             self.violation(format!("{id} does not start: {why}"));
         }
     }

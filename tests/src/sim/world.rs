@@ -129,6 +129,8 @@ pub struct World {
     healing: bool,
     /// Whether more than `f` replicas may be faulty, so that the invariants of the protocol need not hold.
     pub(super) has_too_many_faults: bool,
+    /// The replicas that have got a later cluster file than the first.
+    pub(super) cluster_files: BTreeMap<ReplicaId, Arc<Configuration>>,
 }
 
 impl World {
@@ -162,6 +164,7 @@ impl World {
             violations: Vec::new(),
             healing: false,
             has_too_many_faults: false,
+            cluster_files: BTreeMap::new(),
             first: Arc::clone(&configuration),
             changes: Changes::default(),
             replicators: None,

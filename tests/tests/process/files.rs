@@ -10,7 +10,7 @@ use bts_client::{Client, Error, ReplicaId, Space, template};
 use bts_core::file::{
     Anchor, BLOCK_BYTES, ChainBuilder, FileRef, FileRefusal, FileReply, FileRequest, Lack, Root,
 };
-use bts_core::ids::SpaceName;
+use bts_core::ids::{DiskId, SpaceName};
 use bts_core::reconfiguration::Preparation;
 use bts_link::FileLink;
 use bts_tests::faulty::Behavior;

@@ -72,7 +72,7 @@ impl Site {
 
     /// Prepares the missing data directories of four replicas, after a restore.
     pub(crate) fn prepare_restore(&self) {
-        let each = "[ -e replica-$i.data ] || bts replica prepare restore --config replica-$i.toml";
+        let each = "bts replica prepare restore --config replica-$i.toml";
         self.expect(
             &format!("set -e; for i in 0 1 2 3; do {each}; done"),
             0,

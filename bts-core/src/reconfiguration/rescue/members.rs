@@ -57,7 +57,7 @@ impl Lineage {
             let Ok(next) = transition.verify(&known) else {
                 return false;
             };
-            // Replicas keep only the last checkpoint, so `known` may be much older than the configuration that has ended.
+            // Replicas keep only the latest checkpoints, so `known` may be much older than the configuration that has ended.
             let ended = known.at(transition.generation - 1, transition.ended);
             configurations.push(std::mem::replace(&mut known, Arc::new(next)));
             configurations.push(Arc::new(ended));
@@ -119,19 +119,36 @@ impl Lineage {
         last
     }
 
-    /// Returns whether a directory has a transition that leads beyond these configurations, or to others.
-    pub(super) fn misses_transition_of(&self, directory: &dyn DataDirectory) -> bool {
+    /// Returns the transitions of a directory that lead beyond these configurations, or to others. They may be forged.
+    pub(super) fn missed_transitions(&self, directory: &dyn DataDirectory) -> Vec<Transition> {
         let first = self.configurations[0].generation().number;
-        let mut later = directory
-            .transitions()
-            .into_iter()
-            .filter(|stored| stored.generation > first);
-        later.any(|stored| {
+        let mut missed = directory.transitions();
+        missed.retain(|stored| {
             let is_same = |known: &Transition| {
                 known.generation == stored.generation && known.successor == stored.successor
             };
-            !self.transitions.iter().any(is_same)
+            stored.generation > first && !self.transitions.iter().any(is_same)
+        });
+        missed
+    }
+
+    /// Returns whether a directory proves that one of these configurations has also ended in another way.
+    pub(super) fn is_forked_by(&self, directory: &dyn DataDirectory) -> bool {
+        self.missed_transitions(directory).iter().any(|other| {
+            let mut configurations = self.configurations.iter();
+            let before = configurations.rfind(|known| known.generation().number < other.generation);
+            before.is_some_and(|before| other.verify(before).is_ok())
         })
+    }
+
+    /// Returns whether one of these transitions has ended the log of a directory.
+    pub(super) fn has_end_of(&self, directory: &dyn DataDirectory) -> bool {
+        let began = directory.log().map(|log| log.generation);
+        let mut full = self
+            .transitions
+            .iter()
+            .filter(|known| !known.successor.is_light());
+        full.any(|known| Some(known.ended_since()) == began)
     }
 
     /// Returns the dissent with which the replica of a directory would answer the transition that ends its log.

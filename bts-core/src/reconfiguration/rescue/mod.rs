@@ -109,12 +109,14 @@ pub fn rescue(
     }
     let dissents = |index: &usize| {
         let directory = directories[*index].directory;
-        directory.dissents() || lineage.dissent_of(directory).is_some()
+        directory.dissents()
+            || lineage.dissent_of(directory).is_some()
+            || lineage.is_forked_by(directory)
     };
     let dissenters: Vec<_> = (0..directories.len()).filter(dissents).collect();
     let misses_transition = directories
         .iter()
-        .any(|given| lineage.misses_transition_of(given.directory));
+        .any(|given| !lineage.missed_transitions(given.directory).is_empty());
     if file.trust == Trust::Foreign {
         lineage = lineage
             .confirmed(directories)
@@ -129,7 +131,7 @@ pub fn rescue(
             }
             continue;
         }
-        if logs.may_displace_data(&dissenters) {
+        if logs.may_displace_data(&dissenters, &lineage, directories) {
             return Ok(Rescue {
                 findings: logs.findings,
                 dissenters,
@@ -310,12 +312,20 @@ impl<'a> Logs<'a> {
     }
 
     /// Returns whether the logs of other generations may have data that these logs have never had, or hide.
-    fn may_displace_data(&self, dissenters: &[usize]) -> bool {
+    fn may_displace_data(
+        &self,
+        dissenters: &[usize],
+        lineage: &Lineage,
+        directories: &[SourcedDirectory<'_>],
+    ) -> bool {
         let is_displaced =
             |index: &usize| matches!(self.findings[*index], Finding::Behind | Finding::Unproven);
-        let is_vouched_for = self.has_initial_state || self.has_correct_witness();
-        dissenters.iter().any(is_displaced)
-            || (!is_vouched_for && self.findings.contains(&Finding::Behind))
+        let is_taken_over = |directory| self.has_initial_state && lineage.has_end_of(directory);
+        let found = self.findings.iter().zip(directories);
+        let mut behind = found.filter(|(finding, _)| **finding == Finding::Behind);
+        let is_vouched_for =
+            self.has_correct_witness() || behind.all(|(_, given)| is_taken_over(given.directory));
+        dissenters.iter().any(is_displaced) || !is_vouched_for
     }
 
     /// Stores the union of the logs as the initial state of a further generation.

@@ -6,7 +6,6 @@
 pub(crate) mod policy_file;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -31,6 +30,7 @@ use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
 #[derive(Clone, Debug)]
 pub struct Cluster {
     replicas: Vec<ReplicaInfo>,
+    removed: Vec<ReplicaInfo>,
     configuration: Arc<Configuration>,
 }
 
@@ -87,11 +87,13 @@ impl Cluster {
 
     /// Returns the configuration after a transition that the caller has verified.
     pub fn after_verified(&self, transition: &Transition) -> Result<Self, ConfigurationError> {
+        let change = transition.change();
+        let replicas = change.map_or(&self.replicas, |change| &change.replicas);
+        let is_removed = |known: &&ReplicaInfo| replicas.iter().all(|next| next.key != known.key);
+        let known = self.removed.iter().chain(&self.replicas);
         Ok(Self {
-            replicas: transition
-                .change()
-                .map_or(&self.replicas, |change| &change.replicas)
-                .clone(),
+            replicas: replicas.clone(),
+            removed: known.filter(is_removed).cloned().collect(),
             configuration: Arc::new(transition.configuration(&self.configuration)?),
         })
     }
@@ -105,11 +107,12 @@ impl Cluster {
             number: genesis.generation.key_floor / 1000,
             generation: genesis.generation.number,
             genesis: Some(genesis),
+            removed: Vec::new(),
         };
         let faults = own.size().faults();
         let text = render(
             &saved.id(),
-            Some(history),
+            Some(&history),
             faults,
             &self.replicas,
             own.policy(),
@@ -122,6 +125,7 @@ impl Cluster {
     pub fn after_checkpoint(&self, genesis: Genesis) -> Self {
         Self {
             replicas: self.replicas.clone(),
+            removed: self.removed.clone(),
             configuration: Arc::new(self.configuration.after_checkpoint(Some(genesis))),
         }
     }
@@ -147,6 +151,7 @@ impl Cluster {
             .at(history.generation, history.genesis);
         Ok(Self {
             replicas,
+            removed: history.removed,
             configuration: Arc::new(configuration),
         })
     }
@@ -158,8 +163,9 @@ impl Cluster {
             number: self.configuration.number(),
             generation: self.configuration.generation().number,
             genesis: self.configuration.genesis(),
+            removed: self.removed.clone(),
         };
-        let history = (history.generation > 0).then_some(history);
+        let history = (history.generation > 0).then_some(&history);
         let policy = self.configuration.policy();
         render(&self.id(), history, faults, &self.replicas, policy)
     }
@@ -176,6 +182,11 @@ impl Cluster {
     /// Returns all replicas in order.
     pub fn replicas(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
         self.configuration.replicas().zip(&self.replicas)
+    }
+
+    /// Returns the replicas that changes have removed since the founding or the last restore. They may still have files.
+    pub fn removed(&self) -> &[ReplicaInfo] {
+        &self.removed
     }
 
     /// Says why the replica with this name takes no part, and what operators can do.
@@ -240,11 +251,12 @@ struct ClusterFile {
 }
 
 /// How far a cluster has come since its first generation.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct History {
     number: u64,
     generation: u64,
     genesis: Option<Genesis>,
+    removed: Vec<ReplicaInfo>,
 }
 
 /// The table `[history]`. The first generation of a cluster has none.
@@ -254,14 +266,18 @@ struct HistoryTable {
     number: u64,
     generation: NonZeroU64,
     genesis: Option<GenesisTable>,
+    #[serde(default)]
+    removed: Vec<ReplicaEntry>,
 }
 
 impl HistoryTable {
     fn parse(self, file: &TomlFile) -> Result<History, FileError> {
+        let removed = self.removed.iter().map(|entry| entry.parse(file));
         Ok(History {
             number: self.number,
             generation: self.generation.get(),
             genesis: self.genesis.map(|table| table.parse(file)).transpose()?,
+            removed: removed.collect::<Result<_, _>>()?,
         })
     }
 }
@@ -302,20 +318,26 @@ struct ReplicaEntry {
     key: Spanned<String>,
 }
 
+impl ReplicaEntry {
+    fn parse(&self, file: &TomlFile) -> Result<ReplicaInfo, FileError> {
+        let name = self.name.get_ref().clone();
+        if !is_usable_name(&name) {
+            let reason = format!("`{name}` cannot be the name of a replica");
+            return Err(file.wrong(self.name.span(), reason));
+        }
+        let address = self.address.get_ref().clone();
+        check_address(&address).map_err(|reason| file.wrong(self.address.span(), reason))?;
+        let key = key_of(file, &self.key)?;
+        Ok(ReplicaInfo { name, address, key })
+    }
+}
+
 fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaInfo>, FileError> {
     let (mut names, mut addresses, mut keys) = (Seen::new(), Seen::new(), Seen::new());
     let mut replicas = Vec::new();
     for entry in entries {
-        let name = entry.name.get_ref();
-        if !is_usable_name(name) {
-            let reason = format!("`{name}` cannot be the name of a replica");
-            return Err(file.wrong(entry.name.span(), reason));
-        }
-        let address = entry.address.get_ref();
-        if let Err(reason) = check_address(address) {
-            return Err(file.wrong(entry.address.span(), reason));
-        }
-        let key = key_of(file, &entry.key)?;
+        let replica = entry.parse(file)?;
+        let ReplicaInfo { name, address, key } = &replica;
         check_unique(
             file,
             &mut names,
@@ -331,11 +353,7 @@ fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaI
             address.to_ascii_lowercase(),
         )?;
         check_unique(file, &mut keys, name, &entry.key, hex(&key.0))?;
-        replicas.push(ReplicaInfo {
-            name: name.clone(),
-            address: address.clone(),
-            key,
-        });
+        replicas.push(replica);
     }
     Ok(replicas)
 }
@@ -384,7 +402,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
 
 fn render(
     id: &ClusterId,
-    history: Option<History>,
+    history: Option<&History>,
     faults: usize,
     replicas: &[ReplicaInfo],
     policy: &Policy,
@@ -417,18 +435,23 @@ fn render(
             genesis.state.length,
         ));
     }
+    for removed in history.iter().flat_map(|history| &history.removed) {
+        text.push_str(&render_replica("history.removed", removed));
+    }
     for replica in replicas {
-        write!(
-            text,
-            "\n[[replica]]\nname = {}\naddress = {}\nkey = \"{}\"\n",
-            quoted(&replica.name),
-            quoted(&replica.address),
-            hex(&replica.key.0),
-        )
-        .expect("writing to a string cannot fail");
+        text.push_str(&render_replica("replica", replica));
     }
     text.push_str(&render_policy(policy));
     text
+}
+
+fn render_replica(table: &str, replica: &ReplicaInfo) -> String {
+    format!(
+        "\n[[{table}]]\nname = {}\naddress = {}\nkey = \"{}\"\n",
+        quoted(&replica.name),
+        quoted(&replica.address),
+        hex(&replica.key.0)
+    )
 }
 
 #[cfg(test)]

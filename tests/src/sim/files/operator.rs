@@ -246,11 +246,13 @@ impl World {
         ConfigurationChange::new(ending, infos, faults, ending.policy().clone())
     }
 
-    /// Stops a replica, and prepares an empty disk for its repair.
+    /// Stops a replica, and gives it an empty disk for its repair, and the current cluster file.
     fn erase_disk(&mut self, id: ReplicaId, rng: &mut Rng) -> DiskId {
         let disk = DiskId(rng.number());
         let origin = LogOrigin::Prepared(Preparation::Repair(disk));
         self.mount(id, DataDir::empty(origin, Incarnation(0)));
+        self.cluster_files
+            .insert(id, Arc::clone(&self.configuration));
         self.node(id).lost = true;
         self.erase_files(id);
         disk

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bts_certs::directory::replace_and_keep;
+use bts_client::Lease;
 use bts_client::backup::Backup;
-use bts_client::{Config, Lease};
 use bts_link::cluster::Cluster;
 use bts_replica::{RestoredDir, StoreError};
 

@@ -156,6 +156,7 @@ fn lost_files_are_dropped_only_after_all_replicas_were_asked() {
         0,
         "done",
     );
+    site.expect("ann admin show > next && mv next cluster.toml", 0, "");
     site.stop(3);
     site.stop(4);
     site.expect("rm -f replica-[0125].data/files/*", 0, "");
