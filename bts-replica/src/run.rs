@@ -21,7 +21,9 @@ use crate::files::Files;
 use crate::host::{Capacity, keep_measuring};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
-use crate::reconfiguration::{DataDir, Handle, History, Instruction, LiveRecords, Reconfiguration};
+use crate::reconfiguration::{
+    DataDir, Handle, History, Instruction, LiveRecords, Monitored, Reconfiguration,
+};
 use crate::run_error::RunError;
 use crate::scrub::Scrub;
 use crate::session_registry::SessionRegistry;
@@ -132,8 +134,14 @@ async fn recover(
     let (reconfiguration, history) = match settings.durability.clone() {
         Durability::Memory => (None, History::new(settings)),
         Durability::Sync(dir) => {
+            let monitored = Monitored {
+                stops: monitor.stops.clone(),
+                pauses: monitor.pauses.clone(),
+                abstention: monitor.abstention.clone(),
+                wals: monitor.wals.subscribe(),
+            };
             let (reconfiguration, history) =
-                Reconfiguration::start(settings, DataDir(dir), monitor.clone())?;
+                Reconfiguration::start(settings, DataDir(dir), monitored)?;
             (Some(reconfiguration), history)
         }
     };

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bts_core::codec;
 use bts_core::configuration::{Configuration, ReplicaInfo};
 use bts_core::consensus::certificate::VoteKind;
+use bts_core::content::TakeRequest;
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
@@ -144,6 +147,32 @@ fn after_checkpoint(world: &World, ending: &Keys, replica: u16) -> (MemoryDirect
     (disk, next)
 }
 
+/// Returns the winning take requests, and the other records. Omits what only clients of the old cluster could ask for: watermarks,
+/// and decisions about entries with tombstones.
+fn restorable(mut records: Vec<Record>) -> (Vec<SignedBytes>, Vec<Record>) {
+    let mut removed = BTreeSet::new();
+    let mut winners = Vec::new();
+    for record in &records {
+        match record {
+            Record::Collected(session, ranges) => {
+                for (first, last) in ranges {
+                    removed.extend(
+                        (*first..=*last).map(|seq| (session.creator, session.session, seq)),
+                    );
+                }
+            }
+            Record::Decided(decision) => winners.push(decision.take.clone()),
+            _ => {}
+        }
+    }
+    winners.retain(|take| {
+        let take: TakeRequest = codec::decode_payload(&take.payload).expect("a take request");
+        !removed.contains(&(*take.id.origin(), take.id.session(), take.id.seq().0))
+    });
+    records.retain(|record| !matches!(record, Record::Settled(..) | Record::Decided(_)));
+    (winners, records)
+}
+
 fn tombstone(id: &VersionId) -> Record {
     let session = CreatorSession {
         space: id.space().clone(),
@@ -163,12 +192,9 @@ fn rescue_r917_from_enough_logs_is_the_merge_of_a_change() {
             &world,
             &Vec::from_iter(left.map(|replica| disk(&world, replica))),
         );
-        let mut merged = merge_logs(&world, &[lost]).unforgotten(&world.keys.configuration);
-        // A restore reads no watermarks.
-        merged
-            .records
-            .retain(|record| !matches!(record, Record::Settled(..)));
-        assert_eq!((found.doubts, found.records), (None, merged.records));
+        let merged = merge_logs(&world, &[lost]).unforgotten(&world.keys.configuration);
+        assert_eq!(found.doubts, None);
+        assert_eq!(restorable(found.records), restorable(merged.records));
     }
 }
 

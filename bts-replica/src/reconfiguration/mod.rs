@@ -12,5 +12,5 @@ pub use data_dir::RestoredDir;
 pub(crate) use data_dir::{DataDir, LiveRecords};
 pub(crate) use handle::Handle;
 pub(crate) use history::History;
-pub(crate) use thread::{Instruction, Reconfiguration};
+pub(crate) use thread::{Instruction, Monitored, Reconfiguration};
 pub(crate) use throttle::Throttle;

@@ -5,15 +5,18 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use bts_core::hash::FileId;
-use bts_core::reconfiguration::{Action, ChangeReply, Input, Outputs, Reconfigurer, Transition};
+use bts_core::peer_wals::WalView;
+use bts_core::reconfiguration::{
+    Abstention, Action, ChangeReply, Input, Outputs, Reconfigurer, StopReport, Transition,
+};
 use bts_core::time::Time;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::data_dir::{Archives, DataDir, LiveRecords};
 use super::handle::{Handle, Inputs};
 use super::history::History;
 use super::pollers::Pollers;
-use crate::monitor::Monitor;
+use crate::pauses::Pauses;
 use crate::settings::Settings;
 use crate::state_machine::{MachineFactory, options};
 use crate::store::{Store, StoreError, StoreIdentity};
@@ -52,7 +55,7 @@ struct ReconfigurerThread {
     history: History,
     pollers: Pollers,
     instructions: mpsc::UnboundedSender<Instruction>,
-    monitor: Monitor,
+    monitor: Monitored,
     /// The files that only the draft of a snapshot has created.
     draft: Vec<FileId>,
     started: Instant,
@@ -61,12 +64,20 @@ struct ReconfigurerThread {
 /// The process is shutting down.
 struct Shutdown;
 
+/// The values that the reconfigurer shares with the monitor.
+pub(crate) struct Monitored {
+    pub(crate) stops: watch::Sender<StopReport>,
+    pub(crate) pauses: watch::Sender<Pauses>,
+    pub(crate) abstention: watch::Sender<Option<Abstention>>,
+    pub(crate) wals: watch::Receiver<Option<WalView>>,
+}
+
 impl Reconfiguration {
     /// Starts the thread. Returns it with the configuration in which the replica starts.
     pub(crate) fn start(
         settings: Settings,
         dir: DataDir,
-        monitor: Monitor,
+        monitor: Monitored,
     ) -> Result<(Self, History), StoreError> {
         let stored = dir.stored()?;
         let (key, given) = (

@@ -19,7 +19,7 @@ fn log_file(data: &Path) -> std::path::PathBuf {
 #[tokio::test]
 async fn check_counts_what_a_replica_stored_and_notices_damage() {
     let fixture = Fixture::new(1);
-    let data = fixture.path().join("data");
+    let data = fixture.prepare_data_dir();
     let mut settings = fixture.settings(0);
     settings.durability = Durability::Sync(data.clone());
     let running = Running::real(settings);

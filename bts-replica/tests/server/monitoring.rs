@@ -88,7 +88,7 @@ async fn readyz_and_metrics_show_warnings_of_a_ready_replica() {
 async fn readyz_fails_on_standby() {
     let (fixture, other) = (Fixture::new(1), Fixture::new(1));
     let (mut settings, http) = with_http(&fixture, 0);
-    settings.durability = Durability::Sync(fixture.path().join("data"));
+    settings.durability = Durability::Sync(fixture.prepare_data_dir());
     settings.cluster = other.cluster.clone();
     let _running = Running::real(settings);
     wait_for(http, "/readyz", 503, "standby: ").await;
@@ -100,7 +100,7 @@ async fn readyz_fails_on_standby() {
 async fn readyz_fails_during_a_change() {
     let fixture = Fixture::new(4);
     let (mut settings, http) = with_http(&fixture, 0);
-    settings.durability = Durability::Sync(fixture.path().join("data"));
+    settings.durability = Durability::Sync(fixture.prepare_data_dir());
     // The replica belongs to configuration 1, and no peer gives it the initial state.
     let (first, hash) = (fixture.cluster.to_toml(), "ab".repeat(32));
     let next = format!(
@@ -124,7 +124,7 @@ async fn readyz_fails_during_a_change() {
 async fn readyz_fails_if_only_the_headroom_of_the_disk_is_left() {
     let fixture = Fixture::new(1);
     let (mut settings, http) = with_http(&fixture, 0);
-    settings.durability = Durability::Sync(fixture.path().join("data"));
+    settings.durability = Durability::Sync(fixture.prepare_data_dir());
     settings.storage.store_bytes = Some((32 << 20) + 30_000);
     let _running = Running::real(settings);
     wait_for(http, "/readyz", 200, "ready: ").await;
@@ -194,7 +194,7 @@ async fn metrics_count_operations_and_clients_add_no_series() {
 async fn dashboard_and_alerts_name_only_exported_metrics_and_labels() {
     let fixture = Fixture::new(4);
     let (mut settings, http) = with_http(&fixture, 0);
-    settings.durability = Durability::Sync(fixture.path().join("data"));
+    settings.durability = Durability::Sync(fixture.prepare_data_dir());
     let _running = Running::real(settings);
     let exported = wait_for(http, "/metrics", 200, "bts_entries").await;
     let exported = series(&exported).into_iter().collect::<Vec<_>>().join(" ");

@@ -26,7 +26,8 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
             "{name}"
         );
     }
-    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 10);
+    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 12);
+    assert_eq!(mode(&path.join("replica-0.data")), 0o700);
     for identity in &identities {
         let local = load_identity(&path, &identity.name).expect("an identity");
         assert_eq!(local.identity().key, identity.key.0);
@@ -130,8 +131,9 @@ fn mode(path: &Path) -> u32 {
 fn contents(path: &Path) -> Vec<(String, Vec<u8>)> {
     let mut files: Vec<_> = fs::read_dir(path)
         .expect("the directory")
+        .map(|entry| entry.expect("an entry"))
+        .filter(|entry| !entry.path().is_dir())
         .map(|entry| {
-            let entry = entry.expect("an entry");
             let name = entry.file_name().into_string().expect("a plain name");
             (name, fs::read(entry.path()).expect("a file"))
         })

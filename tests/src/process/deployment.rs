@@ -80,6 +80,7 @@ impl Deployment {
             let text = fs::read_to_string(&file).expect("every replica has settings");
             let changed = text.replace("durability = \"memory\"", "durability = \"sync\"");
             fs::write(&file, changed).expect("a writable directory");
+            self.prepare(replica, Preparation::FirstStart);
         }
         self
     }
@@ -91,6 +92,7 @@ impl Deployment {
             return false;
         };
         self.disks.push(disk);
+        self.prepare(ReplicaId(replica), Preparation::FirstStart);
         true
     }
 
@@ -106,8 +108,12 @@ impl Deployment {
 
     /// Deletes the data of a stopped replica, and prepares its disk.
     pub fn erase(&self, replica: ReplicaId, purpose: Preparation) {
+        fs::remove_dir_all(self.data_of(replica)).expect("the replica has data");
+        self.prepare(replica, purpose);
+    }
+
+    fn prepare(&self, replica: ReplicaId, purpose: Preparation) {
         let data = self.data_of(replica);
-        fs::remove_dir_all(&data).expect("the replica has data");
         bts_link::data_dir::prepare(&data, purpose).expect("a writable directory");
     }
 

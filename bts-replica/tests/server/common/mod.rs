@@ -18,6 +18,7 @@ use bts_core::limits::PEER_FRAME_BYTES_MAX;
 use bts_core::message::{
     ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody, StatusReport,
 };
+use bts_core::reconfiguration::Preparation;
 use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal, Replica};
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -123,6 +124,12 @@ impl Fixture {
 
     pub(crate) fn path(&self) -> &Path {
         self.dir.path()
+    }
+
+    pub(crate) fn prepare_data_dir(&self) -> PathBuf {
+        let dir = self.path().join("data");
+        bts_link::data_dir::prepare(&dir, Preparation::FirstStart).expect("a writable directory");
+        dir
     }
 
     /// Returns the path of the settings file with this name.
