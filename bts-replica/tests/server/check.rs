@@ -53,11 +53,7 @@ async fn check_counts_what_a_replica_stored_and_notices_damage() {
     with_settings(&fixture, 0, "4 entries present");
     assert_eq!(fs::read(&log).expect("it is there"), before);
 
-    with_settings(
-        &Fixture::new(1),
-        1,
-        "holds the store of the replica with the key",
-    );
+    with_settings(&Fixture::new(1), 1, "the data of another replica");
     // After a crash, this file is missing.
     fs::remove_file(data.join("closed")).expect("it is there");
     run(&[&"check", &data], 0, "not closed");

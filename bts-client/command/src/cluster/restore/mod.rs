@@ -78,7 +78,7 @@ impl Restore {
         let cluster = self.cluster.display();
         let data_dir = self.data_dir.display();
         output.line(&format!(
-            "restored: give {cluster} to all replicas and clients, and {data_dir} to one replica. On the others, move the old data aside, and run `bts replica prepare restore`"
+            "restored: give {cluster} to all replicas and clients, and {data_dir} to one replica. Move all old data aside first. Then each replica needs `bts replica prepare restore`"
         ))?;
         Ok(Exit::Done)
     }
