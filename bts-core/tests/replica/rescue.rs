@@ -8,11 +8,12 @@ use bts_core::configuration::{Configuration, ReplicaInfo};
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::TakeRequest;
 use bts_core::crypto::sign::SignedBytes;
+use bts_core::hash::FileId;
 use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
     Agreement, ClusterFile, Doubts, Finding, LogSummary, LogWriter, SourcedDirectory, Successor,
-    Transition, Transitions, Trust, rescue,
+    Transition, Transitions, Trust, rescue, sign_snapshot,
 };
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
@@ -120,13 +121,24 @@ fn rescued(world: &World, disks: &[MemoryDirectory]) -> Rescued {
 
 /// Returns the disk of a replica after a checkpoint with the present state of the world, and the keys of the next generation.
 fn after_checkpoint(world: &World, ending: &Keys, replica: u16) -> (MemoryDirectory, Keys) {
+    after_merge(world, ending, replica, Vec::new())
+}
+
+/// Works like `after_checkpoint`, with these headers of snapshots in the transition.
+fn after_merge(
+    world: &World,
+    ending: &Keys,
+    replica: u16,
+    snapshots: Vec<SignedBytes>,
+) -> (MemoryDirectory, Keys) {
     let merged = merge_logs(world, &[]);
     let initial = merged.unforgotten(&ending.configuration);
     let next = ending.after_checkpoint(initial.genesis);
     let generation = initial.genesis.generation.number;
     let successor = Successor {
         genesis: Some(initial.genesis),
-        ..Successor::light(None)
+        snapshots,
+        change: None,
     };
     let voted = statement(&Agreement::id(), 1, successor.hash());
     let mut disk = disk(world, replica);
@@ -365,4 +377,56 @@ fn dissent_r919_peer_skips_only_checkpoints_that_are_too_old() {
         assert_eq!(kept.next_after(1).map(|next| next.generation), Some(2));
     }
     assert!(kept.next_after(0).is_some());
+}
+
+#[test]
+fn rescue_r917_doubts_whole_logs_that_lack_a_record_of_a_damaged_one() {
+    let (mut world, client) = World::with_client(&ALL);
+    let mut disks = ALL.map(|replica| disk(&world, replica));
+    let late = world.out(&client, 1, task(1), &ALL);
+    disks[3].records = world.records(3);
+    disks[3].is_damaged = true;
+    let found = rescued(&world, &disks);
+    assert!(found.written.contains(&late.id));
+    assert_eq!(found.doubts.map(|doubts| doubts.whole), Some(3));
+}
+
+#[test]
+fn dissent_r919_from_peers_that_have_forgotten_a_checkpoint() {
+    assert_fork_is_seen_after_backups(2);
+}
+
+#[test]
+fn rescue_r917_sees_two_states_of_one_generation() {
+    assert_fork_is_seen_after_backups(1);
+}
+
+/// Two replicas have forgotten a checkpoint. They make this many backups, and then another checkpoint.
+fn assert_fork_is_seen_after_backups(backups: u64) {
+    let (world, _) = World::with_client(&ALL);
+    let (intact, _) = after_checkpoint(&world, &world.keys, 0);
+    let forgetful = |replica| after_checkpoint(&world, &world.keys.at(backups), replica).0;
+    let disks = [intact, forgetful(1), forgetful(2)];
+    assert!(try_rescue(&world, &world.keys.configuration, &disks[1..]).is_ok());
+    assert!(try_rescue(&world, &world.keys.configuration, &disks).is_err());
+}
+
+#[test]
+fn dissent_r919_counts_an_old_copy_of_the_own_disk() {
+    let (mut world, client) = World::with_client(&ALL);
+    let old = [0, 1].map(|replica| {
+        let signer = &world.keys.replicas[usize::from(replica)];
+        sign_snapshot(signer, FileId::of(&[]), Some(wal_of(&world, replica)))
+    });
+    world.out(&client, 1, task(1), &ALL);
+    let mut intact = disk(&world, 0);
+    for writer in intact.log.iter_mut().flat_map(|log| &mut log.writer) {
+        writer.peers.remove(&ReplicaId(0));
+    }
+    let dissents = |merged: &[SignedBytes]| {
+        let (newer, _) = after_merge(&world, &world.keys, 2, merged.to_vec());
+        try_rescue(&world, &world.keys.configuration, &[intact.clone(), newer]).is_err()
+    };
+    assert!(!dissents(&old[1..]));
+    assert!(dissents(&old));
 }

@@ -137,7 +137,10 @@ impl Lineage {
         self.missed_transitions(directory).iter().any(|other| {
             let mut configurations = self.configurations.iter();
             let before = configurations.rfind(|known| known.generation().number < other.generation);
-            before.is_some_and(|before| other.verify(before).is_ok())
+            let before = before.map(|known| known.at(other.generation - 1, other.ended));
+            before
+                .as_ref()
+                .is_some_and(|before| other.verify(before).is_ok())
         })
     }
 
