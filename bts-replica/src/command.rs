@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bts_core::ids::DiskId;
-use bts_core::reconfiguration::Preparation;
+use bts_core::reconfiguration::{DataDirectory, Preparation};
 use bts_link::toml_file::TomlFile;
 use bts_link::{Role, data_dir, xdg};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -20,6 +20,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::monitor::{self, HealthError};
+use crate::stopped_dir::StoppedDir;
 use crate::{Durability, Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
@@ -157,7 +158,7 @@ fn prepare(
             once_per_restore(&settings, &path.with_extension("restored"), || {
                 match data_dir::preparation(dir) {
                     // One replica gets the directory that `bts restore` has prepared.
-                    Ok(Some(Preparation::FirstStart)) => Ok(()),
+                    Ok(Some(Preparation::FirstStart)) if lacks_log(dir) => Ok(()),
                     _ => prepare_for(Preparation::FirstStart),
                 }
             })?;
@@ -165,6 +166,10 @@ fn prepare(
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn lacks_log(dir: &Path) -> bool {
+    StoppedDir::open(dir).is_ok_and(|stopped| stopped.log().is_none())
 }
 
 /// Calls `prepare` unless the replica may have voted since the last restore. `note` is a file that is not on the disk for the data.
@@ -183,14 +188,14 @@ fn once_per_restore(
         let why = "this replica has already got a disk after this restore. Is that disk mounted? If it is gone, prepare a repair";
         return Err((2, why.into()));
     }
-    prepare()?;
     if let Err(error) = data_dir::write_whole(note, number.as_bytes()) {
-        eprintln!(
-            "cannot write {}: {error}. Never repeat this command for this restore",
-            note.display()
+        let note = note.display();
+        let why = format!(
+            "cannot write {note}: {error}. This file keeps a later empty disk from passing as restored, so make its directory writable"
         );
+        return Err((1, why.into()));
     }
-    Ok(())
+    prepare().inspect_err(|_| drop(fs::remove_file(note)))
 }
 
 fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> {
