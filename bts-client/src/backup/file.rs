@@ -155,6 +155,7 @@ impl Writer {
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Backup {
+    /// 0 if the time is unknown.
     pub(super) made_at_ms: u64,
     pub(super) cluster: Cluster,
     file: File,
@@ -221,10 +222,10 @@ impl Backup {
     }
 
     /// Returns when the backup was made, by the clock of the operator's computer. For a rescue, this is the time up to which it
-    /// is complete, if there is one.
-    pub fn made_at(&self) -> SystemTime {
+    /// is complete, or `None` if its directories proved none.
+    pub fn made_at(&self) -> Option<SystemTime> {
         let made_at = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.made_at_ms));
-        made_at.unwrap_or(SystemTime::UNIX_EPOCH)
+        made_at.filter(|_| self.made_at_ms > 0)
     }
 
     /// Returns whether the backup was rescued from too few directories.

@@ -60,7 +60,8 @@ pub(super) fn describe_unanchored(
     archive: &dyn Files,
 ) -> Result<Vec<LostFile>, Unreadable> {
     let state = SavedState::read(saved.configuration(), archive)?;
-    let (stored, mut missing) = (state.stored_files(), StoredFiles::new());
+    let stored = state.stored_files();
+    let mut missing = StoredFiles::new();
     state.for_each_tuple(archive, |entry, tuple| {
         let references = tuple.fields().iter().filter_map(Reference::parse);
         #[cfg(feature = "tasks")]

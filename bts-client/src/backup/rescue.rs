@@ -72,7 +72,7 @@ pub fn rescue(
         .state
         .map_err(|why| BackupError::NothingToRescue(why.to_string()))?;
     let saved = newest.after_checkpoint(state.genesis);
-    let made_at_ms = state.complete_until_ms.unwrap_or(u64::MAX).min(now_ms());
+    let made_at_ms = state.complete_until_ms.unwrap_or(0).min(now_ms());
     let stored = file.begin(made_at_ms, &saved, &scratch)?;
     if state.doubts.is_some() {
         file.note_doubts()?;

@@ -87,13 +87,12 @@ impl Backup {
         let replicas = Vec::from_iter(cluster.replicas().map(|(_, replica)| replica.name.clone()));
         let operators = Vec::from_iter(policy.operators.iter().map(name));
         let clients = Vec::from_iter(policy.clients.iter().map(name));
-        let made = utc(saved.made_at());
         if output.json {
             let spaces = spaces
                 .iter()
                 .map(|(name, census)| (name.clone(), census_as_json(*census)));
             let json = json!({
-                "made": made,
+                "made": saved.made_at().map(utc),
                 "cluster": cluster.id().to_string(),
                 "replicas": replicas,
                 "operators": operators,
@@ -106,7 +105,7 @@ impl Backup {
             output.line(&json.to_string())?;
             return Ok(exit);
         }
-        output.line(&format!("made       {made}"))?;
+        output.line(&format!("made       {}", date_of(&saved)))?;
         output.line(&format!("cluster    {}", cluster.id()))?;
         for (title, mut names) in [
             ("replicas", replicas),
@@ -124,6 +123,7 @@ impl Backup {
         )?;
         output.lines(saved.may_lack_writes().then_some(DOUBTS))?;
         output.lines(missing.iter().map(|file| format!("{NO_FILE}: {file}")))?;
+        output.line("not checked: whether references within sealed tuples and within files have their files")?;
         let verdict = if missing.is_empty() {
             "intact"
         } else {
@@ -132,6 +132,10 @@ impl Backup {
         output.line(&format!("{verdict}: {}", describe(total(&spaces))))?;
         Ok(exit)
     }
+}
+
+pub(crate) fn date_of(saved: &backup::Backup) -> String {
+    saved.made_at().map_or("an unknown time".into(), utc)
 }
 
 /// Loads the settings of this computer's client. They need not exist, unless the user has named them.

@@ -12,7 +12,7 @@ use bts_link::cluster::Cluster;
 use bts_replica::{RestoredDir, StoreError};
 
 use crate::cluster::authorities;
-use crate::cluster::backup::{DOUBTS, NO_FILE, failure, own_client, utc};
+use crate::cluster::backup::{DOUBTS, NO_FILE, date_of, failure, own_client};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use plan::{Choices, Sources};
@@ -41,7 +41,7 @@ impl Restore {
     /// `settings` are those of this computer's client, and need not exist unless the user has named them.
     pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
         let saved = Backup::open(&self.file).map_err(failure)?;
-        output.message(&format!("the backup is from {}", utc(saved.made_at())));
+        output.message(&format!("the backup is from {}", date_of(&saved)));
         if saved.may_lack_writes() {
             output.message(DOUBTS);
         }

@@ -88,9 +88,22 @@ fn replica_r918_starts_only_with_its_data() {
         1,
         "may be the only copy",
     );
-    let prepare = "rm -r replica-0.data; bts replica prepare restore --config replica-0.toml";
-    site.expect(prepare, 0, "prepared");
-    site.expect(prepare, 2, "Is that disk mounted?");
+    let prepare =
+        |first: &str| format!("{first}; bts replica prepare restore --config replica-0.toml");
+    site.expect(&prepare(":"), 1, "it is not empty");
+    site.expect(
+        &prepare("rm -r replica-0.data; mkdir replica-0.restored"),
+        1,
+        "cannot write",
+    );
+    site.expect(START, 1, "Is its disk mounted?");
+    site.expect(
+        &prepare("rmdir replica-0.restored; cp -aT new replica-0.data"),
+        0,
+        "prepared",
+    );
+    site.expect(&prepare("rm -r replica-0.data"), 2, "Is that disk mounted?");
+    site.expect("bts backup --verify saved", 0, "not checked");
     site.expect(
         "mkdir trap; mkfifo trap/version; timeout 20 bts rescue trap x",
         2,

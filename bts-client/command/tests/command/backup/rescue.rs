@@ -167,6 +167,7 @@ fn check_damage(site: &mut Site) {
         "{shown}"
     );
     site.expect("bts backup --verify two", 0, WARNING);
+    site.expect("bts backup --verify two", 0, "an unknown time");
     assert!(restore(site, "two").contains(WARNING));
     site.until(HAS_DATA, 0, "alice");
     site.expect(
