@@ -104,7 +104,8 @@ impl Evidence {
             Kind::First | Kind::Prepare | Kind::Commit => {
                 // A correct replica signs the same statement again in a later generation.
                 let decode = |signed: &SignedBytes| Statement::from_payload(&signed.payload).ok();
-                let (one, other) = (decode(&self.statements[0])?, decode(&self.statements[1])?);
+                let one = decode(&self.statements[0])?;
+                let other = decode(&self.statements[1])?;
                 one.conflicts_with(&other).then_some((one.id, one.ballot))
             }
             Kind::Promise => {
@@ -125,7 +126,8 @@ impl Evidence {
         subject: impl Fn(T) -> S,
     ) -> Option<S> {
         let decode = |signed: &SignedBytes| codec::decode_payload::<T>(&signed.payload).ok();
-        let (one, other) = (decode(&self.statements[0])?, decode(&self.statements[1])?);
+        let one = decode(&self.statements[0])?;
+        let other = decode(&self.statements[1])?;
         let differ = one != other;
         let [one, other] = [one, other].map(subject);
         (differ && one == other).then_some(one)

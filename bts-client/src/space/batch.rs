@@ -118,8 +118,11 @@ impl<M: Mode> Space<M> {
     }
 
     async fn take_many<Q: Query>(&self, limit: usize, query: Q) -> Result<Vec<Taken<M>>, Error> {
-        let (mut taken, mut taking) = (Vec::new(), FuturesUnordered::new());
-        let (mut wanted, mut size, mut error) = (limit, 0, None);
+        let mut taken = Vec::new();
+        let mut taking = FuturesUnordered::new();
+        let mut wanted = limit;
+        let mut size = 0;
+        let mut error = None;
         loop {
             while wanted > 0 && taking.len() < CONCURRENT_TAKES {
                 taking.push(self.take_one::<Q>(query.template(), false));

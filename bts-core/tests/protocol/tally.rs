@@ -135,7 +135,8 @@ fn tally_votes_of_other_kinds_do_not_count() {
 
 #[test]
 fn tally_r916_votes_of_two_generations_do_not_compete() {
-    let (cluster, said) = (Keys::of_four(), statement_for(0, 1));
+    let cluster = Keys::of_four();
+    let said = statement_for(0, 1);
     let mut votes = votes_of(&cluster, &[0, 1], VoteKind::First, &said);
     count(&mut votes, &cluster.at(1), 2, VoteKind::First, &said);
     assert_eq!(votes.leading(), (3, false));

@@ -154,7 +154,8 @@ fn backup_r912_replica_refuses_a_decision_until_it_enters_the_generation_of_the_
 #[test]
 fn backup_r912_vote_names_the_generation_in_which_it_is_signed() {
     let (mut world, client, target) = World::with_entry(&[0]);
-    let (take, next) = (client.take(&target, 1), world.keys.at(1).configuration);
+    let take = client.take(&target, 1);
+    let next = world.keys.at(1).configuration;
     let payload = first_statement(&next, &take)
         .expect("a take request")
         .to_payload(1);

@@ -16,8 +16,8 @@ use bts_core::reconfiguration::{
     Transition, Transitions, Trust, rescue, sign_snapshot,
 };
 use bts_core::replica::Record;
-use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
+use bts_test_signing::forge::tombstone;
 use bts_test_signing::{Keys, policy_of, statement};
 
 use crate::merge::merge_logs;
@@ -183,15 +183,6 @@ fn restorable(mut records: Vec<Record>) -> (Vec<SignedBytes>, Vec<Record>) {
     });
     records.retain(|record| !matches!(record, Record::Settled(..) | Record::Decided(_)));
     (winners, records)
-}
-
-fn tombstone(id: &VersionId) -> Record {
-    let session = CreatorSession {
-        space: id.space().clone(),
-        creator: *id.origin(),
-        session: id.session(),
-    };
-    Record::Collected(session, vec![(id.seq().0, id.seq().0)])
 }
 
 #[test]

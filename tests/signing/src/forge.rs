@@ -16,6 +16,8 @@ use bts_core::ids::{
     TakeNumber, VersionId,
 };
 use bts_core::message::ClientBody;
+use bts_core::replica::Record;
+use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::Tuple;
 use ed25519_dalek::SigningKey;
 
@@ -268,4 +270,14 @@ pub fn certificate(votes: &[SignedVote]) -> Option<QuorumCertificate> {
             .collect(),
         inherited: None,
     })
+}
+
+/// Returns the record that says that an entry is gone. Nobody signs it.
+pub fn tombstone(id: &VersionId) -> Record {
+    let session = CreatorSession {
+        space: id.space().clone(),
+        creator: *id.origin(),
+        session: id.session(),
+    };
+    Record::Collected(session, vec![(id.seq().0, id.seq().0)])
 }

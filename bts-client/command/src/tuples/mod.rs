@@ -188,15 +188,17 @@ impl Printer<'_> {
         read: &Read,
         wanted: Wanted,
     ) -> Result<Exit, Failure> {
-        let (mut printed, mut unprinted) = (Ok(Exit::NotFound), Vec::new());
+        let mut printed = Ok(Exit::NotFound);
+        let mut unprinted = Vec::new();
         let print = |found| {
             if printed.is_ok() {
                 printed = self.found(read, std::slice::from_ref(&found));
             }
-            printed
-                .as_ref()
-                .map(drop)
-                .map_err(|_| unprinted.push(found))
+            if printed.is_err() {
+                unprinted.push(found);
+                return Err(());
+            }
+            Ok(())
         };
         let query = query(read)?;
         let taken = match wanted {

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{Lsn, ReplicaId, Session, VersionId};
+use bts_core::ids::{Lsn, ReplicaId, Session};
 use bts_core::replica::Record;
-use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::MemoryDirectory;
-use bts_test_signing::forge::ClientForge;
+use bts_test_signing::forge::{ClientForge, tombstone};
 
 use super::site::Site;
 use crate::sim::change_check::entry_in;
@@ -108,13 +107,4 @@ fn edit_records(site: &mut Site, records: &mut Vec<Record>) {
                 .filter(is_taken),
         );
     }
-}
-
-fn tombstone(id: &VersionId) -> Record {
-    let session = CreatorSession {
-        space: id.space().clone(),
-        creator: *id.origin(),
-        session: id.session(),
-    };
-    Record::Collected(session, vec![(id.seq().0, id.seq().0)])
 }
