@@ -2,7 +2,6 @@
 
 use std::future::ready;
 
-use bts_core::tuple::Field;
 use futures_util::{StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,7 +49,7 @@ impl Election {
     /// that a leader's value is not a `T`.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
         let (Key(keys), mut last) = (self.0.clone(), None);
-        let values = self.0.watch::<Field>().await?.map_ok(|change| change.value);
+        let values = self.0.watch_stored().await?.map_ok(|change| change.value);
         // Each renewal is a new version with the same value.
         let changes = values
             .try_filter(move |value| ready(last.replace(value.clone()).as_ref() != Some(value)));

@@ -144,7 +144,7 @@ impl KeyGroup {
     }
 
     pub(super) fn encode(&self, value: &impl Serialize) -> Result<Field, Error> {
-        to_field(value).map_err(|reason| self.bad_value(reason))
+        to_field(value, false).map_err(|reason| self.bad_value(reason))
     }
 
     pub(super) fn decode<T: DeserializeOwned>(&self, value: &Field) -> Result<T, Error> {

@@ -9,7 +9,7 @@ use bts_core::client::KeyVersion;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::key;
 use bts_core::tuple::Field;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -203,6 +203,24 @@ impl Key {
     /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
     /// that one value is not a `T`.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
+        let keys = self.0.clone();
+        let decode = move |change: Result<KeyChange<Field>, Error>| {
+            let KeyChange {
+                value,
+                version,
+                missed,
+            } = change?;
+            let value = value.map(|stored| keys.decode(&stored)).transpose()?;
+            Ok(KeyChange {
+                value,
+                version,
+                missed,
+            })
+        };
+        Ok(ResultStream::new(self.watch_stored().await?.map(decode)))
+    }
+
+    pub(super) async fn watch_stored(&self) -> Result<ResultStream<KeyChange<Field>>, Error> {
         calls::run(async {
             let watch = self.0.watch().await?;
             let current = self.current().await?;
@@ -265,7 +283,7 @@ struct Versions {
 }
 
 impl Versions {
-    async fn next<T: DeserializeOwned>(&mut self) -> Result<KeyChange<T>, Error> {
+    async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
         let shared = Arc::clone(&self.key.0.entries.shared);
         // The timer starts when `select!` first polls it.
         let mut overdue = pin!(shared.sleep(REORDER_WAIT));
@@ -281,7 +299,6 @@ impl Versions {
             .expect("the loop ends after a version has arrived");
         self.has_value = value.is_some();
         let missed = version - std::mem::replace(&mut self.next, version + 1);
-        let value = value.map(|stored| self.key.0.decode(&stored)).transpose()?;
         Ok(KeyChange {
             value,
             version,

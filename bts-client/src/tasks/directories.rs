@@ -25,7 +25,7 @@ use crate::large::reference::bytes_of;
 use crate::scratch::{ScratchDirectory, directory_of};
 use crate::text::json::field_value;
 use crate::tuple::Field;
-use crate::value::expanded;
+use crate::value::untyped;
 
 const STATUS: &str = "status.json";
 const SUMS: &str = ".sha256sums";
@@ -115,7 +115,12 @@ async fn save(
     let output = match &ended.result {
         Ok(output) => bytes_in(output),
         Err(_) if directory.is_success => return Ok(Some(ended)),
-        Err(failed) => failed.output.as_deref().map(bytes_in).unwrap_or_default(),
+        Err(failed) => failed
+            .output
+            .as_deref()
+            .map(bytes_of)
+            .unwrap_or_default()
+            .into(),
     };
     let log = logs::read(queue.clone(), finished.clone(), false).await?;
     let log = text_of_log(queue, log.try_collect().await?);
@@ -339,7 +344,7 @@ fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
 
 /// Returns a text or bytes as they are, and anything else as JSON.
 fn bytes_in(field: &Field) -> Vec<u8> {
-    match &*expanded(field) {
+    match &*untyped(field) {
         field @ (Field::Text(_) | Field::Bytes(_)) => bytes_of(field).into(),
         other => field_value(other).to_string().into(),
     }

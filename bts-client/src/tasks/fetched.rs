@@ -9,7 +9,7 @@ use super::store::disk::create_parents;
 use super::store::files::Files;
 use crate::error::Error;
 use crate::tuple::Field;
-use crate::value::expanded;
+use crate::value::untyped;
 
 /// All that a worker gets of a task. See [`Handle::fetch`](super::Handle::fetch).
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +42,7 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
     let parcel = queue.input_of(entry, (terms.form, input)).await;
     let parcel = parcel.map_err(|unusable| unusable.into_error(&invalid))?;
     let mut fetched = Fetched {
-        input: expanded(&parcel.value).into_owned(),
+        input: untyped(&parcel.value).into_owned(),
         is_line: terms.is_line,
         is_checked: matches!(task, Found::Checked(_)),
         directory: None,

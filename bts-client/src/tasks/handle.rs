@@ -25,7 +25,7 @@ use crate::error::{Error, Unusable};
 use crate::mutex::lock;
 use crate::stream::ResultStream;
 use crate::tuple::Field;
-use crate::value::{expanded, from_task_field};
+use crate::value::{from_field, untyped};
 
 /// The least time that [`Handle::wait`] gives the replicas to answer.
 const READ_TIME: Duration = Duration::from_secs(1);
@@ -338,7 +338,7 @@ impl<R> Handle<R> {
                 Error::invalid("attester")(format!("cannot read the result of {name}: {why}"))
             };
             let output = output.map_err(|unusable| unusable.into_error(invalid))?;
-            Ok(expanded(&output).into_owned())
+            Ok(untyped(&output).into_owned())
         })
         .await
     }
@@ -371,7 +371,7 @@ pub(super) fn decoded<R: DeserializeOwned>(
     ended: Ended<Field>,
 ) -> Result<Ended<R>, Error> {
     let result = match ended.result {
-        Ok(field) => Ok(from_task_field(&field).map_err(|why| bad_value(id, why))?),
+        Ok(field) => Ok(from_field(&field).map_err(|why| bad_value(id, why))?),
         Err(failed) => Err(failed),
     };
     let verdict = ended.verdict;

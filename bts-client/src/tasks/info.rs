@@ -19,7 +19,7 @@ use crate::access::now_ms;
 use crate::large::reference::is_reference;
 use crate::text::json::field_value;
 use crate::tuple::Field;
-use crate::value::expanded;
+use crate::value::untyped;
 
 /// What is known about a task. Its submitter and its workers have written this, with the times of their own clocks.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,7 +109,7 @@ impl Found {
             Self::Ordinary(stored) => of_ordinary(*stored),
             Self::Checked(tally) => of_checked(queue, &tally),
         };
-        info.input = info.input.map(|input| expanded(&input).into_owned());
+        info.input = info.input.map(|input| untyped(&input).into_owned());
         if let Some(manifest) = manifest {
             info.files = manifest
                 .files

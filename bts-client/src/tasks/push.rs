@@ -20,7 +20,7 @@ use super::submit::{self, Comparison, Heartbeat, Prerequisites, Rivals};
 use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::Field;
-use crate::value::to_task_field;
+use crate::value::to_field;
 use crate::{calls, host};
 
 /// Options for a new task. All but the priority need the right to take in the space.
@@ -160,7 +160,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         self.queue.check_name()?;
         let fields = tasks
             .into_iter()
-            .map(|task| to_task_field::<T>(task.borrow(), self.check.is_some()));
+            .map(|task| to_field::<T>(task.borrow(), self.check.is_some()));
         fields
             .collect::<Result<_, _>>()
             .map_err(Error::invalid("task"))

@@ -28,7 +28,7 @@ use crate::failed::Failed;
 use crate::mutex::lock;
 use crate::stream::ResultStream;
 use crate::tuple::Field;
-use crate::value::from_task_field;
+use crate::value::from_field;
 
 /// [`Tasks::follow`] looks at checked tasks at most this often, and spends about this part of its time on that.
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
@@ -199,7 +199,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     if input.is_err() && target.find(queue, id).await?.is_none() {
         return Ok(None);
     }
-    let task = match input.and_then(|value| from_task_field(&value)) {
+    let task = match input.and_then(|value| from_field(&value)) {
         Ok(task) => task,
         Err(why) if *entry.origin() == queue.me() => return Err(bad_value(id, why)),
         Err(why) => {
@@ -223,7 +223,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     Ok(Some(Finished {
         id: id.clone(),
         task,
-        result: result.and_then(|field| from_task_field(&field).map_err(Failed::unreadable)),
+        result: result.and_then(|field| from_field(&field).map_err(Failed::unreadable)),
         verdict,
     }))
 }

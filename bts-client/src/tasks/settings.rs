@@ -22,10 +22,8 @@ use crate::space::Space;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](super).
 ///
-/// Text, numbers, booleans and bytes are stored as such, everything else as JSON, in which bytes take about their own size. A value
-/// that JSON would change, such as a NaN in a struct, is an error. Wrap a `serde_json::Value` in a struct, because a reader could
-/// not tell its objects from its strings. Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the
-/// workers and readers.
+/// A reader gets the [value](crate::guide::values) that serde_json would give it, or an error. Tasks and results may have any size up to
+/// the [size limit](Space::with_size_limit) of the workers and readers.
 ///
 /// A task carries the settings of the handle that pushed it. Those of the worker's handle apply where the task has none.
 #[derive(Debug)]

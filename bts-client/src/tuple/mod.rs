@@ -40,6 +40,7 @@ mod write;
 
 pub use bts_core::tuple::{Field, FieldType, Float, Int, IntOutOfRange, Tuple, TupleError};
 pub use read::{FromTupleError, from_tuple};
+pub(crate) use write::to_simple_field;
 pub use write::{ToTupleError, to_tuple};
 
 /// Returns the name of a type, as in the template `("task", int)`.

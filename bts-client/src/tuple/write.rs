@@ -1,6 +1,7 @@
 //! Converts Rust values to tuples: a serde serializer with three levels, which are the tuple, its fields, and the bytes of a
 //! field. It refuses deeper values.
 
+use std::any::type_name;
 use std::fmt::Display;
 use std::num::TryFromIntError;
 
@@ -22,6 +23,15 @@ pub fn to_tuple<T: Serialize + ?Sized>(value: &T) -> Result<Tuple, ToTupleError>
     };
     tuple.check_arity()?;
     Ok(tuple)
+}
+
+/// Returns the field for a string, a number, a boolean, or a vector or an array of bytes. It determines the JSON of the value.
+pub(crate) fn to_simple_field<T: Serialize + ?Sized>(value: &T) -> Option<Field> {
+    match value.serialize(Writer::Simple.at::<T>()).ok()? {
+        Written::Byte(byte) => Some(byte.into()),
+        Written::Field(field) => Some(field),
+        Written::Tuple(_) => None,
+    }
 }
 
 /// Why a value cannot be converted to a tuple. Fields are counted from 0.
@@ -77,12 +87,24 @@ enum Writer {
     Top,
     Field(usize),
     Byte(usize),
+    /// See [`to_simple_field`].
+    Simple,
 }
 
 impl Writer {
+    /// Returns the writer for a value of the type `T` in this position. Serde itself does not tell lists of bytes from other lists.
+    fn at<T: ?Sized>(self) -> Self {
+        let name = type_name::<T>().trim_start_matches('&');
+        let has_bytes = name == type_name::<std::slice::Iter<'_, u8>>() || name.starts_with("[u8;");
+        match self {
+            Self::Simple if has_bytes => Self::Field(0),
+            _ => self,
+        }
+    }
+
     fn refuse<T>(self, what: &'static str, advice: &'static str) -> Result<T, ToTupleError> {
         Err(match self {
-            Self::Top => ToTupleError::NotATuple { what },
+            Self::Top | Self::Simple => ToTupleError::NotATuple { what },
             Self::Field(index) | Self::Byte(index) => ToTupleError::Field {
                 index,
                 what,
@@ -99,7 +121,7 @@ impl Writer {
                 what,
                 bytes: Vec::new(),
             }),
-            Self::Byte(_) => self.refuse("nested", NESTED_ADVICE),
+            Self::Byte(_) | Self::Simple => self.refuse("nested", NESTED_ADVICE),
         }
     }
 }
@@ -137,7 +159,12 @@ impl Serializer for Writer {
     }
 
     fn serialize_f32(self, value: f32) -> Result<Written, ToTupleError> {
-        self.serialize_f64(value.into())
+        let Self::Simple = self else {
+            return self.serialize_f64(value.into());
+        };
+        // JSON has the shortest digits of the `f32`, which stand for another `f64` than its bits.
+        let digits = serde_json::to_string(&value).unwrap_or_default();
+        self.serialize_f64(digits.parse().unwrap_or(value.into()))
     }
 
     fn serialize_i128(self, value: i128) -> Result<Written, ToTupleError> {
@@ -163,7 +190,7 @@ impl Serializer for Writer {
     fn serialize_unit(self) -> Result<Written, ToTupleError> {
         match self {
             Self::Top => Ok(Written::Tuple(Vec::new())),
-            Self::Field(_) | Self::Byte(_) => self.refuse("a unit", ABSENT_ADVICE),
+            Self::Field(_) | Self::Byte(_) | Self::Simple => self.refuse("a unit", ABSENT_ADVICE),
         }
     }
 
@@ -185,7 +212,7 @@ impl Serializer for Writer {
         _: &'static str,
         value: &T,
     ) -> Result<Written, ToTupleError> {
-        value.serialize(self)
+        value.serialize(self.at::<T>())
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -195,7 +222,7 @@ impl Serializer for Writer {
         variant: &'static str,
         value: &T,
     ) -> Result<Written, ToTupleError> {
-        if name != FIELD || !FIELD_VARIANTS.contains(&variant) {
+        if matches!(self, Self::Simple) || name != FIELD || !FIELD_VARIANTS.contains(&variant) {
             return self.refuse("an enum's variant with data", NESTED_ADVICE);
         }
         match value.serialize(self)? {
@@ -210,6 +237,17 @@ impl Serializer for Writer {
 
     fn serialize_seq(self, _: Option<usize>) -> Result<SequenceParts, ToTupleError> {
         self.collect("a sequence of something other than bytes")
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(
+        self,
+        items: I,
+    ) -> Result<Written, ToTupleError> {
+        let mut parts = self.at::<I::IntoIter>().serialize_seq(None)?;
+        for item in items {
+            parts.add(&item)?;
+        }
+        Ok(parts.finish())
     }
 
     fn serialize_tuple(self, _: usize) -> Result<SequenceParts, ToTupleError> {
@@ -227,7 +265,7 @@ impl Serializer for Writer {
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<SequenceParts, ToTupleError> {
         match self {
             Self::Top => self.collect("a struct"),
-            Self::Field(_) | Self::Byte(_) => self.refuse("a struct", NESTED_ADVICE),
+            Self::Field(_) | Self::Byte(_) | Self::Simple => self.refuse("a struct", NESTED_ADVICE),
         }
     }
 

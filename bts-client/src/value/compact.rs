@@ -3,24 +3,18 @@
 //! The text comes back unchanged, so workers in all languages see the same JSON, and serde reads every type that it has written. A
 //! binary format would not do: with it, tagged enums and flattened structs cannot read the bytes of a `Vec<u8>`.
 //!
-//! A compact field is [`PREFIX`], and then the text, in which [`LIST`], a length of four bytes and the bytes replace each long list.
+//! In the compact text, [`LIST`], a length of four bytes and the bytes replace each long list.
 
-use std::borrow::Cow;
 use std::io::Write;
 
-use crate::tuple::Field;
-
-const PREFIX: &[u8] = b"bts-compact-json:";
-/// UTF-8 never contains this byte, nor the next one.
+/// UTF-8 never contains this byte.
 const LIST: u8 = 0xff;
-/// Follows the prefix if the rest is a caller's field that begins with the prefix.
-const VERBATIM: u8 = 0xfe;
 /// Shorter lists stay text, so that most tasks stay readable in their tuples.
 const LIST_BYTES_MIN: usize = 32;
 
-/// Returns the field for a JSON text. It is the text itself unless that has a long list of bytes.
-pub(super) fn compact(json: String) -> Field {
-    let mut stored = PREFIX.to_vec();
+/// Returns the compact form of a JSON text, if that has a long list of bytes.
+pub(super) fn compact(json: &str) -> Option<Vec<u8>> {
+    let mut stored = Vec::new();
     let mut copied = 0;
     for (start, _) in json.match_indices('[') {
         let Some((bytes, text_length)) = list_at(&json.as_bytes()[start..]) else {
@@ -37,35 +31,14 @@ pub(super) fn compact(json: String) -> Field {
         }
     }
     if copied == 0 {
-        return Field::Text(json);
+        return None;
     }
     stored.extend(&json.as_bytes()[copied..]);
-    Field::Bytes(stored)
+    Some(stored)
 }
 
-/// Returns the field that stores a caller's field, even if that looks like a compact one.
-pub(super) fn verbatim(field: Field) -> Field {
-    match field {
-        Field::Bytes(bytes) if bytes.starts_with(PREFIX) => {
-            Field::Bytes([PREFIX, &[VERBATIM], &bytes].concat())
-        }
-        other => other,
-    }
-}
-
-/// Reverses [`compact`] and [`verbatim`]. A malformed field stays as it is. The result has at most four times the size.
-pub(crate) fn expanded(field: &Field) -> Cow<'_, Field> {
-    let expanded = match field {
-        Field::Bytes(bytes) => bytes.strip_prefix(PREFIX).and_then(expand),
-        _ => None,
-    };
-    expanded.map_or(Cow::Borrowed(field), Cow::Owned)
-}
-
-fn expand(mut rest: &[u8]) -> Option<Field> {
-    if let Some(bytes) = rest.strip_prefix(&[VERBATIM]) {
-        return Some(bytes.into());
-    }
+/// Reverses [`compact`], unless the bytes are malformed. The result has at most four times their size.
+pub(super) fn expand(mut rest: &[u8]) -> Option<String> {
     let mut json = Vec::new();
     while let Some(start) = rest.iter().position(|byte| *byte == LIST) {
         json.extend(&rest[..start]);
@@ -81,7 +54,7 @@ fn expand(mut rest: &[u8]) -> Option<Field> {
         rest = after;
     }
     json.extend(rest);
-    String::from_utf8(json).ok().map(Field::Text)
+    String::from_utf8(json).ok()
 }
 
 /// Returns the bytes of the list with which a text begins, and the length of the list as text. Accepts only what `expand` writes.
@@ -115,14 +88,12 @@ mod tests {
     proptest! {
         #[test]
         fn compact_text_comes_back_unchanged(text in r"(\[([0-9]{1,2},){28,40}(0|00|07|255|256|,)?\]|\[|é|,){0,4}") {
-            prop_assert_eq!(expanded(&compact(text.clone())).into_owned(), Field::Text(text));
+            prop_assert!(compact(&text).is_none_or(|bytes| expand(&bytes) == Some(text)));
         }
 
         #[test]
         fn compact_imitations_are_harmless(rest in prop::collection::vec(prop_oneof![0..3u8, 253..=255u8], 0..20)) {
-            let field = Field::Bytes([PREFIX, &rest].concat());
-            drop(expanded(&field));
-            prop_assert_eq!(expanded(&verbatim(field.clone())).into_owned(), field);
+            drop(expand(&rest));
         }
     }
 }

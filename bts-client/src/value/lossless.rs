@@ -1,18 +1,23 @@
 //! Finds the values that JSON would change: serde_json writes `null` for NaN, for infinities, and for `Some(None)`.
+//!
+//! An attribute of a field can read such a `null` back, so a field may have these values. Only a NaN is always refused.
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Result};
 
 /// Fails if a part of the value would be lost in JSON.
 pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
-    value.serialize(Check { is_in_some: false })
+    value.serialize(Check::Other)
 }
 
-/// A serializer that visits all parts of a value, and writes nothing.
-#[derive(Clone, Copy)]
-struct Check {
-    /// Whether the value is directly in a `Some`, so that its `null` would be read as `None`.
-    is_in_some: bool,
+/// A serializer that visits all parts of a value, and writes nothing. It says where the part is.
+#[derive(Clone, Copy, PartialEq)]
+enum Check {
+    /// In a field of a struct or variant. The values of maps count too, because a flattened struct is a map.
+    Field,
+    /// Elsewhere, directly in a `Some`, so that its `null` would be read as `None`.
+    InSome,
+    Other,
 }
 
 /// Defines methods that ignore their parameters, and return the expression. `$this` names the serializer.
@@ -46,15 +51,20 @@ impl Serializer for Check {
 
     methods! {
         serialize_none(), serialize_unit(), serialize_unit_struct(&'static str)
-        => (), |this| if this.is_in_some { Err(Error::custom("JSON cannot tell `Some(None)` or `Some(())` from `None`: use an enum")) } else { Ok(()) }
+        => (), |this| if this == Self::InSome { Err(Error::custom("JSON cannot tell `Some(None)` or `Some(())` from `None`: use an enum")) } else { Ok(()) }
     }
 
     methods! {
-        serialize_seq(Option<usize>), serialize_map(Option<usize>), serialize_tuple(usize),
+        serialize_seq(Option<usize>), serialize_tuple(usize)
+        => Self, |this| Ok(if this == Self::Field { this } else { Self::Other })
+    }
+
+    methods! {
+        serialize_map(Option<usize>),
         serialize_tuple_struct(&'static str, usize), serialize_struct(&'static str, usize),
         serialize_tuple_variant(&'static str, u32, &'static str, usize),
         serialize_struct_variant(&'static str, u32, &'static str, usize)
-        => Self, |this| Ok(this)
+        => Self, |_| Ok(Self::Field)
     }
 
     fn serialize_f32(self, value: f32) -> Result<()> {
@@ -62,7 +72,7 @@ impl Serializer for Check {
     }
 
     fn serialize_f64(self, value: f64) -> Result<()> {
-        if value.is_finite() {
+        if value.is_finite() || (value.is_infinite() && self == Self::Field) {
             Ok(())
         } else {
             Err(Error::custom(format!(
@@ -72,7 +82,10 @@ impl Serializer for Check {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<()> {
-        value.serialize(Self { is_in_some: true })
+        value.serialize(match self {
+            Self::Field => Self::Field,
+            Self::InSome | Self::Other => Self::InSome,
+        })
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -80,7 +93,7 @@ impl Serializer for Check {
         _: &'static str,
         value: &T,
     ) -> Result<()> {
-        value.serialize(self)
+        value.serialize(Self::Field)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -90,7 +103,7 @@ impl Serializer for Check {
         _: &'static str,
         value: &T,
     ) -> Result<()> {
-        check(value)
+        value.serialize(Self::Field)
     }
 }
 
@@ -102,7 +115,7 @@ macro_rules! parts {
             type Error = Error;
 
             $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $ignored,)? value: &T) -> Result<()> {
-                check(value)
+                value.serialize(*self)
             })*
 
             fn end(self) -> Result<()> {

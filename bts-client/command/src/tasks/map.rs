@@ -127,7 +127,7 @@ pub(super) async fn collect(
     output.message(&job::summary(name, count, job.plan()));
     let (sender, inputs) = mpsc::channel();
     for input in job.inputs() {
-        let _ = sender.send(input.clone());
+        let _ = sender.send(input);
     }
     let reading = Arc::new(Reading::ended_after(count as u64));
     let bar = terminal::progress_bar(queue.name(), TEMPLATE);

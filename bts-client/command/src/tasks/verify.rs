@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use bts_client::tasks::{Receipt, ReceiptError, Scope};
 use bts_client::{Field, PublicKey};
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use crate::exit::{Exit, Failure};
 use crate::input::read;
@@ -70,6 +71,9 @@ enum Type {
     Int,
     Float,
     Bool,
+    String,
+    Json,
+    List,
 }
 
 impl Verify {
@@ -83,8 +87,17 @@ impl Verify {
         let was_read = file.and_then(|mut file| file.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let keys = Vec::from_iter(attesters.values().copied());
-        let verify = |receipt: Receipt| {
-            receipt.verify_with_files(&keys, self.agree, (&task, &result), &self.files.files())
+        let files = self.files.files();
+        let verify = |receipt: Receipt| match (self.task_type, &task) {
+            (Some(Type::String), Field::Text(text)) => {
+                receipt.verify_with_files(&keys, self.agree, (text, &result), &files)
+            }
+            (Some(Type::Json), Field::Text(text)) => {
+                let invalid = |_| ReceiptError::InvalidCheck("--task is not JSON".into());
+                let json = RawValue::from_string(text.clone()).map_err(invalid)?;
+                receipt.verify_with_files(&keys, self.agree, (&json, &result), &files)
+            }
+            _ => receipt.verify_with_files(&keys, self.agree, (&task, &result), &files),
         };
         let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
@@ -144,9 +157,9 @@ impl Verify {
 fn typed(what: &str, bytes: Vec<u8>, wanted: Option<Type>) -> Result<Field, Failure> {
     let invalid = || Failure::new(Exit::Usage, format!("--{what} does not fit --{what}-type"));
     match (wanted, String::from_utf8(bytes)) {
-        (None | Some(Type::Text), Ok(text)) => Ok(text.into()),
-        (None | Some(Type::Bytes), Err(error)) => Ok(error.into_bytes().into()),
-        (Some(Type::Bytes), Ok(text)) => Ok(text.into_bytes().into()),
+        (None | Some(Type::Text | Type::String | Type::Json), Ok(text)) => Ok(text.into()),
+        (None | Some(Type::Bytes | Type::List), Err(error)) => Ok(error.into_bytes().into()),
+        (Some(Type::Bytes | Type::List), Ok(text)) => Ok(text.into_bytes().into()),
         (Some(wanted), Ok(text)) => match (wanted, value::parse(text.trim_end())) {
             (Type::Int, Ok(field @ Field::Int(_)))
             | (Type::Float, Ok(field @ Field::Float(_)))

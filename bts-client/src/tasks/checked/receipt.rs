@@ -3,6 +3,8 @@
 //! The signed bytes begin with `DSSEv1`. Everything else that a client key signs begins with `BTS`, with the spaces of a TLS
 //! handshake, or with the first byte of a certificate request. So no signature can pass for another kind.
 
+use std::borrow::Cow;
+
 use std::collections::BTreeMap;
 
 use bts_core::ids::PublicKey;
@@ -17,7 +19,8 @@ use crate::tasks::record::parcel::hash_of_list;
 use crate::tasks::record::{Fingerprint, Kind};
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::Files;
-use crate::value::to_task_field;
+use crate::tuple::Field;
+use crate::value::{Value, to_field};
 
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
 const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
@@ -242,7 +245,7 @@ impl Receipt {
         let predicate = statement.predicate;
         check_value("task", task, predicate.input_type, predicate.input)?;
         check_value("output", output, predicate.output_type, subject.digest)?;
-        let input = to_task_field(task, true).map_err(ReceiptError::InvalidCheck)?;
+        let input = to_field(task, true).map_err(ReceiptError::InvalidCheck)?;
         let hashes = files.hashes(&input);
         let [sent, returned] =
             hashes.map_err(|error| ReceiptError::InvalidCheck(error.to_string()))?;
@@ -372,7 +375,8 @@ fn check_value(
     digest: Digests,
 ) -> Result<(), ReceiptError> {
     let invalid = |why| ReceiptError::InvalidCheck(format!("invalid {what}: {why}"));
-    let given = Fingerprint::of(&to_task_field(value, true).map_err(invalid)?);
+    let stored = to_field(value, true).map_err(invalid)?;
+    let given = Fingerprint::of(&stored);
     if hex(&given.sha256) != digest.sha256 {
         return Err(ReceiptError::Mismatch {
             what,
@@ -380,7 +384,12 @@ fn check_value(
             given: hex(&given.sha256),
         });
     }
-    if given.kind != kind {
+    let is_same = match typed_side(&stored, kind) {
+        // A reader in another language gets an output in this form. But a worker may tell the two forms of a task apart.
+        Some(typed) => what == "output" || !typed.needs_its_type(),
+        None => given.kind == kind,
+    };
+    if !is_same {
         return Err(ReceiptError::OtherType {
             what,
             signed: kind.name(),
@@ -388,6 +397,20 @@ fn check_value(
         });
     }
     Ok(())
+}
+
+/// If a stored value and the same bytes with the `signed` type are a typed value and its untyped form, returns the typed one.
+fn typed_side(stored: &Field, signed: Kind) -> Option<Value<'_>> {
+    match (Value::parse(stored), signed) {
+        (typed @ (Value::String(_) | Value::Json(_)), Kind::Text)
+        | (typed @ Value::Bytes(_), Kind::Bytes) => Some(typed),
+        (Value::Plain(Cow::Borrowed(Field::Text(text))), Kind::String) => Some(Value::String(text)),
+        (Value::Plain(Cow::Borrowed(Field::Text(text))), Kind::Json) => {
+            Some(Value::Json(text.into()))
+        }
+        (Value::Plain(Cow::Borrowed(Field::Bytes(bytes))), Kind::List) => Some(Value::Bytes(bytes)),
+        _ => None,
+    }
 }
 
 /// Fails unless these are the files whose list the attesters have signed.

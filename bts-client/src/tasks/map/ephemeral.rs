@@ -22,7 +22,7 @@ use crate::tasks::settings::Tasks;
 use crate::tasks::store::{Queue, presence};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
-use crate::value::to_task_field;
+use crate::value::to_field;
 use crate::watch::{Observed, Watch, WatchOptions};
 use crate::{calls, host};
 
@@ -75,7 +75,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         let starting = start(self.cast(), token, Order::OfInputs, Arc::default());
         let driver = calls::run(starting).await?;
         let is_checked = self.check.is_some();
-        let fields = inputs.map(move |input| to_task_field::<T>(input.borrow(), is_checked));
+        let fields = inputs.map(move |input| to_field::<T>(input.borrow(), is_checked));
         let inputs = fields.map_ok(Input::from).map_err(invalid);
         let inputs = StreamExt::ready_chunks(inputs, CHUNK).boxed();
         let news = Arc::clone(&driver.news);

@@ -15,7 +15,7 @@ use crate::tasks::record::parts::PARTS_MAX;
 use crate::tasks::settings::Tasks;
 use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
-use crate::value::to_task_field;
+use crate::value::to_field;
 
 /// Adds inputs to a [`map_unordered`](Tasks::map_unordered), and takes them back. Cheap to clone. The inputs end when the last clone is
 /// dropped.
@@ -76,7 +76,7 @@ impl<T> Feed<T> {
     where
         T: Serialize,
     {
-        let field = to_task_field::<T>(input.borrow(), self.is_checked);
+        let field = to_field::<T>(input.borrow(), self.is_checked);
         self.add(field.map(Input::from), batching)
     }
 

@@ -30,6 +30,7 @@ use crate::tasks::settings::Tasks;
 use crate::tasks::store::{CONCURRENT, Command, Queue, is_interrupted, job_list};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
+use crate::value::untyped;
 
 /// A job spends at most about this part of its time on counting, however much junk there is.
 const COUNTING_DIVISOR: u32 = 10;
@@ -151,9 +152,9 @@ impl<R> Job<R> {
         self.planned.summary
     }
 
-    /// Returns the inputs as the tasks store them, in the order of the results. If a collected job has lost a task, its id stands here.
-    pub fn inputs(&self) -> &[Field] {
-        &self.inputs
+    /// Returns the inputs without their types, in the order of the results. If a collected job has lost a task, its id stands here.
+    pub fn inputs(&self) -> impl ExactSizeIterator<Item = Field> {
+        self.inputs.iter().map(|input| untyped(input).into_owned())
     }
 
     /// Pushes the tasks that the job lacks, and returns the results.

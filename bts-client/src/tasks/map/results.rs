@@ -29,7 +29,7 @@ use crate::tasks::settings::Tasks;
 use crate::tasks::store::{Queue, presence, recheck_after};
 use crate::tasks::work::{Scope, Worker};
 use crate::tuple::Field;
-use crate::value::from_task_field;
+use crate::value::from_field;
 use crate::{calls, host};
 
 /// Number of results that wait for the program.
@@ -235,7 +235,7 @@ impl<R: DeserializeOwned> Map<R> {
         self.index = output.position;
         self.task_id = output.task;
         self.verdict = output.ended.verdict;
-        from_task_field(&output.ended.result?).map_err(Failed::unreadable)
+        from_field(&output.ended.result?).map_err(Failed::unreadable)
     }
 }
 

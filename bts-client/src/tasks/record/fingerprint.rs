@@ -6,9 +6,10 @@ use sha2::{Digest, Sha256};
 use crate::large::reference::bytes_of;
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
-use crate::value::expanded;
+use crate::value::Value;
 
 /// The type of an input or output, and the hash of its bytes. Numbers and booleans count as their text.
+/// Values with equal fingerprints are equal for each reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Fingerprint {
     pub(crate) kind: Kind,
@@ -25,20 +26,30 @@ pub(crate) enum Kind {
     Int,
     Float,
     Bool,
+    /// These three are the typed values of Rust. The last one is a list of bytes.
+    String,
+    Json,
+    List,
 }
 
 impl Fingerprint {
     pub(crate) fn of(field: &Field) -> Self {
-        let field = &*expanded(field);
-        let kind = match field {
-            Field::Text(_) => Kind::Text,
-            Field::Bytes(_) => Kind::Bytes,
-            Field::Int(_) => Kind::Int,
-            Field::Float(_) => Kind::Float,
-            Field::Bool(_) => Kind::Bool,
+        let value = Value::parse(field);
+        let kind = match &value {
+            Value::String(_) => Kind::String,
+            Value::Json(_) => Kind::Json,
+            Value::Bytes(_) => Kind::List,
+            Value::Plain(field) => match **field {
+                Field::Text(_) => Kind::Text,
+                Field::Bytes(_) => Kind::Bytes,
+                Field::Int(_) => Kind::Int,
+                Field::Float(_) => Kind::Float,
+                Field::Bool(_) => Kind::Bool,
+            },
         };
-        let sha256 = match kind {
-            Kind::Text | Kind::Bytes => Sha256::digest(bytes_of(field)),
+        let field = &*value.into_untyped();
+        let sha256 = match field {
+            Field::Text(_) | Field::Bytes(_) => Sha256::digest(bytes_of(field)),
             _ => Sha256::digest(show_tuple(&Tuple(vec![field.clone()])).trim_matches(['(', ')'])),
         };
         Self {
@@ -57,6 +68,8 @@ impl Fingerprint {
 
 impl Kind {
     pub(crate) fn name(self) -> &'static str {
-        ["text", "bytes", "int", "float", "bool"][self as usize]
+        [
+            "text", "bytes", "int", "float", "bool", "string", "json", "list",
+        ][self as usize]
     }
 }

@@ -19,6 +19,7 @@ use crate::tasks::record::parcel::{EMPTY_DIRECTORY, Packed};
 use crate::tasks::record::{Fingerprint, Form, TextTemplate};
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
+use crate::value::untyped;
 
 /// The files that each task of a queue brings and returns. See [`Tasks::with_files`](crate::tasks::Tasks::with_files).
 ///
@@ -168,8 +169,8 @@ impl Files {
         let Some([(_, one, name), (_, other, _)]) = all.windows(2).find(collides) else {
             return Ok(());
         };
-        let [one, other] =
-            [one, other].map(|index| show_tuple(&Tuple(vec![inputs[*index].clone()])));
+        let [one, other] = [one, other]
+            .map(|index| show_tuple(&Tuple(vec![untyped(&inputs[*index]).into_owned()])));
         Err(Error::invalid("name of a file")(format!(
             "the tasks {one:.200} and {other:.200} would both return {name}: put {{}} into the name and give each input once, or use --results"
         )))
@@ -378,7 +379,7 @@ fn filled<N: TryFrom<String, Error = String>>(
 }
 
 fn text_of(input: &Field) -> Result<String, String> {
-    match input {
+    match &*untyped(input) {
         Field::Text(text) => Ok(text.clone()),
         Field::Int(number) => Ok(number.to_string()),
         _ => Err("only UTF-8 text or an integer can replace {}".into()),

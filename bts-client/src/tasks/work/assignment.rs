@@ -17,7 +17,7 @@ use super::workspace::Workspace;
 use crate::access::millis;
 use crate::error::Error;
 use crate::tasks::record::{ERROR_BYTES, Failure, FailureKind};
-use crate::value::{from_task_field, shortened, to_task_field};
+use crate::value::{from_field, shortened, to_field};
 
 /// A batch ends after this time, so that other workers can share its remaining inputs.
 const BATCH_TIME: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ impl Assignment {
 
     /// Begins the next input. Returns `None` if there is none, or if the worker cannot convert it, and so declines it.
     pub(super) fn begin_input<T: DeserializeOwned>(&mut self) -> Option<(T, Attempt)> {
-        match from_task_field(&self.inputs.pop_front()?.into_field()) {
+        match from_field(&self.inputs.pop_front()?.into_field()) {
             Ok(input) => Some((input, self.execution.begin_input())),
             Err(why) => {
                 self.decline(format!("the worker cannot read the task: {why}"));
@@ -94,7 +94,7 @@ impl Assignment {
         let is_shown = |input: &&Input| !self.has_time_limit && input.len() <= SHORT_INPUT_BYTES;
         let shown = self.inputs.iter().take_while(is_shown).zip(0..);
         shown.map_while(|(input, skipped)| {
-            let input = from_task_field(&input.clone().into_field()).ok()?;
+            let input = from_field(&input.clone().into_field()).ok()?;
             Some((input, self.execution.later_attempt(skipped)))
         })
     }
@@ -103,14 +103,12 @@ impl Assignment {
     pub(super) fn end_input<R: Serialize>(&mut self, outcome: Outcome<R>) {
         let failure = |kind, error: &str| Failure::new(kind, shortened(error, ERROR_BYTES));
         let item = match outcome {
-            Outcome::Done(result) => {
-                to_task_field(&result, self.execution.is_checked).map_err(|why| {
-                    failure(
-                        FailureKind::Error,
-                        &format!("the result cannot be stored: {why}"),
-                    )
-                })
-            }
+            Outcome::Done(result) => to_field(&result, self.execution.is_checked).map_err(|why| {
+                failure(
+                    FailureKind::Error,
+                    &format!("the result cannot be stored: {why}"),
+                )
+            }),
             Outcome::Failed(error) => Err(failure(FailureKind::Error, &error)),
             Outcome::RetryAfter(time, error) => {
                 Err(failure(FailureKind::RetryAfter(millis(time)), &error))

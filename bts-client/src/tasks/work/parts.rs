@@ -13,6 +13,7 @@ use crate::mutex::lock;
 use crate::tasks::record::parts::Layout;
 use crate::tasks::store::{Queue, check_author};
 use crate::tuple::Field;
+use crate::value::Value;
 
 /// A worker keeps this many bytes of parts, or else those of its latest task. Each part counts with at least [`PART_BYTES_MIN`].
 const CACHED_BYTES_MAX: u64 = 256 << 20;
@@ -46,7 +47,7 @@ impl Input {
             Self::Whole(field) => field,
             Self::Parts(parts) => {
                 let parts = Vec::from_iter(parts.iter().map(|part| bytes_of(part)));
-                Field::Bytes(parts.concat())
+                Value::plain(parts.concat()).store()
             }
         }
     }
