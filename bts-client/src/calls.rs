@@ -18,6 +18,10 @@ tokio::task_local! {
 
 /// Makes all calls within a future one call. Their timeouts count from now, and after one of them has written, the errors of the
 /// others report [`Effect::Possible`]. Within another call, they become steps of that call, and share its start.
+///
+/// # Cancel safety
+///
+/// Dropping the future drops the calls within it.
 pub fn as_one_call<F: Future>(calls: F) -> impl Future<Output = F::Output> {
     CallState::current().scope(calls)
 }

@@ -50,7 +50,7 @@ const CANDIDATES: u8 = 4;
 const SESSION_RANDOM_BITS: u32 = 12;
 
 /// A client of a cluster. Cheap to clone: all clones share one set of connections. Many tasks and threads can use a client at the
-/// same time. Any async runtime works, but [task queues](crate::tasks) need tokio.
+/// same time. Any async runtime works, and may end before the client. Only workers, maps and operators need tokio.
 ///
 /// Call [`close`](Self::close) before the program ends. If the program only drops all clones and all [`Space`]s, the client
 /// closes in the background, and the process may end before the client has finished its work.
@@ -134,6 +134,10 @@ impl Client {
     /// - [`Error::NotAdmitted`] if so many replicas refuse the client that no quorum is left. Both errors contain the reason for each
     ///   replica.
     /// - [`Error::Start`] as for [`start`](Self::start).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn connect(config: Config) -> Result<Self, Error> {
         let within = config.connect_timeout;
         let in_a_pause = match config.timeout {
@@ -151,6 +155,10 @@ impl Client {
     ///
     /// [`Error::NoQuorum`] after the time `within`, or [`Error::NotAdmitted`] as for [`connect`](Self::connect). The client keeps
     /// trying in both cases.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn connected(&self, within: Duration) -> Result<(), Error> {
         self.wait_for_quorum(within, within).await
     }
@@ -307,6 +315,10 @@ impl Client {
 
     /// Asks all replicas for their status reports. Returns when all reachable replicas have answered, or after the timeout
     /// `within`. The result has an element for each replica, also for those that did not answer.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     #[doc(hidden)]
     pub async fn inspect(&self, within: Duration) -> Result<Vec<ReplicaStatus>, Error> {
         let operation = self.shared.invoke(Op::Inspect, Timeout::Total(within));
@@ -342,26 +354,31 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or
     /// [`Error::ClosedDuringOperation`], and new ones fail.
     ///
-    /// The client first puts back the tuples of cancelled takes, and releases dropped leases. Other leases expire after their
+    /// The client first puts back the tuples of cancelled takes, releases dropped leases, and returns the tasks of its workers.
+    /// Other leases expire after their
     /// TTL. If the client has sent a take or a swap, it then tells the replicas that it knows the outcomes, so that they can
     /// delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub async fn close(&self) {
         let shared = Arc::clone(&self.shared);
-        let releasing = self.shared.spawn(async move {
+        let closing = self.shared.spawn(async move {
             // Tuples go back before the leases end, because the upload of a large tuple needs a lease.
             shared.undelivered.close();
             let _ = tokio::time::timeout(PUT_BACK_TIMEOUT, shared.undelivered.wait()).await;
-            tokio::time::timeout(RELEASE_TIMEOUT, shared.shutdown.run()).await
-        });
-        if let Ok(releasing) = releasing {
             // Leases that are not released in time expire.
-            let _ = releasing.await;
-        }
-        self.shared.transfers.close();
-        let (sender, mut closed) = oneshot::channel();
-        self.shared.send(Command::Close(sender));
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, shared.shutdown.run()).await;
+            shared.transfers.close();
+            let (sender, mut closed) = oneshot::channel();
+            shared.send(Command::Close(sender));
+            let _ = shared.commands.answer(&mut closed).await;
+        });
         // If the driver has ended, or if this is a forked process, there is nothing to close.
-        let _ = self.shared.commands.answer(&mut closed).await;
+        if let Ok(closing) = closing {
+            let _ = closing.await;
+        }
     }
 }
 

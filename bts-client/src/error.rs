@@ -184,6 +184,11 @@ pub enum Error {
     /// The client is closed. The operation had no effect.
     #[error("the client is closed")]
     Closed,
+    /// A worker or a map was started outside a runtime of tokio, or this runtime has ended. The client remains usable.
+    #[error(
+        "a worker or a map needs the tokio runtime in which it starts: keep this runtime running until the end"
+    )]
+    NoRuntime,
     /// The process was forked after the client had been created. Only the parent process can use the client.
     #[error(transparent)]
     Forked(#[from] Forked),
@@ -293,7 +298,9 @@ impl Error {
             Self::LeaseLost => ErrorKind::LeaseLost,
             Self::Closed | Self::ClosedDuringOperation(_) => ErrorKind::Closed,
             Self::Forked(_) => ErrorKind::Forked,
-            Self::Start(_) | Self::Forgotten | Self::File { .. } => ErrorKind::Other,
+            Self::Start(_) | Self::NoRuntime | Self::Forgotten | Self::File { .. } => {
+                ErrorKind::Other
+            }
             #[cfg(feature = "tasks")]
             Self::TaskFailed { .. } | Self::InputFailed { .. } => ErrorKind::TaskFailed,
             #[cfg(feature = "tasks")]
@@ -359,6 +366,7 @@ impl Error {
             | Self::WaitedTooLong { .. }
             | Self::Contended { .. }
             | Self::LeaseLost
+            | Self::NoRuntime
             | Self::Closed
             | Self::Forked(_) => Effect::None,
         }

@@ -75,6 +75,10 @@ impl Client {
     /// # Errors
     ///
     /// [`Error::NoQuorum`] only if no replica answers at all, and [`Error::Closed`] if the client is closed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn evidence(&self, within: Duration) -> Result<Vec<VerifiedEvidence>, Error> {
         let reports = self
             .inspect(within)

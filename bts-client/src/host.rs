@@ -4,6 +4,8 @@
 //!
 //! So the library must get the time from `clock` or tokio, get random numbers from here, and spawn only futures
 //! that `inherit` their host.
+//!
+//! A future that the program polls must use `Shared::sleep`, because a timer panics once its runtime has ended.
 
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -23,6 +25,8 @@ use rand::{RngExt, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
+
+use crate::error::Error;
 
 tokio::task_local! {
     static HOST: Arc<dyn SimulatedHost>;
@@ -81,6 +85,11 @@ pub(crate) fn simulated() -> Option<Arc<dyn SimulatedHost>> {
 /// Returns the directory in which the library keeps state for the user of this host.
 pub(crate) fn state_dir() -> PathBuf {
     simulated().map_or_else(bts_link::xdg::state_dir, |host| host.state_dir())
+}
+
+/// Returns the runtime of the caller, for work that runs code of the program.
+pub(crate) fn runtime() -> Result<Handle, Error> {
+    Handle::try_current().or(Err(Error::NoRuntime))
 }
 
 /// Runs a function that may wait for the disk on a thread of this runtime. A simulated host has no other thread.

@@ -76,6 +76,10 @@ impl Lease {
 
     /// Waits until the client can no longer renew the lease in time. Unless the process is suspended, this happens before
     /// another client can get the lease.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut held_until = self.held_until.clone();
         async move { while held_until.changed().await.is_ok() {} }
@@ -87,6 +91,10 @@ impl Lease {
     ///
     /// [`Error::LeaseLost`] if the lease may have expired, so another client may have held it meanwhile. [`Error::NoQuorum`] or
     /// [`Error::Timeout`] after the timeout of the space, but at most after the TTL. The release then continues in the background.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub async fn release(self) -> Result<(), Error> {
         let timeout = Timeout::Total(self.timeout);
         CallState::begin().scope(self.end(None, timeout)).await

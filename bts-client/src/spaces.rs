@@ -35,6 +35,10 @@ impl Client {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn file_usage(&self) -> Result<FileUsage, Error> {
         let entries = self.space("default")?.entries;
         calls::run(transfer::usage(&entries)).await
@@ -48,6 +52,10 @@ impl Client {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn spaces(&self) -> Result<Vec<SpaceInfo>, Error> {
         let mut spaces = BTreeMap::<String, SpaceInfo>::new();
         for usage in self

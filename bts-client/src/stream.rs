@@ -21,11 +21,15 @@ impl<T> ResultStream<T> {
         Self(Some(stream.boxed()))
     }
 
-    /// Waits for the next item. Returns `None` after the end. Dropping the future loses no item.
+    /// Waits for the next item. Returns `None` after the end.
     ///
     /// # Errors
     ///
     /// The method that has returned the stream lists its errors. [`ResultStream`] says which of them end the stream.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing: the next call continues the wait.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
         StreamExt::next(self).await
     }

@@ -32,6 +32,10 @@ impl Operator {
     ///
     /// [`AdminError::FilesNotCopied`] if no replica makes progress within the timeout. The change stays in force, and the caller can
     /// wait again.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn wait_for_files(
         &self,
         mut show: impl FnMut(&BTreeMap<String, u64>),

@@ -228,6 +228,10 @@ impl Operator {
     ///
     /// [`AdminError::NoQuorum`] if too few replicas answer within the connect timeout, and [`AdminError::Link`] if no socket can be
     /// opened.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn connect(config: &Config) -> Result<Self, AdminError> {
         let mut operator = Self {
             cluster: config.cluster.clone(),
@@ -350,6 +354,10 @@ impl Operator {
     /// [`AdminError::Superseded`], another change has come first: review the new configuration before you repeat yours.
     /// [`AdminError::Invalid`], [`AdminError::NotAnOperator`], [`AdminError::NotStarted`], [`AdminError::Dissent`] and
     /// [`AdminError::LackOfResources`] come from checks before the approval is sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn approve(
         &mut self,
         change: impl Into<Change>,
@@ -366,6 +374,10 @@ impl Operator {
     ///
     /// Fails like [`approve`](Self::approve). Also fails, without approving anything, with [`AdminError::Invalid`] for an unknown
     /// name, and with [`AdminError::NotRunning`] if a named replica does not answer within the connect timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn repair(&mut self, names: &[&str]) -> Result<ApprovalOutcome, AdminError> {
         self.check_is_operator()?;
         let repaired = self.replicas_named(names)?;
@@ -458,6 +470,10 @@ impl Operator {
     }
 
     /// Returns the changes that operators have approved last, as far as the replicas remember them. All approvals are verified.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     #[doc(hidden)]
     pub async fn pending(&mut self) -> Result<Vec<Pending>, AdminError> {
         let operators = self.cluster.configuration().policy().operators.clone();

@@ -61,6 +61,10 @@ pub struct Losses {
 ///   [`BackupError::Interrupted`] if the replicas have dropped each attempt. Try again later.
 /// - [`BackupError::FilesLost`] if files of large values are lost, unless `if_lost` allows that.
 /// - [`BackupError::Admin`] if the caller is not an operator, or if the replicas do not agree on a backup in time.
+///
+/// # Cancel safety
+///
+/// Dropping the future creates no file. The replicas may still prepare a backup.
 pub async fn save(
     operator: &mut Operator,
     path: &Path,
@@ -91,6 +95,10 @@ pub async fn save(
 
 /// Returns the files that `q` replicas report as lost, and that the operator cannot read either: at most about a thousand. Only a
 /// backup shows an operator all tuples, so the call fetches one, without its files, into the directory for temporary files.
+///
+/// # Cancel safety
+///
+/// Dropping the future creates no file. The replicas may still prepare a backup.
 #[doc(hidden)]
 pub async fn lost_files(operator: &mut Operator) -> Result<Losses, BackupError> {
     let reported = operator.lost_files().await?;

@@ -30,13 +30,15 @@ impl Barrier {
 
     /// Waits until all parties have arrived. Returns the number of the round, which starts at 0.
     ///
-    /// The arrival stays counted if the caller drops the future, or if the process dies.
-    ///
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks). The client then withdraws its arrival, so that the caller
     /// can try again. If the replicas do not confirm this within 2 seconds, the error reports
     /// [`Effect::Possible`](crate::Effect::Possible).
+    ///
+    /// # Cancel safety
+    ///
+    /// The arrival stays counted if the caller drops the future, or if the process dies.
     pub async fn wait(&self) -> Result<u64, Error> {
         calls::run(async {
             let round = self.rounds_of(self.arrivals.add(1).await? - 1);

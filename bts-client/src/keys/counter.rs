@@ -23,6 +23,10 @@ impl Counter {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value of the key is not an `i64`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn get(&self) -> Result<i64, Error> {
         Ok(self.0.get().await?.value.unwrap_or(0))
     }
@@ -33,6 +37,10 @@ impl Counter {
     ///
     /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value of the key or the sum is
     /// not an `i64`. After an error with a [possible effect](crate::Error::effect), a second call may add the number twice.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn add(&self, amount: i64) -> Result<i64, Error> {
         let Self(Key(keys)) = self;
         let combine = |queue| self.without_timeout().combine(queue);

@@ -27,6 +27,10 @@ impl Election {
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn campaign(&self, value: impl Serialize) -> Result<Lease, Error> {
         self.0.hold(value).await
     }
@@ -36,6 +40,10 @@ impl Election {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the leader's value is not a `T`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn leader<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         Ok(self.0.get().await?.value)
     }
@@ -47,6 +55,10 @@ impl Election {
     ///
     /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
     /// that a leader's value is not a `T`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
         let (Key(keys), mut last) = (self.0.clone(), None);
         let values = self.0.watch_stored().await?.map_ok(|change| change.value);

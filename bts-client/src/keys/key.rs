@@ -67,6 +67,10 @@ impl Key {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value is not a `T`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn get<T: DeserializeOwned>(&self) -> Result<Versioned<T>, Error> {
         let Versioned { value, version } = self.get_with_author().await?;
         let value = value.map(|authored| authored.value);
@@ -78,6 +82,10 @@ impl Key {
     /// # Errors
     ///
     /// Fails like [`get`](Self::get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn get_with_author<T: DeserializeOwned>(
         &self,
     ) -> Result<Versioned<Authored<T>>, Error> {
@@ -94,6 +102,10 @@ impl Key {
     /// # Errors
     ///
     /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn set(&self, value: impl Serialize) -> Result<u64, Error> {
         let value = self.0.encode(&value)?;
         self.update(|current| Ok((Some(self.content(value.clone())), current.id.version() + 1)))
@@ -108,6 +120,10 @@ impl Key {
     ///
     /// Fails like [`set`](Self::set). Another version is no error. After an error with a [possible effect](crate::Error::effect), a
     /// second call may return `None` because the first one has set the value.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn compare_and_set(
         &self,
         version: u64,
@@ -143,6 +159,10 @@ impl Key {
     ///
     /// Fails like a [change of a key](crate::Error#keys-and-locks), but never with [`Error::Permanent`]. [`Error::BadValue`] means
     /// that the value cannot be stored, or that the permanent value is not a `T`. The call is safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
         let first = self.update(|current| {
@@ -163,6 +183,10 @@ impl Key {
     /// # Errors
     ///
     /// Fails like a [change of a key](crate::Error#keys-and-locks).
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn delete(&self) -> Result<bool, Error> {
         self.update(|current| {
             let has_value = current.value().is_some();
@@ -177,6 +201,10 @@ impl Key {
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn hold(&self, value: impl Serialize) -> Result<Lease, Error> {
         let value = self.0.encode(&value)?;
         calls::run(self.0.hold(1, &value)).await
@@ -202,6 +230,10 @@ impl Key {
     ///
     /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
     /// that one value is not a `T`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
         let keys = self.0.clone();
         let decode = move |change: Result<KeyChange<Field>, Error>| {

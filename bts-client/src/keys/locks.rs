@@ -50,6 +50,10 @@ impl Mutex {
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn lock(&self) -> Result<Lease, Error> {
         self.0.write().await
     }
@@ -59,6 +63,10 @@ impl Mutex {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). If the call still wins the lock afterwards, the client releases it.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn try_lock(&self) -> Result<Option<Lease>, Error> {
         self.0.try_write().await
     }
@@ -78,6 +86,10 @@ impl RwLock {
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn read(&self) -> Result<Lease, Error> {
         calls::run(async {
             loop {
@@ -96,6 +108,10 @@ impl RwLock {
     /// # Errors
     ///
     /// Fails like [`Mutex::try_lock`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn try_read(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let mut changes = self.writer.changes();
@@ -122,6 +138,10 @@ impl RwLock {
     /// # Errors
     ///
     /// Fails like [`Mutex::try_lock`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn try_write(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let holder = holder(&self.writer);
@@ -144,6 +164,10 @@ impl RwLock {
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn write(&self) -> Result<Lease, Error> {
         calls::run(async {
             let (holder, place) = (holder(&self.writer), Place::last());
@@ -233,6 +257,10 @@ impl Semaphore {
     /// # Errors
     ///
     /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::Invalid`] if there are no permits.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn acquire(&self) -> Result<Lease, Error> {
         let permits = self.permits()?;
         let holder = holder(&self.keys);
@@ -246,6 +274,10 @@ impl Semaphore {
     /// # Errors
     ///
     /// Fails like [`Mutex::try_lock`], or with [`Error::Invalid`] if there are no permits.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn try_acquire(&self) -> Result<Option<Lease>, Error> {
         calls::run(async {
             let holder = holder(&self.keys);

@@ -62,6 +62,10 @@ impl Log {
     /// Fails like a [write](crate::Error#writes), with [`Error::Contended`] if other clients keep appending first, or with
     /// [`Error::BadValue`] if the value cannot be stored. After an error with a [possible effect](crate::Error::effect), a second call
     /// may append the value twice.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn append(&self, value: impl Serialize) -> Result<u64, Error> {
         let tuple = self.keys.tuple(Some(self.keys.encode(&value)?));
         let new = NewTuple {
@@ -195,6 +199,10 @@ impl Log {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn next_index(&self) -> Result<u64, Error> {
         calls::run(async {
             let mut len = self.known_len.load(Ordering::Relaxed);

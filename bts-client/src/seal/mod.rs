@@ -130,6 +130,10 @@ impl SealingKey {
     ///
     /// Fails like a [write](crate::Error#writes), or without effect with [`Error::SealingKey`]: this client is not a member, `add` has
     /// an invalid public key, or `remove` has this client or a client that is not a member.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn replace(&self, add: &[PublicKey], remove: &[PublicKey]) -> Result<(), Error> {
         calls::run(async {
             let members = self.members().await?;
@@ -147,6 +151,10 @@ impl SealingKey {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn members(&self) -> Result<BTreeSet<PublicKey>, Error> {
         calls::run(async {
             update_keyring(&self.entries, &self.keyring).await?;

@@ -44,6 +44,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like [`out`](Self::out), at the first error. Any subset of the tuples may then be in the space.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn out_all<T: Serialize>(
         &self,
         tuples: impl IntoIterator<Item = T>,
@@ -75,6 +79,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like [`inp`](Self::inp), but only if the call has taken nothing. So an error never loses a tuple.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
     pub async fn take_up_to<Q: Query>(
         &self,
         limit: usize,
@@ -89,6 +97,10 @@ impl<M: Mode> Space<M> {
 
     /// Works like [`take_up_to`](Self::take_up_to), but passes each tuple to `consume`. Puts back those for which `consume` fails, as
     /// [`take_and_consume`](Self::take_and_consume) does.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
     #[doc(hidden)]
     pub async fn take_up_to_and_consume<Q: Query, E>(
         &self,
@@ -154,6 +166,10 @@ impl<M: Mode> Space<M> {
     /// Fails like a [read](crate::Error#reads), with [`Error::WrongType`] if any match has another type, or with [`Error::Unreadable`]
     /// if the large tuples together exceed the [size limit](Self::with_size_limit). [`rd_all_stream`](Self::rd_all_stream) can read
     /// the other matches in both cases.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         calls::run(async {
             let (template, mut found, mut size) = (query.template(), Vec::new(), 0);
@@ -225,6 +241,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
             let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
@@ -243,6 +263,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). Some tuples may be removed by then. The call is safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
             let (template, mut removed) = (query.template(), 0);

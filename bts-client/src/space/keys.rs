@@ -25,6 +25,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn keys(&self, prefix: &str) -> Result<Vec<KeyInfo>, Error> {
         calls::run(list::keys(&self.entries, prefix)).await
     }
@@ -35,6 +39,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn locks(&self) -> Result<Vec<LockInfo>, Error> {
         calls::run(list::locks(&self.entries)).await
     }
@@ -132,6 +140,10 @@ impl Space {
     ///
     /// Fails like [`out`](Self::out), with [`Error::Malformed`] if the tuple has large values, or with [`Error::LeaseLost`] if the
     /// tuple expires before its first renewal. If the call still writes the tuple after an error, the client removes it.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins the lease, it releases it.
     pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
         let tuple = to_tuple(&tuple)?;
         if !self.encoding.leaves_unchanged(&tuple) {

@@ -149,6 +149,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn is_sealed(&self) -> Result<bool, Error> {
         let known = &self.entries.shared.sealed;
         let space = self.entries.name.keys();
@@ -274,6 +278,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like a [write](crate::Error#writes), or with [`Error::NotATuple`] if the value cannot be converted. After an error with a
     /// [possible effect](crate::Error::effect), a second call may write the tuple twice.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<TupleId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
         calls::run(self.encode_and_write(new, None))
@@ -296,6 +304,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like a [search for a match](crate::Error#matches).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn rdp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let found = calls::run(self.find_and_decode(query.template(), false)).await?;
         found.map(read::<Q>).transpose()
@@ -307,6 +319,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like a [search for a match](crate::Error#matches). If nothing matches within the time of
     /// [`with_timeout`](Self::with_timeout), the error is [`Error::Timeout`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn rd<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(
             calls::run(self.find_and_decode(query.template(), true)).await?,
@@ -319,6 +335,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like a [search for a match](crate::Error#matches), and like a [write](crate::Error#writes). If the call still takes a
     /// tuple after an error, the client puts the tuple back.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let taken = calls::run(self.take_one::<Q>(query.template(), false)).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
@@ -339,6 +359,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like [`inp`](Self::inp). If nothing matches within the time of [`with_timeout`](Self::with_timeout), the error is
     /// [`Error::Timeout`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(calls::run(self.take_one::<Q>(query.template(), true)).await?).keep())
     }
@@ -367,6 +391,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like [`rd`](Self::rd) for the old tuple, and like [`out`](Self::out) for the new one. After an error with a
     /// [possible effect](crate::Error::effect), the swap may have happened, or may still happen.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn swap<Q, P, F>(&self, query: Q, with: F) -> Result<Q::Found, Error>
     where
         Q: Query,
@@ -383,6 +411,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like [`swap`](Self::swap), except that a missing match is no error.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn swapp<Q, P, F>(&self, query: Q, with: F) -> Result<Option<Q::Found>, Error>
     where
         Q: Query,

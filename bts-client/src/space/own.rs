@@ -35,6 +35,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). Some items may be removed by then. The call is safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn purge_own(&self) -> Result<u64, Error> {
         calls::run(async {
             let of = |name| self.entries.unrestricted(name).even_if_sealed();

@@ -20,6 +20,10 @@ impl Space {
     /// Fails like a [write](crate::Error#writes), or with [`Error::SealingKey`] if a member's public key is invalid, or if this client
     /// has already created a sealing key here. [Load](Self::load_sealing_key) the sealing key in the last case, which can also follow
     /// an error with a [possible effect](crate::Error::effect).
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn create_sealing_key(
         &self,
         layout: &[Protection],
@@ -36,6 +40,10 @@ impl Space {
     ///
     /// Fails like a [read](crate::Error#reads), or with [`Error::SealingKey`] if the founder has created no sealing key here, or if
     /// this client is not a member.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn load_sealing_key(&self, founder: PublicKey) -> Result<SealingKey, Error> {
         calls::run(SealingKey::load(&self.entries, founder)).await
     }
@@ -45,6 +53,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [change of a key](crate::Error#keys-and-locks). The call is safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn forget_sealing_key(&self) -> Result<(), Error> {
         SealingKey::forget(&self.entries).await
     }

@@ -72,6 +72,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like [`out`](Self::out), with [`Error::File`] if the file cannot be read, or with [`Error::Invalid`] if it is too large
     /// or changes during the call.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn out_file(
         &self,
         tuple: impl Serialize,
@@ -94,6 +98,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like [`out_file`](Self::out_file). [`Error::File`] means that the reader has failed, or that the temporary file cannot be
     /// written.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn out_stream(
         &self,
         tuple: impl Serialize,
@@ -109,6 +117,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like [`rd`](Self::rd), or with [`Error::Invalid`] if the template has no field at `position`, which counts from 0.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn read_stream(
         &self,
         query: impl Query,
@@ -136,6 +148,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Fails like [`take`](Self::take), with [`Error::Invalid`] if the template has no field at `position`, which counts from 0, or
     /// with [`Error::File`] if the temporary file cannot be written.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
     pub async fn take_stream(
         &self,
         query: impl Query,
@@ -233,12 +249,16 @@ fn spooled(mut reader: impl Read, name: &Path) -> Result<Bytes, Error> {
 }
 
 impl Streamed {
-    /// Returns the next bytes, or `None` at the end. Only verified bytes arrive. Dropping the future loses none.
+    /// Returns the next bytes, or `None` at the end. Only verified bytes arrive.
     ///
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads), with [`Error::BadValue`] if the tuple was removed before the end or its file is lost,
     /// or with [`Error::File`] if the temporary file of a take cannot be read.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing: the next call continues the wait.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let bytes = match &mut self.rest {
             Rest::Stored(reader) => reader.next().await.map_err(|unread| match unread {
@@ -277,6 +297,10 @@ impl Streamed {
     ///
     /// Fails like a [write](crate::Error#writes). The tuple may still return after a timeout, because the write continues in the
     /// background.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub async fn put_back(mut self) -> Result<(), Error> {
         match self.taken.take() {
             Some(taken) => {

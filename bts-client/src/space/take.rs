@@ -64,6 +64,10 @@ impl<M: Mode> Space<M> {
     ///
     /// Putting the tuple back needs the right to insert. Without this right, the call fails with [`Error::Incomplete`], and the tuple
     /// is lost.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
     #[doc(hidden)]
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
@@ -98,6 +102,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// The outer error is as for [`swap`](Self::swap). The inner error is that of the function.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn try_swap<Q: Query, P: Serialize, E>(
         &self,
         query: Q,

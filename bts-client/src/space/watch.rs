@@ -30,6 +30,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// The call and the stream fail like [`rd`](Self::rd). The stream continues after [errors that concern one tuple](ResultStream).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn watch<Q: Query + 'static>(
         &self,
         query: Q,
@@ -42,6 +46,10 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like [`watch`](Self::watch).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn watch_with<Q: Query + 'static>(
         &self,
         query: Q,

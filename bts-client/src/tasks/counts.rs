@@ -76,6 +76,10 @@ impl Space {
     ///
     /// Fails like a [read](crate::Error#reads), or like a [write](crate::Error#writes) while it records answers. The call is safe to
     /// repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
         calls::run(settled_queues(self, None)).await
     }
@@ -85,6 +89,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>, Error> {
         presence::list(self, None).await
     }

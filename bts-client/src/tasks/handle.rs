@@ -96,6 +96,10 @@ impl<R> Handle<R> {
     /// - [`Error::BadValue`] if the result is not an `R`.
     /// - [`Error::NotSubmitter`] for the checked task of another client.
     /// - The errors of a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
     pub async fn wait(&self) -> Result<R, Error>
     where
         R: DeserializeOwned,
@@ -110,6 +114,10 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// Fails like [`wait`](Self::wait), but never with [`Error::TaskFailed`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
     pub async fn ended(&self) -> Result<Ended<R>, Error>
     where
         R: DeserializeOwned,
@@ -123,6 +131,10 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// Fails like [`remove_if`](Self::remove_if).
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn remove(&self) -> Result<bool, Error> {
         self.remove_if(TaskState::is_finished).await
     }
@@ -134,6 +146,10 @@ impl<R> Handle<R> {
     ///
     /// Fails like a [write](crate::Error#writes), or with [`Error::NotSubmitter`] for the checked task of another client. A missing
     /// task is no error.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn remove_if(&self, qualifies: impl Fn(TaskState) -> bool) -> Result<bool, Error> {
         calls::run(async {
             let seen = lock(&self.finished).take();
@@ -174,9 +190,11 @@ impl<R> Handle<R> {
         if let Some(open) = found.take_if(|found| !found.state().is_finished()) {
             let left = CallState::current().left_of(after);
             let patient = queue.without_timeout();
-            let ended = tokio::time::timeout(left, open.until_ended(&patient)).await;
-            let id = self.id.clone();
-            found = ended.or(Err(Error::Unfinished { id, after }))??;
+            found = tokio::select! {
+                biased;
+                ended = open.until_ended(&patient) => ended?,
+                () = queue.sleep(left), if after < Duration::MAX => return Err(Error::Unfinished { id: self.id.clone(), after }),
+            };
         }
         if let Some(Found::Ordinary(stored)) = &found {
             *lock(&self.finished) = (!stored.task.owes_notice()).then(|| Removable {
@@ -228,6 +246,10 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads), or with [`Error::TaskGone`] if the queue has no such task.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn info(&self) -> Result<TaskInfo, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -241,6 +263,10 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// Fails like [`info`](Self::info).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -256,6 +282,10 @@ impl<R> Handle<R> {
     ///
     /// Fails like [`info`](Self::info), or with [`Error::NotSubmitter`] for the checked task of another client. The stream fails like
     /// a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn logs(&self, follow: bool) -> Result<ResultStream<LogPart>, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -278,6 +308,10 @@ impl<R> Handle<R> {
     ///
     /// Fails like [`info`](Self::info), or with [`Error::File`] if the files cannot be written. Fails with [`Error::Invalid`] for a
     /// batch of `map`, and for the files of a client that this handle does not [trust](super::Tasks::trusting).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
     pub async fn fetch(&self, parent: impl AsRef<Path>) -> Result<Fetched, Error> {
         calls::run(async {
             let found = self.find().await?;
@@ -293,6 +327,10 @@ impl<R> Handle<R> {
     ///
     /// Fails like a [write](crate::Error#writes), with [`Error::TaskGone`] if the queue has no such task, or with
     /// [`Error::NotSubmitter`] for the checked task of another client.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn cancel(&self) -> Result<bool, Error> {
         calls::run(async {
             let changed = self
@@ -309,6 +347,10 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// Fails like [`cancel`](Self::cancel).
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn retry(&self) -> Result<bool, Error> {
         calls::run(async {
             let has_no_result = |state| matches!(state, TaskState::Failed | TaskState::Cancelled);
@@ -324,6 +366,10 @@ impl<R> Handle<R> {
     ///
     /// Fails like [`info`](Self::info), with [`Error::Invalid`] if there is no such answer, or with [`Error::NotSubmitter`] for the
     /// checked task of another client.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
     pub async fn output_of(&self, attester: PublicKey) -> Result<Field, Error> {
         calls::run(async {
             let found = self.find().await?;

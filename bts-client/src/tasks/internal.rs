@@ -86,6 +86,10 @@ impl Space {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn templates_without_tasks(
         &self,
         fields: usize,

@@ -9,7 +9,6 @@ use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryStreamExt, stream};
-use tokio::time::sleep;
 
 use super::checked::Tally;
 use super::found::Found;
@@ -101,7 +100,7 @@ impl Reader {
         while self.parts.is_empty()
             && let Some((watch, ended)) = &mut self.following
         {
-            sleep(READ_PAUSE).await;
+            self.queue.sleep(READ_PAUSE).await;
             tokio::select! {
                 biased;
                 ended = ended => self.following = ended.map(|_| None)?,

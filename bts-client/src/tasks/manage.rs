@@ -31,6 +31,10 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`Space::queues`](crate::Space::queues).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn info(&self) -> Result<QueueInfo, Error> {
         let counting = counts::settled_queues(&self.queue.space, Some(self.name()));
         let mut info = calls::run(counting).await?.pop().unwrap_or_default();
@@ -43,12 +47,20 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
         calls::run(holdup::of_scope(&self.queue, &Scope::All)).await
     }
 
     /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no workers, and a queue with a similar
     /// name has them. Returns `None` if the replicas do not answer.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn hint(&self) -> Option<String> {
         counts::hint(&self.queue).await
     }
@@ -91,6 +103,10 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). Some tasks may be back in the queue by then.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn retry_failed(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
@@ -114,6 +130,10 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). Some tasks may be removed by then. Repeat the call to remove the others.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn clear(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
@@ -139,6 +159,10 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`clear`](Self::clear), or with [`Error::Invalid`] if `CLIENT` is neither the name nor the public key of a client.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn remove_job(&self, name: &str) -> Result<u64, Error> {
         let (submitter, name) = self.queue.job_named(name)?;
         let job = Group::Job(name.into());

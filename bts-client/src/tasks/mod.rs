@@ -86,5 +86,6 @@ pub use store::files::Files;
 pub use store::presence::WorkerInfo;
 pub use submit::parts::Part;
 pub use work::{
-    Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, Worked, Worker, default_slots,
+    Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, TestAttempt, Worked, Worker,
+    default_slots,
 };

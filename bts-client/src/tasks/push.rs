@@ -104,6 +104,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// - [`Error::LeaseLost`] if this handle is [ephemeral](Self::ephemeral), and its tasks have expired.
     /// - The errors of a [write](crate::Error#writes). After one with a [possible effect](crate::Error::effect), the task may be in
     ///   the queue. A push with an [id](Push::id) is safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn push(&self, task: impl Borrow<T>) -> Result<Handle<R>, Error> {
         self.push_with(task, Push::default()).await
     }
@@ -116,6 +120,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// [`Error::Invalid`] if the id is malformed, if there are more than 40,000 dependencies, or if a checked task has or is a
     /// dependency. A [checked](Self::checked) or [trusting](Self::trusting) handle fails with [`Error::IdInUse`] if a different task
     /// has the [id](Push::id).
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
     pub async fn push_with(&self, task: impl Borrow<T>, options: Push) -> Result<Handle<R>, Error> {
         let mut handles = self.push_all_with([task], options).await?;
         Ok(handles.swap_remove(0))
@@ -126,6 +134,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`push`](Self::push). Some of the tasks may then be in the queue.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn push_all(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
@@ -138,6 +150,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`push_with`](Self::push_with). Some of the tasks may then be in the queue.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn push_all_with(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
@@ -176,6 +192,10 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). The call adds no task, so it is safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves no task in the queue.
     pub async fn ephemeral(&self) -> Result<Self, Error> {
         self.ephemeral_with(host::random()).await
     }

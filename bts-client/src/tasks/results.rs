@@ -90,6 +90,10 @@ where
     ///
     /// The call and the stream fail like [`results`](Self::results). Both wait through outages, unless
     /// [`with_timeout`](crate::Space::with_timeout) has set a timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, Error> {
         let queue = for_waiting(&self.queue);
         let ordinary = async {
@@ -144,7 +148,7 @@ async fn follow_checked(queue: &Queue) -> Result<Results, Error> {
 /// Nobody else can end the checked tasks of this client. The stream yields only errors.
 fn keep_settling(queue: Queue) -> Results {
     let settle = |(queue, pause): (Queue, Duration)| async move {
-        tokio::time::sleep(pause).await;
+        queue.sleep(pause).await;
         let began = Instant::now();
         let error = settle_all(&queue).await.err();
         let pause = SETTLE_EVERY.max(SETTLING_DIVISOR * began.elapsed());

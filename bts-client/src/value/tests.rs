@@ -76,8 +76,12 @@ fn shown<T: Debug, E>(read: Result<T, E>) -> Option<String> {
 
 fn check_writer<W: Serialize + DeserializeOwned>(source: &str) {
     if let Ok(value) = serde_json::from_str::<W>(source) {
-        let json = serde_json::to_string(&value).expect("it was JSON");
-        let stored = to_field(&value, false).expect(type_name::<W>());
+        let mut json = serde_json::to_string(&value).expect("it was JSON");
+        let stored = to_field(&value, false).expect(&json);
+        if type_name::<W>() == "f32" {
+            // A field keeps the number, but not whether serde_json would have written it with an exponent.
+            json = json!(json.parse::<f64>().ok()).to_string();
+        }
         for_each_type!(check_reader(&stored, &json));
     }
 }

@@ -13,10 +13,11 @@
 //! | `plan` | what a seed decides |
 //! | `network`, `process`, `lab` | the replicas, the machine of each program, and what the programs share |
 //! | `ledger` | what has really happened to each input, and the checks |
-//! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile` | the programs |
+//! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile`, `dropped` | the programs |
 //! | `faults`, `stages` | the course of a run |
 
 mod checked;
+mod dropped;
 mod faults;
 mod files;
 mod hostile;

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::lab::{CHECKED, Faults, Lab, Program};
 use super::ledger::{Behavior, Input, Submission};
 use super::plan::{Pressure, WORKERS};
-use super::{checked, faults, files, hostile, locks, maps, pushes, workers};
+use super::{checked, dropped, faults, files, hostile, locks, maps, pushes, workers};
 
 /// After the faults, no planned delay, back-off or pause is longer than this, in a run of minutes.
 const IDLE_MAX: Duration = Duration::from_secs(150);
@@ -45,6 +45,9 @@ pub(super) async fn run(lab: &Arc<Lab>) {
     lab.is_over.send_replace(true);
     workers.join_all().await;
     lab.run("alice", Faults::None, check_what_is_left).await;
+    if lab.plan.pressure == Pressure::None {
+        lab.run("alice", Faults::None, dropped::try_one_kind).await;
+    }
 }
 
 async fn submit_and_collect(lab: &Arc<Lab>) {

@@ -152,3 +152,24 @@ fn headless(file: &Source) -> Option<String> {
         .is_some_and(|text| !text.trim().is_empty());
     (!says_something).then(|| format!("{}:1: {first:?}", file.path))
 }
+
+#[test]
+fn words_each_public_future_of_the_client_says_what_dropping_it_does() {
+    let mut findings = Vec::new();
+    for file in tree::files("rs") {
+        if !file.path.starts_with("bts-client/src/") || file.path.ends_with("/host.rs") {
+            continue;
+        }
+        for item in file.text.split("\n\n") {
+            let is_async = item.contains("pub async fn ")
+                || (item.contains("pub fn ") && item.contains("-> impl Future"));
+            if is_async && !item.contains("/// # Cancel safety") {
+                findings.push(format!("{}: {:.80}", file.path, item.trim()));
+            }
+        }
+    }
+    demand_none(
+        "a public async function needs the section `Cancel safety`",
+        &findings,
+    );
+}

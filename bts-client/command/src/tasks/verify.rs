@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use bts_client::tasks::{Receipt, ReceiptError, Scope};
+use bts_client::tasks::{Receipt, ReceiptError, Scope, Verified};
 use bts_client::{Field, PublicKey};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -87,18 +87,7 @@ impl Verify {
         let was_read = file.and_then(|mut file| file.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let keys = Vec::from_iter(attesters.values().copied());
-        let files = self.files.files();
-        let verify = |receipt: Receipt| match (self.task_type, &task) {
-            (Some(Type::String), Field::Text(text)) => {
-                receipt.verify_with_files(&keys, self.agree, (text, &result), &files)
-            }
-            (Some(Type::Json), Field::Text(text)) => {
-                let invalid = |_| ReceiptError::InvalidCheck("--task is not JSON".into());
-                let json = RawValue::from_string(text.clone()).map_err(invalid)?;
-                receipt.verify_with_files(&keys, self.agree, (&json, &result), &files)
-            }
-            _ => receipt.verify_with_files(&keys, self.agree, (&task, &result), &files),
-        };
+        let verify = |receipt| self.check(&receipt, &keys, &task, &result);
         let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
             cluster: self.cluster.clone(),
@@ -150,6 +139,28 @@ impl Verify {
             output.message("the attesters may run other programs for other queues: check the queue above, or give --queue");
         }
         Ok(Exit::Done)
+    }
+
+    /// Only the type of a task can change its meaning, so the result stays untyped.
+    fn check(
+        &self,
+        receipt: &Receipt,
+        keys: &[PublicKey],
+        task: &Field,
+        result: &Field,
+    ) -> Result<Verified, ReceiptError> {
+        let files = self.files.files();
+        match (self.task_type, task) {
+            (Some(Type::String), Field::Text(text)) => {
+                receipt.verify_with_files(keys, self.agree, (text, result), &files)
+            }
+            (Some(Type::Json), Field::Text(text)) => {
+                let invalid = |_| ReceiptError::InvalidCheck("--task is not JSON".into());
+                let json = RawValue::from_string(text.clone()).map_err(invalid)?;
+                receipt.verify_with_files(keys, self.agree, (&json, result), &files)
+            }
+            _ => receipt.verify_with_files(keys, self.agree, (task, result), &files),
+        }
     }
 }
 

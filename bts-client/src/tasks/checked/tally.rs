@@ -11,7 +11,7 @@ use bts_core::template::Origin;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::answer::{self, Answer, Secret};
 use super::entry::{self, Entry};
@@ -87,7 +87,7 @@ impl Tally {
             let left = Duration::from_millis(tally.end_ms().saturating_sub(now_ms()));
             tokio::select! {
                 Some(ended) = ends.next() => drop(ended?),
-                () = sleep(recheck_after(began.elapsed()).min(left)) => {}
+                () = queue.sleep(recheck_after(began.elapsed()).min(left)) => {}
             }
         }
         Ok(None)

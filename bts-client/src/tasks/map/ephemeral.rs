@@ -54,6 +54,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// Fails like [`ephemeral`](Self::ephemeral), or with [`Error::Invalid`] if the name of the queue is invalid. No task has been
     /// pushed then. [`Map`] reports all later errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves no task in the queue.
     pub async fn map(
         &self,
         inputs: impl IntoIterator<Item: Borrow<T>, IntoIter: Send + 'static>,
@@ -66,6 +70,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`map`](Self::map).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves no task in the queue.
     pub async fn map_stream(
         &self,
         inputs: impl Stream<Item: Borrow<T>> + Send + 'static,
@@ -80,12 +88,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         let inputs = StreamExt::ready_chunks(inputs, CHUNK).boxed();
         let news = Arc::clone(&driver.news);
         let drive = |port| drive(driver, token, inputs, port);
-        Ok(Map::start(
-            &self.queue,
-            Scope::Heartbeat(token),
-            news,
-            drive,
-        ))
+        Map::start(&self.queue, Scope::Heartbeat(token), news, drive)
     }
 
     /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome as soon as it has it.
@@ -134,7 +137,7 @@ impl<T: Serialize, R> Tasks<T, R> {
             driver.intake = Some(intake);
             drive(driver, token, stream::pending().boxed(), port).await
         };
-        let map = Map::start(&self.queue, Scope::Heartbeat(token), news, drive);
+        let map = Map::start(&self.queue, Scope::Heartbeat(token), news, drive)?;
         Ok((feed, map))
     }
 }

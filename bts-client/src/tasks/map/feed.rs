@@ -66,6 +66,10 @@ impl<T> Feed<T> {
 
     /// Waits until the map needs further inputs, or has ended. [`send`](Self::send) never waits, so call this before each input, or each
     /// few hundred, to limit the memory.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn ready(&self) {
         let has_read_all = |wanted: &Option<u64>| *wanted == Some(*lock(&self.sent));
         let _ = self.demand.clone().wait_for(has_read_all).await;
@@ -106,6 +110,10 @@ impl<T> Feed<T> {
     /// The future returns true if the input will not begin any more. Its outcome is then [`FailureReason::Cancelled`]. It returns false
     /// if the input has ended, if a worker has its task, or if the map has ended. If that task is a batch that ends before the
     /// input has begun, the input is cancelled nevertheless.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub fn withdraw(&self, index: u64) -> impl Future<Output = bool> + Send + use<T> {
         let (sender, answer) = oneshot::channel();
         let _ = self.commands.send(Command::Withdraw(index, sender));
@@ -113,6 +121,10 @@ impl<T> Feed<T> {
     }
 
     /// Returns false while an input waits for a worker, and otherwise true. This may cost a read.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub fn has_begun(&self, index: u64) -> impl Future<Output = bool> + Send + use<T> {
         let (sender, answer) = oneshot::channel();
         let _ = self.commands.send(Command::HasBegun(index, sender));

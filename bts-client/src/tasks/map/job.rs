@@ -83,6 +83,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like [`plan_job`](Self::plan_job) before it changes anything, and like [`Job::start`] afterwards.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn map_job(
         &self,
         name: &str,
@@ -102,6 +106,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// - This handle is [ephemeral](Self::ephemeral), or keeps no results.
     /// - The job is checked, and this handle is not.
     /// - The job of the named client has none of the inputs.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn plan_job(
         &self,
         name: &str,
@@ -130,6 +138,10 @@ impl<T, R> Tasks<T, R> {
     ///
     /// Fails like a [read](crate::Error#reads). Fails with [`Error::Invalid`] if there is no such job, or if its latest run was
     /// interrupted before it had pushed all its inputs.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn collect_job(&self, name: &str) -> Result<Job<R>, Error> {
         self.queue.check_name()?;
         let mut survey = Survey::new(self.cast(), name)?;
@@ -163,6 +175,10 @@ impl<R> Job<R> {
     ///
     /// Fails like a [write](crate::Error#writes), but waits through outages. After an error, some tasks may be in the queue: repeat
     /// the whole run. The map ends with [`Error::Invalid`] if the [program](Tasks::program) changes meanwhile.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
     pub async fn start(mut self) -> Result<Map<R>, Error> {
         let Survey { tasks, name, .. } = &self.survey;
         let name = name.clone();
@@ -202,7 +218,7 @@ impl<R> Job<R> {
                 never = counting => match never {},
             }
         };
-        let mut map = Map::start(&queue, scope, news, drive);
+        let mut map = Map::start(&queue, scope, news, drive).map_err(Error::after_write)?;
         map.plan = Some(self.planned.summary);
         Ok(map)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, Stream, StreamExt};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -43,7 +43,8 @@ const COUNT_EVERY: Duration = Duration::from_secs(2);
 /// [unordered](crate::tasks::Tasks::map_unordered). Dropping it removes the tasks in the background, unless they belong to a job.
 ///
 /// The stream continues after [`Error::InputFailed`]. An input that cannot be stored, or whose result is no `R`, counts as failed too.
-/// The stream ends after any other error.
+/// The stream ends after any other error. The map runs in the runtime that has started it, and ends with [`Error::NoRuntime`] if
+/// this runtime ends first.
 #[derive(Debug)]
 #[must_use = "dropping a map ends it"]
 pub struct Map<R> {
@@ -109,10 +110,11 @@ impl<R> Map<R> {
         scope: Scope,
         news: Arc<News>,
         drive: impl FnOnce(Port) -> F,
-    ) -> Self
+    ) -> Result<Self, Error>
     where
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
+        let runtime = host::runtime()?;
         let (sender, outputs) = mpsc::channel(RESULTS_MAX);
         let stopped = CancellationToken::new();
         let stop = stopped.clone().drop_guard();
@@ -122,7 +124,7 @@ impl<R> Map<R> {
             stop: Stop { stopped, shutdown },
         });
         let driving = async { driving.await.map_err(Error::after_write) };
-        Self {
+        Ok(Self {
             outputs,
             index: 0,
             verdict: None,
@@ -131,20 +133,24 @@ impl<R> Map<R> {
             news,
             queue: queue.clone(),
             scope,
-            running: Some(tokio::spawn(host::inherit(driving))),
+            running: Some(runtime.spawn(host::inherit(driving))),
             stop,
             result: PhantomData,
-        }
+        })
     }
 }
 
 impl<R: DeserializeOwned> Map<R> {
-    /// Waits for the result of the next input. Returns `None` after the last one. Dropping the future loses no result.
+    /// Waits for the result of the next input. Returns `None` after the last one.
     ///
     /// # Errors
     ///
     /// [`Error::InputFailed`] if this input has no result. The map then continues. Any other error ends the map, and some of its tasks
     /// may have run.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing: the next call continues the wait.
     pub async fn next(&mut self) -> Option<Result<R, Error>> {
         StreamExt::next(self).await
     }
@@ -154,6 +160,10 @@ impl<R: DeserializeOwned> Map<R> {
     /// # Errors
     ///
     /// The outer error ends the map, and some of its tasks may have run. After an inner error, the map continues.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing: the next call continues the wait.
     pub async fn next_outcome(&mut self) -> Result<Option<Result<R, Failed>>, Error> {
         poll_fn(|context| self.poll_outcome(context)).await
     }
@@ -197,6 +207,10 @@ impl<R: DeserializeOwned> Map<R> {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub fn holdups(&self) -> impl Future<Output = Result<Vec<Holdup>, Error>> + Send + use<R> {
         let queue = self.queue.clone();
         let scope = self.scope.clone();
@@ -209,6 +223,10 @@ impl<R: DeserializeOwned> Map<R> {
     }
 
     /// Stops the map, and waits a few seconds until its tasks are removed. The tasks of a job stay.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub async fn close(self) {
         drop(self.stop);
         if let Some(running) = self.running {
@@ -226,7 +244,12 @@ impl<R: DeserializeOwned> Map<R> {
         if let Some(running) = &mut self.running {
             let ended = ready!(running.poll_unpin(context));
             self.running = None;
-            ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+            match ended.map_err(JoinError::try_into_panic) {
+                Ok(ended) => ended?,
+                // The program's inputs have panicked.
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                Err(Err(_)) => return Poll::Ready(Err(Error::NoRuntime.after_write())),
+            }
         }
         Poll::Ready(Ok(None))
     }

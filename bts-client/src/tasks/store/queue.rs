@@ -129,6 +129,11 @@ impl Queue {
         &self.space.entries
     }
 
+    /// Sleeps without a timer of the caller's runtime, which may end first.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        self.entries().shared.sleep(duration).await;
+    }
+
     pub(crate) fn me(&self) -> PublicKey {
         self.entries().shared.public_key()
     }

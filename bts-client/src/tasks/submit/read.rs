@@ -1,7 +1,7 @@
 //! Waits for one task, reads its result, and changes it.
 
 use bts_core::ids::VersionId;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::error::{Error, Unusable};
 use crate::failed::Failed;
@@ -20,7 +20,7 @@ pub(crate) async fn until_ended(
     let gone = async {
         let began = Instant::now();
         loop {
-            sleep(recheck_after(began.elapsed())).await;
+            queue.sleep(recheck_after(began.elapsed())).await;
             match queue.current(entry).await? {
                 Some(open) if !open.task.is_finished() => {}
                 found => return Ok(found),

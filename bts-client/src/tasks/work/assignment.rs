@@ -12,6 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::attempt::{Attempt, Ending, Execution};
 use super::outcome::Outcome;
+use super::panics;
 use super::parts::Input;
 use super::workspace::Workspace;
 use crate::access::millis;
@@ -77,15 +78,16 @@ impl Assignment {
         )
     }
 
-    /// Begins the next input. Returns `None` if there is none, or if the worker cannot convert it, and so declines it.
+    /// Begins the next input. Returns `None` if there is none, or if its conversion fails or panics, which ends the task.
     pub(super) fn begin_input<T: DeserializeOwned>(&mut self) -> Option<(T, Attempt)> {
-        match from_field(&self.inputs.pop_front()?.into_field()) {
-            Ok(input) => Some((input, self.execution.begin_input())),
-            Err(why) => {
-                self.decline(format!("the worker cannot read the task: {why}"));
-                None
-            }
+        let field = self.inputs.pop_front()?.into_field();
+        let attempt = self.execution.begin_input();
+        match panics::catch(|| from_field(&field)) {
+            Ok(Ok(input)) => return Some((input, attempt)),
+            Ok(Err(why)) => self.decline(format!("the worker cannot read the task: {why}")),
+            Err(panic) => self.end_input(Outcome::<()>::Failed(panic)),
         }
+        None
     }
 
     /// Returns the inputs that a runner may begin by itself. With a time limit there are none, because the worker would learn too late
@@ -94,7 +96,10 @@ impl Assignment {
         let is_shown = |input: &&Input| !self.has_time_limit && input.len() <= SHORT_INPUT_BYTES;
         let shown = self.inputs.iter().take_while(is_shown).zip(0..);
         shown.map_while(|(input, skipped)| {
-            let input = from_field(&input.clone().into_field()).ok()?;
+            // A panic counts when it is the turn of this input.
+            let input = panics::catch(|| from_field(&input.clone().into_field()))
+                .ok()?
+                .ok()?;
             Some((input, self.execution.later_attempt(skipped)))
         })
     }
@@ -103,12 +108,17 @@ impl Assignment {
     pub(super) fn end_input<R: Serialize>(&mut self, outcome: Outcome<R>) {
         let failure = |kind, error: &str| Failure::new(kind, shortened(error, ERROR_BYTES));
         let item = match outcome {
-            Outcome::Done(result) => to_field(&result, self.execution.is_checked).map_err(|why| {
-                failure(
-                    FailureKind::Error,
-                    &format!("the result cannot be stored: {why}"),
-                )
-            }),
+            Outcome::Done(result) => {
+                let is_checked = self.execution.is_checked;
+                // This also covers the destructor.
+                let stored = panics::catch(move || to_field(&result, is_checked));
+                stored.unwrap_or_else(Err).map_err(|why| {
+                    failure(
+                        FailureKind::Error,
+                        &format!("the result cannot be stored: {why}"),
+                    )
+                })
+            }
             Outcome::Failed(error) => Err(failure(FailureKind::Error, &error)),
             Outcome::RetryAfter(time, error) => {
                 Err(failure(FailureKind::RetryAfter(millis(time)), &error))

@@ -28,6 +28,38 @@ pub struct Attempt {
     execution: Arc<Execution>,
 }
 
+/// Makes an [`Attempt`] without a cluster, so that a test can call the function of a task. Each field is what the attempt's method
+/// with this name returns.
+///
+/// ```
+/// use bts_client::tasks::{Attempt, TestAttempt};
+///
+/// fn choose_mirror(attempt: Attempt) -> &'static str {
+///     if attempt.number() == 1 { "near" } else { "far" }
+/// }
+///
+/// let mut test = TestAttempt::default();
+/// test.number = 2;
+/// let attempt = test.begin();
+/// assert_eq!(choose_mirror(attempt.clone()), "far");
+/// test.stop();
+/// assert!(attempt.is_stopped());
+/// ```
+#[allow(missing_docs)]
+#[derive(Debug)]
+pub struct TestAttempt {
+    pub id: String,
+    pub number: u32,
+    pub slot: usize,
+    pub is_line: bool,
+    pub is_checked: bool,
+    pub submitter: PublicKey,
+    pub directory: Option<PathBuf>,
+    /// Counts only with a directory.
+    pub files: Vec<PathBuf>,
+    stop: CancellationToken,
+}
+
 /// The attempts at all inputs of a claimed task.
 #[derive(Debug)]
 pub(super) struct Execution {
@@ -57,6 +89,8 @@ pub(super) struct Start {
 
 #[derive(Debug, Default)]
 struct Progress {
+    /// Whether the slot has got the task.
+    is_accepted: bool,
     /// The number of inputs that have begun.
     begun: u32,
     /// When the input began that runs now.
@@ -160,8 +194,63 @@ impl Attempt {
     }
 
     /// Waits until [`is_stopped`](Self::is_stopped).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
     pub async fn stopped(&self) {
         self.execution.stopped().await;
+    }
+}
+
+impl Default for TestAttempt {
+    /// Describes the first attempt at an ordinary task with the id `test`.
+    fn default() -> Self {
+        Self {
+            id: "test".into(),
+            number: 1,
+            slot: 0,
+            is_line: false,
+            is_checked: false,
+            submitter: PublicKey([0; 32]),
+            directory: None,
+            files: Vec::new(),
+            stop: CancellationToken::new(),
+        }
+    }
+}
+
+impl TestAttempt {
+    /// Returns a new attempt. Its log and its reports go nowhere.
+    pub fn begin(&self) -> Attempt {
+        let start = Start {
+            since: Instant::now(),
+            slot: self.slot,
+            files: self
+                .directory
+                .clone()
+                .map(|path| (path, self.files.clone())),
+        };
+        let execution = Execution {
+            task_id: self.id.clone(),
+            number: self.number,
+            is_checked: self.is_checked,
+            first_input: None,
+            is_line: self.is_line,
+            inputs: 1,
+            submitter: self.submitter,
+            start: start.into(),
+            progress: Mutex::default(),
+            report: Mutex::default(),
+            log: Mutex::default(),
+            stop: self.stop.clone(),
+        };
+        Arc::new(execution).begin_input()
+    }
+
+    /// Stops all its attempts, as the cancellation of their task would.
+    pub fn stop(&self) {
+        self.stop.cancel();
     }
 }
 
@@ -232,6 +321,22 @@ impl Execution {
             .map_or(Duration::ZERO, |start| start.since.elapsed())
     }
 
+    /// Lets the slot have the task, unless the execution is stopped.
+    pub(super) fn accept(&self) -> bool {
+        let mut progress = lock(&self.progress);
+        progress.is_accepted = !self.is_stopped();
+        progress.is_accepted
+    }
+
+    /// Stops the execution, unless the slot has accepted the task. Returns whether it did.
+    pub(super) fn recall(&self) -> bool {
+        let progress = lock(&self.progress);
+        if !progress.is_accepted {
+            self.stop();
+        }
+        !progress.is_accepted
+    }
+
     /// Begins the attempt at the next input.
     pub(super) fn begin_input(self: &Arc<Self>) -> Attempt {
         let mut progress = lock(&self.progress);
@@ -273,11 +378,10 @@ impl Execution {
         None
     }
 
-    /// Notes the outcome of the input that runs, unless the execution is stopped.
+    /// Notes the outcome of the input that runs, if there is one and the execution is not stopped.
     pub(super) fn end_input(&self, outcome: batch::Item) {
         let mut progress = lock(&self.progress);
-        progress.running_since = None;
-        if !self.is_stopped() {
+        if progress.running_since.take().is_some() && !self.is_stopped() {
             progress.add_outcome(outcome);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use bts_core::template::{Origin, Template};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::drop_reports::DropReports;
 use super::parts::PartCache;
@@ -97,6 +98,9 @@ pub(super) struct Context {
     /// The driver publishes these two for the scheduler.
     mode: watch::Sender<Mode>,
     report: Mutex<Report>,
+    /// Is cancelled when the program has dropped the worker.
+    pub(super) abandoned: CancellationToken,
+    has_failed: AtomicBool,
     pub(super) junk_removed: AtomicU64,
     pub(super) drop_reports: DropReports,
     pub(super) parts: PartCache,
@@ -152,6 +156,8 @@ impl Context {
             settings,
             mode: watch::Sender::new(Mode::Working),
             report: Mutex::default(),
+            abandoned: CancellationToken::new(),
+            has_failed: AtomicBool::new(false),
             junk_removed: AtomicU64::new(0),
             drop_reports: DropReports::default(),
             parts: PartCache::default(),
@@ -220,7 +226,19 @@ impl Context {
     }
 
     pub(super) fn enter(&self, mode: Mode) {
+        if mode == Mode::Failed {
+            self.note_failure();
+        }
         self.mode.send_replace(mode);
+    }
+
+    /// Notes that an error or a panic ends the worker. Each task that runs may be the cause.
+    pub(super) fn note_failure(&self) {
+        self.has_failed.store(true, Ordering::Release);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Acquire)
     }
 
     /// Waits until the worker is in this mode, or in a later one.
@@ -230,8 +248,11 @@ impl Context {
 
     /// Waits until the program has stopped the worker, and the worker has not ended yet.
     pub(super) async fn until_stopping(&self) {
-        let is_stopping = |mode: &Mode| matches!(mode, Mode::Stopping | Mode::Stopped);
-        let _ = self.mode.subscribe().wait_for(is_stopping).await;
+        let _ = self
+            .mode
+            .subscribe()
+            .wait_for(|mode| mode.is_requested_stop())
+            .await;
     }
 
     pub(super) fn new_token(self: &Arc<Self>) -> Token {

@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bts_core::message::FoundVersion;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::assignment::Assignment;
 use super::claim;
 use super::context::Context;
-use super::mailbox::{FreeSlot, Mailbox, Message, Order};
+use super::mailbox::{FreeSlot, Mailbox, Message, Order, Taker};
 use super::requests;
 use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, SlotId, Time};
 use super::stopper::Stopper;
+use super::waiter::Waiter;
 use crate::error::Error;
 use crate::host;
 use crate::shutdown::ShutdownGuard;
@@ -36,7 +36,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(super) struct Handle {
     pub(super) context: Arc<Context>,
     mailbox: Mailbox,
-    next_slot: AtomicU64,
+    next_slot: Arc<AtomicU64>,
 }
 
 struct Driver {
@@ -60,12 +60,6 @@ struct Driver {
 }
 
 type SearchResult = Result<(Searched, Vec<FoundVersion>), Error>;
-
-/// Tells the driver that a slot no longer waits, unless it has got an answer.
-struct Waiting<'a> {
-    mailbox: &'a Mailbox,
-    slot: Option<SlotId>,
-}
 
 impl Handle {
     /// Starts the driver, and makes the worker visible.
@@ -113,7 +107,7 @@ impl Handle {
         Self {
             context,
             mailbox,
-            next_slot: AtomicU64::new(0),
+            next_slot: Arc::default(),
         }
     }
 
@@ -122,37 +116,18 @@ impl Handle {
         let _ = self.mailbox.send(Message::Run(stopper));
     }
 
-    /// Waits for a task for the slot with this number. If the future is dropped, the task that was meant for it returns to the queue.
-    pub(super) async fn assignment_for(&self, number: usize) -> Result<Assignment, Error> {
-        loop {
-            let slot = SlotId(self.next_slot.fetch_add(1, Ordering::Relaxed));
-            let (assignment, assigned) = oneshot::channel();
-            let free = Message::SlotFree(slot, FreeSlot { number, assignment });
-            self.mailbox.send(free).or(Err(Error::Closed))?;
-            let mut waiting = Waiting {
-                mailbox: &self.mailbox,
-                slot: Some(slot),
-            };
-            let assigned = assigned.await;
-            waiting.slot.take();
-            if let Ok(assignment) = assigned {
-                return assignment;
-            }
-        }
+    pub(super) fn waiter(&self, taker: Taker) -> Waiter {
+        Waiter::new(taker, self.mailbox.clone(), Arc::clone(&self.next_slot))
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        let _ = self.mailbox.send(Message::Event(Event::Abandon));
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        if let Some(slot) = self.slot {
-            let _ = self.mailbox.send(Message::Event(Event::SlotGone(slot)));
+        if std::thread::panicking() {
+            self.context.note_failure();
         }
+        self.context.abandoned.cancel();
+        let _ = self.mailbox.send(Message::Event(Event::Abandon));
     }
 }
 

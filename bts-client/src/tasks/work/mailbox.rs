@@ -1,5 +1,7 @@
 //! The messages between the driver, the slots and the claims of a worker.
 
+use std::time::Duration;
+
 use tokio::sync::{mpsc, oneshot};
 
 use super::assignment::Assignment;
@@ -20,8 +22,19 @@ pub(super) enum Message {
 /// A slot that waits for a task. If this is dropped, the slot asks again.
 #[derive(Debug)]
 pub(super) struct FreeSlot {
-    pub(super) number: usize,
+    pub(super) taker: Taker,
+    /// The slot must accept its task within this time.
+    pub(super) patience: Duration,
     pub(super) assignment: oneshot::Sender<Result<Assignment, Error>>,
+}
+
+/// Who runs a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Taker {
+    /// The worker's own slot with this number. It ends with the worker.
+    Slot(usize),
+    /// A caller of `claim`, which the worker cannot stop.
+    Program,
 }
 
 /// What a claim receives: the [effects](super::scheduler::Effect) with these names.

@@ -1,29 +1,46 @@
 //! A claim, as a program sees it that has a loop of its own.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::assignment::Assignment;
-use super::attempt::{Attempt, Ending};
+use super::attempt::{Attempt, Ending, Execution};
 use super::outcome::Outcome;
 use crate::error::Error;
+use crate::tasks::record::{Failure, FailureKind};
 
 /// One input that this process works on. The client renews the claim in the background. Dropping the claim returns the task to the
-/// queue, without counting an attempt.
+/// queue, without counting an attempt. But if a panic drops it, the attempt has failed.
 ///
 /// Of a batch of `map`, the claim has the first input, and `map` pushes the others again.
 #[derive(Debug)]
 pub struct Claim<T, R> {
     input: T,
     attempt: Attempt,
+    /// Must be dropped after the input, and before the assignment.
+    _fail_on_panic: FailOnPanic,
     assignment: Assignment,
     result: PhantomData<fn(R)>,
 }
 
+#[derive(Debug)]
+struct FailOnPanic(Arc<Execution>);
+
+impl Drop for FailOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let error = "the program has panicked while it held the claim".to_owned();
+            self.0
+                .end_input(Err(Failure::new(FailureKind::Error, error)));
+        }
+    }
+}
+
 impl<T: DeserializeOwned, R> Claim<T, R> {
-    /// Returns `None` after it has declined a task whose input it cannot convert.
+    /// Returns `None` after it has ended a task whose input it cannot convert.
     pub(super) async fn accept(mut assignment: Assignment) -> Result<Option<Self>, Error> {
         let Some((input, attempt)) = assignment.begin_input() else {
             return match assignment.end().await {
@@ -34,6 +51,7 @@ impl<T: DeserializeOwned, R> Claim<T, R> {
         Ok(Some(Self {
             input,
             attempt,
+            _fail_on_panic: FailOnPanic(Arc::clone(&assignment.execution)),
             assignment,
             result: PhantomData,
         }))
@@ -51,12 +69,16 @@ impl<T, R: Serialize> Claim<T, R> {
         &self.attempt
     }
 
-    /// Records the outcome. A result that cannot be stored counts as a failed attempt. Dropping the future does not stop the delivery.
+    /// Records the outcome. A result that cannot be stored counts as a failed attempt.
     ///
     /// # Errors
     ///
     /// [`Error::ClaimLost`] if the attempt was stopped. The outcome is then not recorded. After the errors of a
     /// [write](crate::Error#writes), the outcome may be recorded, or the task may run again.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub fn finish(
         mut self,
         outcome: Outcome<R>,
@@ -70,6 +92,10 @@ impl<T, R: Serialize> Claim<T, R> {
     /// # Errors
     ///
     /// Fails like [`finish`](Self::finish).
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
     pub fn release(self) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
         self.assignment.end()
     }

@@ -6,11 +6,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `scheduler` | when to claim how many tasks, which slot gets which, and when to stop |
-//! | `outcome`, `stopper`, `parts`, `workspace` | how an attempt ends, how a program stops a worker, and the inputs and files that it keeps |
+//! | `outcome`, `panics`, `stopper`, `parts`, `workspace` | how an attempt ends, how a program stops a worker, and the inputs and files that it keeps |
 //! | `drop_reports` | tells others of the results that the worker drops |
 //! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
 //! | `assignment`, `runner`, `requests` | the loop over the inputs of a task, what runs one input, and the reads of the scheduler |
 //! | `mailbox`, `manual` | the messages to and from the driver, and a claim as the program sees it |
+//! | `waiter` | the wait of a slot for its next task |
 //! | `claim` | the I/O of one claim: take, prepare, renew, record |
 //! | `driver` | passes events to the scheduler, and executes its effects |
 //! | `worker`, `slots` | the settings of a worker, and the loop of its slots |
@@ -24,16 +25,18 @@ mod drop_reports;
 mod mailbox;
 mod manual;
 mod outcome;
+mod panics;
 mod parts;
 mod requests;
 mod runner;
 mod scheduler;
 mod slots;
 mod stopper;
+mod waiter;
 mod worker;
 mod workspace;
 
-pub use attempt::Attempt;
+pub use attempt::{Attempt, TestAttempt};
 pub(crate) use context::{Runs, Scope, Setup, Wanted};
 pub use manual::Claim;
 pub use outcome::{Outcome, TaskOutput};

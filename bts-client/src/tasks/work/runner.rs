@@ -1,7 +1,5 @@
 //! The one way to run an input, and its implementations for functions.
 
-use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 
 use tokio::sync::oneshot;
@@ -9,6 +7,7 @@ use tracing::Span;
 
 use super::attempt::Attempt;
 use super::outcome::{Outcome, TaskOutput};
+use super::panics;
 
 /// Runs the inputs of one slot of a worker, one after the other. Pass it to [`Worker::run_with`](super::Worker::run_with).
 ///
@@ -38,6 +37,8 @@ use super::outcome::{Outcome, TaskOutput};
 pub trait Runner<T, R>: Send + 'static {
     /// Waits until the runner can take an input, for example until its process has started. The slot claims no task before, and this
     /// time counts against no time limit. The worker calls this before each input, and may drop the future when it no longer needs it.
+    ///
+    /// A panic here belongs to no task, so it ends the worker. The tasks of its other slots then lose a claim.
     fn ready(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -83,14 +84,14 @@ type Call = Box<dyn FnOnce() + Send>;
 
 impl<T: Send, R, F, Fut> Runner<T, R> for Function<F>
 where
-    F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
+    F: FnOnce(T, Attempt) -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output: TaskOutput<R>> + Send,
 {
     async fn run(&mut self, input: T, attempt: &Attempt) -> Outcome<R> {
         tokio::select! {
             biased;
             () = attempt.stopped() => Outcome::Failed("stopped".into()),
-            output = self.0(input, attempt.clone()) => output.into_outcome(),
+            output = F::clone(&self.0)(input, attempt.clone()) => output.into_outcome(),
         }
     }
 }
@@ -132,9 +133,8 @@ where
         let span = Span::current();
         let call = move || {
             let _span = span.enter();
-            let outcome =
-                catch_unwind(AssertUnwindSafe(|| function(input, attempt).into_outcome()));
-            let _ = sender.send(outcome.unwrap_or_else(|panic| panicked(&*panic)));
+            let outcome = panics::catch(|| function(input, attempt).into_outcome());
+            let _ = sender.send(outcome.unwrap_or_else(Outcome::Failed));
         };
         match self.thread() {
             Ok(thread) => drop(thread.send(Box::new(call))),
@@ -145,10 +145,4 @@ where
             Outcome::Failed("the thread of the slot has ended".into())
         })
     }
-}
-
-pub(super) fn panicked<R>(panic: &(dyn Any + Send)) -> Outcome<R> {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    Outcome::Failed(format!("panicked: {}", text.unwrap_or("(no message)")))
 }

@@ -1,12 +1,11 @@
 //! The slots of a worker. Each gets a task from the driver, and passes its inputs to a [`Runner`].
 
-use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::{JoinError, JoinSet};
@@ -15,11 +14,14 @@ use tracing::Instrument;
 
 use super::assignment::Assignment;
 use super::attempt::Attempt;
-use super::driver::Handle;
+use super::context::Context;
+use super::mailbox::Taker;
 use super::outcome::{Outcome, TaskOutput};
-use super::runner::{Blocking, Function, Runner, panicked};
+use super::panics;
+use super::runner::{Blocking, Function, Runner};
 use super::scheduler::{Mode, Worked};
 use super::stopper::Stopper;
+use super::waiter::Waiter;
 use super::worker::Worker;
 use crate::error::Error;
 use crate::host;
@@ -30,9 +32,9 @@ const CLEAN_UP: Duration = Duration::from_secs(5);
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Slot<S> {
-    number: usize,
     runner: S,
-    driver: Arc<Handle>,
+    waiter: Waiter,
+    worker: Arc<Context>,
     stopper: Stopper,
 }
 
@@ -42,19 +44,43 @@ where
     R: Serialize + Send + 'static,
 {
     /// Runs tasks until the worker is [stopped](Self::stopper), [the queue is empty](Self::until_empty), or the worker
-    /// [is idle](Self::idle_timeout). Dropping the future returns the running tasks to the queue.
+    /// [is idle](Self::idle_timeout).
     ///
     /// The function gets an input and its [`Attempt`], and returns a future of its result, of a `Result`, or of an [`Outcome`]. A
-    /// panic is a failed attempt. If the attempt is stopped, the future is dropped. It runs on the caller's runtime, so use
-    /// [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a `tracing` span named `task`.
+    /// panic is a failed attempt, also in a conversion or a destructor. If the attempt is stopped, the future is dropped. It runs on the
+    /// caller's runtime, so use [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a
+    /// `tracing` span named `task`.
+    ///
+    /// Each attempt calls a clone of the function, as each request does with a handler of axum. So an `async move` closure can capture a
+    /// pool of connections. Put into an [`Arc`] whatever is large, or changes:
+    ///
+    /// ```
+    /// use std::sync::Arc;
+    /// use std::sync::atomic::{AtomicU64, Ordering};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// let deposits = space.tasks::<u64, u64>("deposits");
+    /// let total = Arc::new(AtomicU64::new(0));
+    /// let add = async move |amount, _| total.fetch_add(amount, Ordering::Relaxed) + amount;
+    /// tokio::spawn(deposits.worker().run(add));
+    /// deposits.push(3).await?.wait().await?;
+    /// assert_eq!(deposits.push(4).await?.wait().await?, 7);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
     /// [`Error::Invalid`] if the name of the queue is invalid. Otherwise the worker ends with an error only if it cannot continue, as
-    /// after [`Error::Refused`] or [`Error::Closed`]. Outages and failed tasks are no errors.
+    /// after [`Error::Refused`], [`Error::Closed`] or [`Error::NoRuntime`]. Outages and failed tasks are no errors.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future returns the running tasks to the queue at once, and counts nothing against them. So does
+    /// [closing](crate::Client::close) the client. If a panic drops the future, each running task loses a claim.
     pub async fn run<F, Fut>(self, run: F) -> Result<Worked, Error>
     where
-        F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
+        F: FnOnce(T, Attempt) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output: TaskOutput<R>> + Send + 'static,
     {
         let run = Arc::new(run);
@@ -68,6 +94,10 @@ where
     /// # Errors
     ///
     /// Fails like [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`run`](Self::run). Another worker may then get a task whose function has not returned yet.
     pub async fn run_blocking<F, O>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Attempt) -> O + Send + Sync + 'static,
@@ -83,34 +113,45 @@ where
     /// # Errors
     ///
     /// Fails like [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future returns the running tasks to the queue at once, and counts nothing against them. So does
+    /// [closing](crate::Client::close) the client. If a panic drops the future, each running task loses a claim.
     pub async fn run_with<S: Runner<T, R>>(
         self,
         mut runner_for: impl FnMut(usize) -> S,
     ) -> Result<Worked, Error> {
-        let driver = self.driver()?;
-        let worker = &driver.context;
-        driver.run(self.stopper());
+        let runtime = host::runtime()?;
+        let stopper = self.stopper();
+        // The driver is dropped first, so that the claims know why their slots end.
         let mut slots = JoinSet::new();
+        let driver = self.into_driver()?;
+        let worker = &driver.context;
+        driver.run(stopper.clone());
         for number in 0..worker.settings.slots {
             let slot = Slot {
-                number,
                 runner: runner_for(number),
-                driver: Arc::clone(driver),
-                stopper: self.stopper(),
+                waiter: driver.waiter(Taker::Slot(number)),
+                worker: Arc::clone(worker),
+                stopper: stopper.clone(),
             };
-            slots.spawn(host::inherit(slot.fill::<T, R>()));
+            slots.spawn_on(host::inherit(slot.fill::<T, R>()), &runtime);
         }
         while let Some(ended) = slots.join_next().await {
             match ended.map_err(JoinError::try_into_panic) {
                 Ok(()) => {}
                 Err(Ok(panic)) => resume_unwind(panic),
-                // The runtime is shutting down.
-                Err(Err(_)) => return Err(Error::Closed),
+                Err(Err(_)) => return Err(Error::NoRuntime),
             }
         }
         // Within the grace period, an outage must not cost the results.
         worker.reached(Mode::Stopped).await;
-        let _ = tokio::time::timeout(RETURN_TIMEOUT, worker.reached(Mode::Ended)).await;
+        tokio::select! {
+            biased;
+            () = worker.reached(Mode::Ended) => {}
+            () = worker.queue().sleep(RETURN_TIMEOUT) => {}
+        }
         let report = worker.report();
         report.error.map_or(Ok(report.worked), Err)
     }
@@ -125,11 +166,11 @@ impl<S> Slot<S> {
         loop {
             let claiming = async {
                 self.runner.ready().await;
-                self.driver.assignment_for(self.number).await
+                self.waiter.next().await
             };
             let assignment = tokio::select! {
                 biased;
-                () = self.driver.context.reached(Mode::Finishing) => break,
+                () = self.worker.reached(Mode::Finishing) => break,
                 assignment = claiming => assignment,
             };
             match assignment {
@@ -137,6 +178,7 @@ impl<S> Slot<S> {
                 Err(_) => break,
             }
         }
+        drop(self.waiter);
         self.runner.close().await;
     }
 
@@ -148,11 +190,12 @@ impl<S> Slot<S> {
             let Some((input, attempt)) = assignment.begin_input() else {
                 return;
             };
-            if !self.runner.is_ahead() {
-                self.runner.look_ahead(assignment.later_inputs());
-            }
-            let Some(outcome) = self.run_input(input, &attempt, &assignment).await else {
-                return;
+            // This also covers the destructors of the input and of the runner's future.
+            let running = AssertUnwindSafe(self.run_input(input, &attempt, &assignment));
+            let outcome = match running.catch_unwind().await {
+                Ok(Some(outcome)) => outcome,
+                Ok(None) => return,
+                Err(panic) => Outcome::Failed(panics::describe(panic)),
             };
             assignment.end_input(outcome);
             if self.runner.is_ahead() {
@@ -164,7 +207,7 @@ impl<S> Slot<S> {
             tokio::select! {
                 biased;
                 () = self.runner.ready() => {}
-                () = self.driver.context.reached(Mode::Stopping) => return,
+                () = self.worker.reached(Mode::Stopping) => return,
             }
             // Meanwhile `map` may have taken back the further inputs.
             if !assignment.goes_on() {
@@ -174,7 +217,7 @@ impl<S> Slot<S> {
     }
 
     /// Waits until the runner has returned. An attempt that was stopped has no outcome.
-    async fn run_input<T, R>(
+    async fn run_input<T: DeserializeOwned, R>(
         &mut self,
         input: T,
         attempt: &Attempt,
@@ -183,20 +226,19 @@ impl<S> Slot<S> {
     where
         S: Runner<T, R>,
     {
-        let worker = &self.driver.context;
+        if !self.runner.is_ahead() {
+            self.runner.look_ahead(assignment.later_inputs());
+        }
+        let worker = &self.worker;
         let span = tracing::info_span!(
             "task",
             queue = worker.queue().name,
             id = attempt.id(),
             attempt = attempt.number(),
-            slot = self.number
+            slot = attempt.slot()
         );
         let runner = &mut self.runner;
         let mut running = pin!(async { runner.run(input, attempt).await }.instrument(span));
-        let mut running = poll_fn(move |context| {
-            let polled = catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(context)));
-            polled.unwrap_or_else(|panic| Poll::Ready(panicked(&*panic)))
-        });
         tokio::select! {
             biased;
             outcome = &mut running => return Some(outcome),

@@ -1,7 +1,7 @@
 //! A worker and its settings.
 
 use std::marker::PhantomData;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -9,11 +9,14 @@ use serde::de::DeserializeOwned;
 
 use super::context::{Context, Setup};
 use super::driver::Handle;
+use super::mailbox::Taker;
 use super::manual::Claim;
 use super::scheduler::Settings;
 use super::stopper::Stopper;
+use super::waiter::Waiter;
 use crate::error::Error;
 use crate::lease::Lease;
+use crate::mutex::lock;
 
 const GRACE: Duration = Duration::from_secs(25);
 const RESULTS_MAX: u64 = 100_000;
@@ -24,6 +27,7 @@ const RESULTS_MAX: u64 = 100_000;
 ///
 /// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 500 ms
 ///   or two round trips.
+/// - While its runtime is [blocked](crate::guide::clients#a-blocked-runtime), it returns the tasks that have not begun.
 /// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
 /// - It removes tuples that look like waiting tasks, but that no client has [submitted](crate::tasks#submitters).
 /// - While all its attempts fail and those of another worker do not, it pauses before each claim, because its host may be broken.
@@ -38,7 +42,9 @@ pub struct Worker<T, R> {
     setup: Setup,
     settings: Settings,
     stopper: Stopper,
-    driver: OnceLock<Arc<Handle>>,
+    /// The wait that the next [`claim`](Self::claim) continues.
+    parked: Mutex<Option<Waiter>>,
+    driver: OnceLock<Handle>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -70,6 +76,7 @@ impl<T, R> Worker<T, R> {
             setup,
             settings,
             stopper: Stopper::new(),
+            parked: Mutex::default(),
             driver: OnceLock::new(),
             types: PhantomData,
         }
@@ -137,37 +144,64 @@ impl<T, R> Worker<T, R> {
 
     /// A driver that [`claim`](Self::claim) has started keeps its settings, so it only finishes the claims that it has.
     fn settings_mut(&mut self) -> &mut Settings {
+        self.parked = Mutex::default();
         self.driver.take();
         &mut self.settings
     }
 
     /// The first call starts the driver.
-    pub(super) fn driver(&self) -> Result<&Arc<Handle>, Error> {
+    fn driver(&self) -> Result<&Handle, Error> {
         self.setup.queue.check_name()?;
         self.setup.queue.entries().shared.check_process()?;
-        let start = || {
-            Arc::new(Handle::start(Context::new(
-                self.setup.clone(),
-                self.settings,
-            )))
-        };
+        let start = || Handle::start(Context::new(self.setup.clone(), self.settings));
         Ok(self.driver.get_or_init(start))
+    }
+
+    pub(super) fn into_driver(self) -> Result<Handle, Error> {
+        self.driver()?;
+        Ok(self.driver.into_inner().expect("it has started"))
     }
 }
 
 impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
-    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Dropping the future is safe:
-    /// a task that it has claimed returns to the queue at once.
+    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program.
     ///
     /// # Errors
     ///
     /// Fails like [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing: the next call continues the wait, as `recv` of a channel does. If a task arrives and no call
+    /// accepts it within a second, it returns to the queue. This time doubles for a program that keeps coming later.
     pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
+        let driver = self.driver()?;
+        let mut call = Claiming {
+            waiter: lock(&self.parked).take(),
+            parked: &self.parked,
+        };
+        let waiter = call
+            .waiter
+            .get_or_insert_with(|| driver.waiter(Taker::Program));
         loop {
-            let assignment = self.driver()?.assignment_for(0).await?;
+            let assignment = waiter.next().await?;
             if let Some(claim) = Claim::accept(assignment).await? {
                 return Ok(claim);
             }
         }
+    }
+}
+
+/// Keeps the wait of a call for the next one. The worker keeps only its oldest wait, because each can hold up a task.
+struct Claiming<'a> {
+    waiter: Option<Waiter>,
+    parked: &'a Mutex<Option<Waiter>>,
+}
+
+impl Drop for Claiming<'_> {
+    fn drop(&mut self) {
+        let mut parked = lock(self.parked);
+        let both = parked.take().into_iter().chain(self.waiter.take());
+        *parked = both.min_by_key(Waiter::place);
     }
 }

@@ -2,6 +2,7 @@
 
 mod checked;
 mod dependencies;
+mod habits;
 mod inputs;
 mod jobs;
 mod junk;

@@ -12,7 +12,7 @@ use super::prepare::Means;
 use super::take::Taken;
 use crate::access::millis;
 use crate::clock::uptime;
-use crate::error::{Error, Unusable};
+use crate::error::{Error, ErrorKind, Unusable};
 use crate::large::{self, Attached, transfer};
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
@@ -23,7 +23,7 @@ use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
 use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
 use crate::tasks::work::context::Context;
-use crate::tasks::work::scheduler::{Mode, Worked};
+use crate::tasks::work::scheduler::Worked;
 use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
 
@@ -119,7 +119,7 @@ impl Held {
 
     fn renewal(&self) -> Renewal {
         self.execution.renewal(match self.worker.mode() {
-            Mode::Stopping | Mode::Stopped => Activity::Stopping,
+            mode if mode.is_requested_stop() => Activity::Stopping,
             _ if self.execution.has_started() => Activity::Running,
             _ => Activity::Waiting,
         })
@@ -212,6 +212,17 @@ impl Held {
         self.add_files(&Vec::from_iter(files.iter().map(|file| file.root)))
             .await?;
         Ok(Some(output))
+    }
+
+    /// Tries to return the task after an error that ends the worker. The task may be its cause, unless the program has closed the client.
+    pub(super) async fn give_up(&self, error: Error) -> Error {
+        let event = match error.kind() {
+            ErrorKind::Closed => Event::Release,
+            _ => Event::Lose,
+        };
+        // Otherwise the claim has ended already, or expires.
+        let _ = Box::pin(self.apply(&event)).await;
+        error
     }
 
     /// Leaves the task to other workers. The task of a trusting submitter, who waits for it, fails if all workers have declined it.

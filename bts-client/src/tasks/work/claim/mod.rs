@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::assignment::Assignment;
 use super::attempt::{Ending, Start};
 use super::context::{Context, Token};
-use super::mailbox::{FreeSlot, Mailbox, Message, Order};
+use super::mailbox::{FreeSlot, Mailbox, Message, Order, Taker};
 use super::scheduler::{self, ClaimId, End, Ran, Won, Worked};
 use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
@@ -57,8 +57,10 @@ struct Orders {
 
 /// Why a task has left its slot.
 enum Left {
-    /// The slot has dropped its assignment.
+    /// The slot has dropped its assignment, or the program has dropped the slot.
     Dropped,
+    /// The slot has not accepted the task in time.
+    Recalled,
     TimeLimit,
     /// The entry with which the task ends no longer wants it.
     Unwanted,
@@ -204,11 +206,14 @@ impl ClaimDriver {
                 log_obstacle(held, &event);
                 return held.apply(&event).await;
             }
-            Err(Obstacle::Failed(error)) => return Err(error),
+            Err(Obstacle::Failed(error)) => return Err(held.give_up(error).await),
         };
         held.execution.start(Start {
             since: Instant::now(),
-            slot: slot.number,
+            slot: match slot.taker {
+                Taker::Slot(number) => number,
+                Taker::Program => 0,
+            },
             files: ready
                 .means
                 .workspace
@@ -266,7 +271,9 @@ impl ClaimDriver {
         let _ = slot.assignment.send(Ok(assignment));
         let log_end = CancellationToken::new();
         let running = async {
-            let left = self.until_left(held, &assigned.dropped).await;
+            let left = self
+                .until_left(held, &assigned.dropped, slot.taker, slot.patience)
+                .await;
             let ending = held.execution.finish();
             if let Ok(Left::TimeLimit) = left {
                 let _ = timeout(LAST_OUTPUT_TIME, assigned.dropped.cancelled()).await;
@@ -278,7 +285,13 @@ impl ClaimDriver {
         match ending? {
             None => held.apply(&Event::Remove).await,
             Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
-                held.apply(&Event::Release).await
+                let is_suspect = held.worker.has_failed() && !held.execution.recall();
+                held.apply(if is_suspect {
+                    &Event::Lose
+                } else {
+                    &Event::Release
+                })
+                .await
             }
             // Nobody knows which version has made the outcome.
             Some(Ending::Outcomes(_))
@@ -291,7 +304,10 @@ impl ClaimDriver {
                 held.apply(&Event::Release).await
             }
             Some(Ending::Outcomes(outcomes)) => {
-                self.end.worked = held.record(outcomes, means).await?;
+                match held.record(outcomes, means).await {
+                    Ok(worked) => self.end.worked = worked,
+                    Err(error) => return Err(held.give_up(error).await),
+                }
                 Ok(())
             }
             // The reason may hold for the first input alone. The map makes a task of each input, so that none waits for another.
@@ -305,14 +321,27 @@ impl ClaimDriver {
     }
 
     /// Waits until the slot has ended the task, or for a reason to overrule it.
-    async fn until_left(&self, held: &Held, dropped: &CancellationToken) -> Result<Left, Error> {
+    async fn until_left(
+        &self,
+        held: &Held,
+        dropped: &CancellationToken,
+        taker: Taker,
+        patience: Duration,
+    ) -> Result<Left, Error> {
+        let recalled = async {
+            let _ = timeout(patience, self.shutdown.requested()).await;
+            held.execution.recall()
+        };
         tokio::select! {
             biased;
             () = dropped.cancelled() => Ok(Left::Dropped),
+            // The runtime drops the slot only when it next runs, which may be never.
+            () = self.worker.abandoned.cancelled(), if taker != Taker::Program => Ok(Left::Dropped),
+            true = recalled => Ok(Left::Recalled),
             () = enforce_time_limit(held) => Ok(Left::TimeLimit),
             unwanted = until_unwanted(held) => unwanted.map(|()| Left::Unwanted),
-            // The input may still be running, so the claim is left to expire.
-            () = self.shutdown.requested() => Err(Error::Closed),
+            // A slot stops when the client closes. The program may go on with its input, so its claim is left to expire.
+            () = self.shutdown.requested(), if taker == Taker::Program => Err(Error::Closed),
         }
     }
 
@@ -331,7 +360,7 @@ impl ClaimDriver {
         }
         let ran = match left {
             Left::Dropped => ran(held, &ending),
-            Left::TimeLimit | Left::Unwanted => Ran::Other,
+            Left::Recalled | Left::TimeLimit | Left::Unwanted => Ran::Other,
         };
         self.tell(scheduler::Event::Ran(self.id, ran));
         if let Left::Unwanted = left {

@@ -172,16 +172,21 @@ impl Scheduler {
                         "it may kill workers, and no other task runs now",
                     );
                 }
-                Stage::Failed { .. } if self.mode >= Mode::Stopping => {
+                Stage::Failed { .. } if self.mode.is_requested_stop() => {
                     self.set_stage(id, Stage::Recording);
                     self.emit(
                         Effect::Forgive(id),
                         "it may have got the same signal as its worker",
                     );
                 }
-                Stage::Failed { until } if self.is_due_or_wake_at(until) => {
+                Stage::Failed { until }
+                    if self.mode == Mode::Failed || self.is_due_or_wake_at(until) =>
+                {
                     self.set_stage(id, Stage::Recording);
-                    self.emit(Effect::Record(id), "it has failed, and its worker lives on");
+                    self.emit(
+                        Effect::Record(id),
+                        "it has failed, and nobody has stopped its worker",
+                    );
                 }
                 _ => {}
             }

@@ -46,7 +46,7 @@ impl Scheduler {
             Mode::Stopping if self.is_due_or_wake_at(self.grace_ends) => {
                 self.enter(Mode::Stopped, "the grace period is over")
             }
-            Mode::Finishing | Mode::Stopping | Mode::Stopped => {}
+            Mode::Finishing | Mode::Stopping | Mode::Stopped | Mode::Failed => {}
         }
     }
 

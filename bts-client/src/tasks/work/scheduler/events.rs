@@ -53,6 +53,8 @@ pub(crate) enum Mode {
     Stopping,
     /// It stops its tasks, and returns them.
     Stopped,
+    /// Like `Stopped`, but nobody has asked for it. So each running task loses its claim.
+    Failed,
     /// It holds no claim any more.
     Ended,
 }
@@ -200,6 +202,12 @@ pub(crate) struct Plan {
     pub(crate) wake_at: Option<Time>,
 }
 
+impl Mode {
+    pub(crate) fn is_requested_stop(self) -> bool {
+        matches!(self, Self::Stopping | Self::Stopped)
+    }
+}
+
 impl Effect {
     pub(crate) fn claim(&self) -> Option<ClaimId> {
         match self {
@@ -240,7 +248,7 @@ impl fmt::Display for Effect {
             Self::Refuse(_) => "passes an error to its program",
             Self::Enter(Mode::Working) => "works",
             Self::Enter(Mode::Finishing | Mode::Stopping) => "only finishes its running tasks",
-            Self::Enter(Mode::Stopped) => "stops its running tasks",
+            Self::Enter(Mode::Stopped | Mode::Failed) => "stops its running tasks",
             Self::Enter(Mode::Ended) => "ends",
         })
     }

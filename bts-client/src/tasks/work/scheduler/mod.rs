@@ -238,7 +238,12 @@ impl Scheduler {
     fn fail(&mut self, error: Error) {
         if self.has_own_slots {
             self.error.get_or_insert(error);
-            return self.enter(Mode::Stopped, "a request has failed");
+            let mode = if self.mode.is_requested_stop() {
+                Mode::Stopped
+            } else {
+                Mode::Failed
+            };
+            return self.enter(mode, "a request has failed");
         }
         self.error = Some(error);
         while let Some(slot) = self.free_slots.pop_front() {

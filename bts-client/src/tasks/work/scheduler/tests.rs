@@ -411,7 +411,20 @@ fn scheduler_is_idle_only_if_the_replicas_confirm_it() {
 #[test]
 fn scheduler_ends_after_an_error() {
     let mut worker = Worker::new(settings());
-    let stopped = [Mode::Stopped, Mode::Ended].map(Effect::Enter);
+    let stopped = [Mode::Failed, Mode::Ended].map(Effect::Enter);
     assert_eq!(worker.on(Event::Searched(Err(Error::Closed))), stopped);
     assert!(worker.scheduler.report().error.is_some());
+}
+
+#[test]
+fn scheduler_forgives_no_failure_because_of_an_error() {
+    let mut worker = Worker::new(settings());
+    worker.start();
+    worker.on(Event::Ran(FIRST, Ran::Failure));
+    worker.free_slot();
+    let effects = worker.on(Event::Searched(Err(Error::Excluded)));
+    assert_eq!(
+        effects,
+        [Effect::Enter(Mode::Failed), Effect::Record(FIRST)]
+    );
 }

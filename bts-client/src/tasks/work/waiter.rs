@@ -1,0 +1,93 @@
+//! The wait of a slot for its next task.
+//!
+//! The client's thread cannot see whether the program still polls a slot. So a slot must *accept* each task within its *patience*, or
+//! the task returns to the queue. The slot gets no further one until it asks again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::assignment::Assignment;
+use super::mailbox::{FreeSlot, Mailbox, Message, Taker};
+use super::scheduler::{Event, SlotId};
+use crate::error::Error;
+
+/// The patience doubles with each task that a slot misses, so that a program which is always late still gets on.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+
+/// Dropping a waiter returns the task that was meant for it.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    taker: Taker,
+    mailbox: Mailbox,
+    next_id: Arc<AtomicU64>,
+    patience: Duration,
+    request: Option<(SlotId, oneshot::Receiver<Result<Assignment, Error>>)>,
+}
+
+impl Waiter {
+    pub(super) fn new(taker: Taker, mailbox: Mailbox, next_id: Arc<AtomicU64>) -> Self {
+        Self {
+            taker,
+            mailbox,
+            next_id,
+            patience: PATIENCE_MIN,
+            request: None,
+        }
+    }
+
+    /// Waits for a task. If the future is dropped, the next call continues the wait.
+    pub(super) async fn next(&mut self) -> Result<Assignment, Error> {
+        loop {
+            let Some((_, answer)) = &mut self.request else {
+                self.ask()?;
+                continue;
+            };
+            let answer = answer.await;
+            self.request = None;
+            let Some(assignment) = answer.ok().transpose()? else {
+                continue;
+            };
+            if !assignment.execution.accept() {
+                self.patience = self.patience.saturating_mul(2);
+                continue;
+            }
+            if assignment.execution.elapsed() < PATIENCE_MIN {
+                self.patience = PATIENCE_MIN;
+            }
+            return Ok(assignment);
+        }
+    }
+
+    /// Returns a key by which the waiter that is served first is the least.
+    pub(super) fn place(&self) -> SlotId {
+        self.request
+            .as_ref()
+            .map_or(SlotId(u64::MAX), |(id, _)| *id)
+    }
+
+    fn ask(&mut self) -> Result<(), Error> {
+        let id = SlotId(self.next_id.fetch_add(1, Ordering::Relaxed));
+        let (assignment, answer) = oneshot::channel();
+        let slot = FreeSlot {
+            taker: self.taker,
+            patience: self.patience,
+            assignment,
+        };
+        self.mailbox
+            .send(Message::SlotFree(id, slot))
+            .or(Err(Error::Closed))?;
+        self.request = Some((id, answer));
+        Ok(())
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if let Some((id, _)) = self.request {
+            let _ = self.mailbox.send(Message::Event(Event::SlotGone(id)));
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Drops futures at random instants, and checks what their sections *Cancel safety* promise. This runs after all faults but the lying
+//! replica have ended, because a fault would excuse most outcomes.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bts_client::tasks::{Outcome, TaskState, Tasks};
+use bts_client::{Lease, Space, template};
+use tokio::time::{sleep, timeout};
+
+use super::lab::{Faults, Program};
+
+/// All background work ends within this time, in which no lease or claim expires.
+const SETTLING: Duration = Duration::from_secs(10);
+const TRIAL_MAX: Duration = Duration::from_secs(300);
+const ITEMS: u64 = 3;
+
+type Checked = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+struct Trial {
+    program: Program,
+    space: Space,
+    queue: Tasks<u64, u64>,
+}
+
+pub(super) async fn try_one_kind(program: Program) {
+    let trial = Trial::new(program);
+    let lab = &trial.program.lab;
+    let trying = async {
+        match lab.plan.seed % 6 {
+            0 => trial.drop_workers().await,
+            1 => trial.drop_claims().await,
+            2 => trial.drop_takes().await,
+            3 => trial.drop_leases().await,
+            4 => trial.drop_writes().await,
+            _ => trial.drop_maps().await,
+        }
+    };
+    let checked = timeout(TRIAL_MAX, Box::pin(trying)).await;
+    if let Err(broken) = checked.unwrap_or(Err("the program gets on".into())) {
+        lab.ledger()
+            .violate(format!("each future may be dropped: {broken}"));
+    }
+}
+
+fn ensure(holds: bool, promise: &str) -> Checked {
+    holds.then_some(()).ok_or(promise.into())
+}
+
+/// Repeats a call, and drops each future after a few milliseconds, as a `select!` with a timer does.
+macro_rules! in_a_loop {
+    ($call:expr) => {
+        loop {
+            if let Ok(output) = timeout(Duration::from_millis(3), $call).await {
+                break output;
+            }
+        }
+    };
+}
+
+impl Trial {
+    fn new(program: Program) -> Self {
+        let space = program.space.with_lease_ttl(Lease::TTL_MAX);
+        Self {
+            queue: space.tasks("dropped"),
+            space,
+            program,
+        }
+    }
+
+    /// Polls a call a few times, and drops it a few round trips later at most. So its answer may have arrived unseen.
+    async fn cut<T>(&self, call: impl Future<Output = T>) -> Option<T> {
+        let lab = &self.program.lab;
+        let mut polls_left = lab.rng().between(1, 8);
+        let mut call = Box::pin(call);
+        let limited = poll_fn(|context| {
+            if polls_left == 0 {
+                return Poll::Pending;
+            }
+            polls_left -= 1;
+            call.as_mut().poll(context)
+        });
+        let round_trips = lab.rng().one_of([1, 3, 10]);
+        let time = lab.rng().below(2 * round_trips * lab.plan.delay_us.1);
+        timeout(Duration::from_micros(time), limited).await.ok()
+    }
+
+    async fn check_untouched(&self) -> Checked {
+        sleep(SETTLING).await;
+        let mut waiting = self.queue.list(TaskState::Waiting);
+        for _ in 0..ITEMS {
+            let task = waiting.next().await.ok_or("the tasks return at once")??;
+            ensure(
+                task.attempts + task.lost_claims == 0,
+                "nothing counts against the tasks",
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn drop_workers(&self) -> Checked {
+        self.queue.push_all(0..ITEMS).await?;
+        let work = async |program: Program| {
+            let trial = Self::new(program);
+            let _ = trial.program.client.connected(SETTLING).await;
+            let worker = trial.queue.worker().slots(2).claim_ttl(Lease::TTL_MAX);
+            let mut running = pin!(worker.run(|_, _| pending::<u64>()));
+            trial.cut(&mut running).await;
+            trial.cut(&mut running).await;
+            if trial.program.lab.rng().chance(300) {
+                trial.cut(trial.program.client.close()).await;
+            }
+        };
+        for _ in 0..ITEMS {
+            self.program.lab.run("w1", Faults::None, work).await;
+            self.check_untouched().await?;
+        }
+        Ok(())
+    }
+
+    async fn drop_claims(&self) -> Checked {
+        let tasks = self.queue.push_all(0..ITEMS).await?;
+        let worker = self.queue.worker().claim_ttl(Lease::TTL_MAX);
+        // A future that nobody polls is like a slot in a blocked runtime.
+        let mut blocked = Box::pin(worker.claim());
+        let _ = timeout(Duration::ZERO, &mut blocked).await;
+        tokio::join!(self.cut(worker.claim()), self.cut(worker.claim()));
+        self.check_untouched().await?;
+        drop(blocked);
+        let claim = loop {
+            match timeout(Duration::ZERO, worker.claim()).await {
+                Ok(claim) => break claim?,
+                Err(_) => sleep(SETTLING).await,
+            }
+        };
+        self.cut(claim.release()).await;
+        for _ in 0..ITEMS {
+            let claim = in_a_loop!(worker.claim())?;
+            let result = Outcome::Done(*claim.input());
+            self.cut(claim.finish(result)).await;
+        }
+        for (task, input) in tasks.iter().zip(0..) {
+            self.cut(task.wait()).await;
+            ensure(
+                task.wait().await? == input,
+                "a result is delivered, and stays",
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn drop_takes(&self) -> Checked {
+        let bytes = self.program.lab.rng().one_of([0, 0, 0, 70_000]);
+        let tuples = (0..2 * ITEMS).map(|number| ("item", number, "x".repeat(bytes)));
+        self.space.out_all(tuples).await?;
+        let item = || template!["item", ?u64, ?String];
+        let mut taken = Vec::new();
+        taken.extend(self.cut(self.space.take(item())).await.transpose()?);
+        taken.extend(
+            self.cut(self.space.inp(item()))
+                .await
+                .transpose()?
+                .flatten(),
+        );
+        taken.extend(
+            self.cut(self.space.take_up_to(2, item()))
+                .await
+                .transpose()?
+                .unwrap_or_default(),
+        );
+        if let Some(Ok(Some(stream))) = self.cut(self.space.take_stream(item(), 2, true)).await {
+            self.cut(stream.put_back()).await;
+        }
+        self.cut(self.space.swap(item(), |same| same)).await;
+        self.cut(self.space.rd(item())).await;
+        sleep(SETTLING).await;
+        taken.extend(self.space.rd_all(item()).await?);
+        taken.sort();
+        let numbers = taken.iter().map(|(_, number, _)| *number);
+        ensure(numbers.eq(0..2 * ITEMS), "no tuple is lost or doubled")
+    }
+
+    async fn drop_leases(&self) -> Checked {
+        let space = &self.space;
+        let leases = [
+            self.cut(space.mutex("a").lock()).await,
+            self.cut(space.rw_lock("b").read()).await,
+            self.cut(space.rw_lock("b").write()).await,
+            self.cut(space.semaphore("c", 1).acquire()).await,
+            self.cut(space.election("d").campaign(0)).await,
+            self.cut(space.hold(("held",))).await,
+        ];
+        for lease in leases.into_iter().flatten() {
+            self.cut(lease?.release()).await;
+        }
+        sleep(SETTLING).await;
+        let me = self.program.client.public_key();
+        ensure(
+            space.locks().await?.iter().all(|lock| lock.holder != me),
+            "no lock stays held",
+        )?;
+        ensure(
+            space.count(template!["held"]).await? == 0,
+            "no tuple stays held",
+        )?;
+        Ok(space.rw_lock("b").write().await.map(drop)?)
+    }
+
+    async fn drop_writes(&self) -> Checked {
+        let space = &self.space;
+        let log = space.log("a");
+        let key = space.key("b");
+        let mut versions = key.watch::<u64>().await?;
+        let first = in_a_loop!(versions.next()).ok_or("a watch goes on")??;
+        self.cut(log.append(0)).await;
+        self.cut(key.set(0)).await;
+        self.cut(space.counter("c").add(1)).await;
+        self.cut(space.out(("written",))).await;
+        self.cut(self.queue.push(0)).await;
+        sleep(SETTLING).await;
+        let effects = [
+            log.next_index().await?,
+            key.get::<u64>().await?.version - first.version,
+            space.counter("c").get().await?.unsigned_abs(),
+            space.count(template!["written"]).await?,
+            self.queue.info().await?.total(),
+        ];
+        ensure(
+            effects.iter().all(|count| *count <= 1),
+            "a write takes effect at most once",
+        )?;
+        let mut values = log.follow::<u64>(effects[0]);
+        for value in 0..ITEMS {
+            let (appended, read) =
+                tokio::join!(log.append(value), async { in_a_loop!(values.next()) });
+            ensure(
+                read.transpose()? == Some((appended?, value)),
+                "a stream loses nothing",
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn drop_maps(&self) -> Checked {
+        if let Some(map) = self.cut(self.queue.map(0..ITEMS)).await {
+            let mut map = map?;
+            self.cut(map.next()).await;
+            self.cut(map.close()).await;
+        }
+        sleep(SETTLING).await;
+        ensure(
+            self.queue.info().await?.total() == 0,
+            "a map leaves no task",
+        )?;
+        let mut map = self.queue.map(0..ITEMS).await?;
+        let reading = async {
+            for input in 0..ITEMS {
+                ensure(
+                    in_a_loop!(map.next()).transpose()? == Some(input),
+                    "a map loses no result",
+                )?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            read = reading => read,
+            worked = self.queue.worker().slots(1).run(async |input, _| input) => Err(format!("{worked:?}").into()),
+        }
+    }
+}
