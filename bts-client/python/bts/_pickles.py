@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 import cloudpickle  # type: ignore[import-untyped, unused-ignore]
 
-from . import _modules, _native
+from . import _memmaps, _modules, _native
 from ._child import Declined, Stopped, traceback_of
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
@@ -261,8 +261,13 @@ def _call(data: bytes, start: int) -> Any:
         raise Declined(f"the worker on {socket.gethostname()} lacks the module {error.name!r}: install it there") from None
     except BaseException as error:
         raise BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}") from error
+    finally:
+        mapped = _memmaps.take()
     _modules.check(_running.needs)
-    return function(*args, **kwargs)
+    result = function(*args, **kwargs)
+    for array, checksum in mapped:
+        _memmaps.check(array, checksum)
+    return result
 
 
 def outcome_of(function: Callable[[], Any]) -> bytes:
@@ -406,6 +411,9 @@ def _create_code(create: Callable[..., CodeType], args: tuple[Any, ...], filenam
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
     dispatch_table = ChainMap({CodeType: _reduce_code}, cloudpickle.Pickler.dispatch_table)
 
+    def reducer_override(self, value: Any) -> Any:
+        return _memmaps.reduce(value) if _memmaps.is_mapped(value) else super().reducer_override(value)
+
 
 def _pickler(file: Any, shares_globals: bool) -> Any:
     pickler = _Pickler(file, pickle.HIGHEST_PROTOCOL)
@@ -427,6 +435,9 @@ def _initialize(executor: str, function: Any, args: tuple[Any, ...] | None) -> N
     try:
         function = pickle.loads(function) if type(function) is bytes else function
         function, args = function if args is None else (function, args)
+        # These copies outlive the calls, and a checksum after each call would be slow.
+        for array, _ in _memmaps.take():
+            array.flags.writeable = False
         function(*args)
     except BaseException:
         del _initialized[executor]

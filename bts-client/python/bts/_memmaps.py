@@ -1,0 +1,65 @@
+"""Detects writes to copies of memory-mapped arrays. A worker may run on another host, so such writes cannot reach the file.
+
+The copies of a call stay writable, because compiled code often demands a writable buffer although it only reads.
+"""
+
+import mmap
+import sys
+import zlib
+from dataclasses import dataclass
+from typing import Any
+
+# The copies that this process has unpickled since the last `take`, with their checksums.
+_loaded: list[tuple[Any, int]] = []
+
+
+def is_mapped(value: Any) -> bool:
+    """Return whether a value is a NumPy array in mapped memory, unless the mapping is copy-on-write."""
+    if not issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ())) or value.dtype.hasobject:
+        return False
+    while value is not None:
+        base = value.obj if type(value) is memoryview else getattr(value, "base", None)
+        if isinstance(base, mmap.mmap):
+            return getattr(value, "mode", None) != "c"
+        value = base
+    return False
+
+
+@dataclass
+class _Unwatched:
+    """Pickles an array in the usual way."""
+
+    array: Any
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self.array.__reduce_ex__(protocol)
+
+
+def reduce(array: Any) -> tuple[Any, ...]:
+    """Pickle an array so that `take` returns its copy."""
+    return _watch, (_Unwatched(array),)
+
+
+def _watch(array: Any) -> Any:
+    _loaded.append((array, _checksum(array)))
+    return array
+
+
+def _checksum(array: Any) -> int:
+    return zlib.crc32(sys.modules["numpy"].asarray(array).ravel("K").view("u1"))
+
+
+def take() -> list[tuple[Any, int]]:
+    """Return and forget the copies that this process has unpickled, with their checksums."""
+    global _loaded
+    taken, _loaded = _loaded, []
+    return taken
+
+
+def check(array: Any, checksum: int) -> None:
+    """Raise `ValueError` if a copy has changed."""
+    if _checksum(array) != checksum:
+        raise ValueError(
+            "the call has changed its copy of a memory-mapped array (numpy.memmap), and the change cannot reach the file: "
+            "return the values, or open the file within the call"
+        )
