@@ -21,7 +21,8 @@ from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from dataclasses import dataclass
-from types import CodeType, FunctionType, SimpleNamespace
+from enum import Enum
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 import cloudpickle  # type: ignore[import-untyped, unused-ignore]
@@ -42,6 +43,9 @@ _INITIALIZED_MAX = 8
 # Later protocols add a frame, which is longer than a simple value.
 _SIMPLE_PROTOCOL = 3
 _NUMBERS = {int, float, bool, type(None)}
+# An index that no memo reaches, and the bytes with which a pickle refers to that index.
+_STALE_INDEX = 0x7B93_D1E5
+_STALE_REFERENCE = pickle.LONG_BINGET + _STALE_INDEX.to_bytes(4, "little")
 _VALUE, _EXCEPTION = b"V", b"E"
 
 
@@ -125,15 +129,19 @@ MappedCopy = tuple[Series, Copy]
 
 
 class Copier:
-    """Copies calls of one function, which it pickles only once. An object that both the function and an argument have stays one object."""
+    """Copies calls of one function. An object that both the function and an argument have stays one object.
+
+    Such an object may have changed, so its call gets a new pickle of the function. All other calls share the first pickle.
+    """
 
     def __init__(self, function: Callable[..., Any], shared: "weakref.WeakValueDictionary[bytes, _Part]", shares_globals: bool) -> None:
         self.new_bytes = 0
         """The memory that the copies have needed. Equal parts count once."""
-        self._function, self._shared = function, shared
+        self._function, self._shared, self._shares_globals = function, shared, shares_globals
         self._written: list[bytes] = []
-        self._pickler = _pickler(file := _Parts(), shares_globals)
-        self._start = self._dump(self._pickler, file, [*_values_of((function, (), {})), function])
+        self._file = _Parts()
+        self._pickler = _pickler(self._file, shares_globals)
+        self._start = self._dump(self._pickler, self._file, [*_values_of((function, (), {})), function])
         # Simple arguments need no memo of their own, so one pickler serves for all such calls. That is several times as fast.
         self._simple = pickle.Pickler(SimpleNamespace(write=self._written.append), _SIMPLE_PROTOCOL)
         self._simple.memo, self._simple.fast = self._pickler.memo, True
@@ -147,11 +155,34 @@ class Copier:
             self._written.clear()
             self.new_bytes += len(data)
             return Copy(self._function, [*self._start.parts, _Part(data)])
-        pickler = _pickler(file := _Parts(), shares_globals=False)
-        pickler.memo = self._pickler.memo
-        pickler.globals_ref.update(self._pickler.globals_ref)
-        rest = self._dump(pickler, file, [*_values_in([*args, *kwargs.values()]), (self._function, args, kwargs)])
-        return Copy(self._function, self._start.parts + rest.parts, rest.error)
+        values = list(_values_in([*args, *kwargs.values()]))
+        # A class that is an argument itself may hold settings.
+        if not any(isinstance(it, type) for it in values):
+            start, alias = self._marked_start
+            pickler = _pickler(file := _Parts(), shares_globals=False)
+            pickler.memo = self._pickler.memo
+            pickler.globals_ref.update(self._pickler.globals_ref)
+            rest = self._dump(pickler, file, [*values, (alias, args, kwargs)])
+            # Data that has these bytes by chance only costs a new pickle.
+            if not any(_STALE_REFERENCE in part.data for part in rest.parts):
+                return Copy(self._function, start + rest.parts, rest.error)
+        call = self._function, args, kwargs
+        return self._dump(_pickler(file := _Parts(), self._shares_globals), file, [*_values_of(call), call])
+
+    @functools.cached_property
+    def _marked_start(self) -> tuple[list[_Part], object]:
+        """Give the function's mutable objects `_STALE_INDEX` in the memo, so that a pickle shows whether it refers to any.
+
+        Return the parts that precede the arguments, and an alias that is pickled as a valid reference to the function.
+        """
+        alias: list[None] = []
+        # The memo of the unpickler needs an entry for the alias too, because both sides number their entries by counting.
+        parts = self._start.parts + self._dump(self._pickler, self._file, [alias]).parts
+        memo, namespaces = self._pickler.memo.copy(), set(map(id, self._pickler.globals_ref.values()))
+        marked = {key: (index if key in namespaces or _is_constant(it) else _STALE_INDEX, it) for key, (index, it) in memo.items()}
+        marked[id(alias)] = memo.get(id(self._function), [_STALE_INDEX])[0], alias
+        self._pickler.memo = marked
+        return parts, alias
 
     def _dump(self, pickler: Any, file: "_Parts", values: list[Any]) -> Copy:
         try:
@@ -169,6 +200,17 @@ class Copier:
             part = self._shared[data] = _Part(data)
             self.new_bytes += len(data)
         return part
+
+
+def _is_constant(value: Any) -> bool:
+    """Return whether an earlier pickle of a value can stand for the value. Classes and modules count as code."""
+    if type(value) is FunctionType:
+        # cloudpickle has no reducer for a function that travels as its name.
+        return _Pickler(io.BytesIO()).reducer_override(value) is NotImplemented
+    if type(value) is BuiltinFunctionType:
+        return value.__self__ is None or _is_constant(value.__self__)
+    dtype = getattr(sys.modules.get("numpy"), "dtype", ())
+    return type(value) in (str, bytes, CodeType) or isinstance(value, (type, ModuleType, Enum, dtype))
 
 
 def _is_simple(value: object) -> bool:

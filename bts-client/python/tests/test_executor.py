@@ -52,6 +52,9 @@ class Tally(list):
     def __call__(self, step):
         return extend(self, step)
 
+    def first_of(self, other):
+        return other is self and other[0]
+
 
 def extend(path, step):
     path.append(step)
@@ -190,6 +193,49 @@ def test_map_copies_each_input_when_it_reads_it(config):
 
     with bts.Executor(1) as executor:
         assert list(executor.map(sum, rows([0]))) == list(range(5))
+
+
+def test_map_copies_an_argument_that_the_function_also_has(config):
+    class Settings:
+        rate = 0
+
+    def sweep(argument):
+        for rate in 1, 2, 3:
+            row[0] = large[0] = tally[0] = Settings.rate = rate
+            yield argument
+
+    row, large, tally = [0], bytearray(200_000), Tally([0])
+    read = lambda: row[0]
+    cases = [
+        (eval("lambda it: it is row and it[0]", {"row": row}), row),
+        (lambda it: it is row and it[0], row),
+        (lambda it, own=row: it is own and it[0], row),
+        (functools.partial(lambda own, it: it is own and it[0], row), row),
+        (lambda it: it["in"][0] is row and row[0], {"in": (row,)}),
+        (lambda it: it is large and it[0], large),
+        (lambda it: it is read and it(), read),
+        (lambda it: it is Settings and it.rate, Settings),
+        (tally.first_of, tally),
+        (itself := lambda it: row[0], itself),
+    ]
+    with bts.Executor(1) as executor:
+        assert [list(executor.map(function, sweep(it))) for function, it in cases] == [[1, 2, 3]] * len(cases)
+
+
+def test_function_is_pickled_once_if_arguments_share_only_constants_with_it():
+    import numpy
+
+    class Counted:
+        def __reduce__(self):
+            pickled.append(self)
+            return int, ()
+
+    def values():
+        return "word", numpy.ones(2), Tally(), signal.SIGINT, len, lambda: os.sep
+
+    pickled = []
+    copier = _pickles.Calls(None, (), False).copier(functools.partial(lambda *args: len(args), Counted(), values()))
+    assert copier.copy(values(), {})() == 8 and len(pickled) == 1
 
 
 @pytest.mark.parametrize("bad, error", [((it for it in []), TypeError), (Unloadable(), BrokenProcessPool)])
