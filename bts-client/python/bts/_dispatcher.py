@@ -84,16 +84,10 @@ class Dispatcher:
     def copier(self, function: Callable[..., Any]) -> _pickles.Copier:
         return self._calls.copier(function)
 
-    def map(self, function: Callable[..., Any], inputs: Iterable[tuple[Any, ...]], timeout: float | None, buffersize: int | None) -> Iterator[Any]:
-        """Submit a call for each input, or for the first `buffersize` ones, and return an iterator of the results."""
+    def map(self, function: Callable[..., Any], inputs: Iterator[tuple[Any, ...]], timeout: float | None, chunksize: int | None, buffersize: int | None) -> Iterator[Any]:
+        """Submit a call for each input or chunk, or for the first `buffersize` ones, and return an iterator of the results."""
         deadline = None if timeout is None else time.monotonic() + timeout
-        later = self._submit_each(function, inputs, deadline)
-        return self._results(deque(itertools.islice(later, buffersize)), later, deadline)
-
-    def map_chunks(self, chunks: Iterable[_pickles.Batch], timeout: float | None, buffersize: int | None) -> Iterator[Any]:
-        """Work like `map`, but give each chunk a task of its own."""
-        deadline = None if timeout is None else time.monotonic() + timeout
-        later = (self._submit_mapped((chunk, (), {})) for chunk in chunks)
+        later = self._submit_each(function, inputs, chunksize, deadline)
         return self._results(deque(itertools.islice(later, buffersize)), later, deadline)
 
     def capacity(self) -> int:
@@ -153,18 +147,23 @@ class Dispatcher:
             self._add(mapped, call)
         return mapped
 
-    def _submit_each(self, function: Callable[..., Any], inputs: Iterable[tuple[Any, ...]], deadline: float | None) -> Iterator[MappedCall]:
-        """Copy and submit each call before the next input is read."""
+    def _submit_each(self, function: Callable[..., Any], inputs: Iterator[tuple[Any, ...]], chunksize: int | None, deadline: float | None) -> Iterator[MappedCall]:
+        """Copy each call before the next input is read, and submit the copies. Each chunk gets a task of its own."""
         copier, series = self.copier(function), _pickles.Series(self._calls, function)
         limit = copier.new_bytes + _COPIED_BYTES_MAX
-        for args in inputs:
+        calls: Iterable[_pickles.Call | _pickles.MappedCopy]
+        if chunksize:
+            calls = ((chunk, (), {}) for chunk in copier.chunks(inputs, chunksize))
+        else:
+            calls = ((series, copier.copy(args, {})) for args in inputs)
+        for call in calls:
             if copier.new_bytes > limit:
                 limit = copier.new_bytes + _COPIED_BYTES_MAX
                 # A callback of a future runs in the thread that sends.
                 if self._thread is not threading.current_thread() and not self._wait_for(lambda: not self._unsent, deadline):
                     yield MappedCall(TimeoutError())
                     return
-            yield self._submit_mapped((series, copier.copy(args, {})))
+            yield self._submit_mapped(call)
 
     def _results(self, calls: deque[MappedCall], later: Iterator[MappedCall], deadline: float | None) -> Iterator[Any]:
         try:

@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import functools
-import itertools
 import multiprocessing
 import operator
 import secrets
@@ -95,7 +94,7 @@ class Executor(concurrent.futures.Executor):
         """Iterate over the results like the built-in `map`.
 
         A task costs a few milliseconds, so short calls share one. Still, each call has its own copy of `fn` as it is now, and of
-        its arguments as they are when the iterables yield them. With `chunksize`, each task has that many calls, which share one copy.
+        its arguments as they are when the iterables yield them. With `chunksize`, each task has that many calls, which may share `fn`.
         With `max_tasks_per_child`, the default is one call for each task. With `buffersize`, it submits only that many
         calls or chunks ahead of the results that you have read.
 
@@ -108,15 +107,12 @@ class Executor(concurrent.futures.Executor):
         """
         if buffersize is not None and operator.index(buffersize) < 1:
             raise ValueError("buffersize must be None or > 0")
-        if chunksize is None and not self._limits_tasks:
-            return self._dispatcher.map(fn, zip(*iterables), timeout, buffersize)
-        if chunksize is None:
+        if chunksize is None and self._limits_tasks:
             chunksize = 1
-        if chunksize < 1:
+        if chunksize is not None and chunksize < 1:
             raise ValueError("chunksize must be at least 1")
-        calls: Iterator[_pickles.Call] = ((fn, args, {}) for args in zip(*iterables))
-        batches = map(_pickles.Batch, iter(lambda: list(itertools.islice(calls, chunksize)), []))
-        return _flatten(self._dispatcher.map_chunks(batches, timeout, buffersize))
+        results = self._dispatcher.map(fn, zip(*iterables), timeout, chunksize, buffersize)
+        return _flatten(results) if chunksize else results
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop the local workers when all calls have ended. `cancel_futures` cancels the calls that have not begun."""

@@ -150,11 +150,7 @@ class Copier:
         if self._start.error is not None:
             return self._start
         if not kwargs and all(map(_is_simple, args)):
-            self._simple.dump((self._function, args, kwargs))
-            data = b"".join(self._written)
-            self._written.clear()
-            self.new_bytes += len(data)
-            return Copy(self._function, [*self._start.parts, _Part(data)])
+            return self._copy_simple((self._function, args, kwargs))
         values = list(_values_in([*args, *kwargs.values()]))
         # A class that is an argument itself may hold settings.
         if not any(isinstance(it, type) for it in values):
@@ -168,6 +164,21 @@ class Copier:
                 return Copy(self._function, start + rest.parts, rest.error)
         call = self._function, args, kwargs
         return self._dump(_pickler(file := _Parts(), self._shares_globals), file, [*_values_of(call), call])
+
+    def chunks(self, inputs: Iterator[tuple[Any, ...]], size: int) -> Iterator[Copy | Batch]:
+        """Yield functions that make `size` calls each. Calls share a copy only if no argument in their chunk can change."""
+        while chunk := [args if all(map(_is_simple, args)) else self.copy(args, {}) for args in itertools.islice(inputs, size)]:
+            if self._start.error is None and Copy not in map(type, chunk):
+                yield self._copy_simple((_call_each, (self._function, chunk), {}))
+            else:
+                yield Batch([(it if isinstance(it, Copy) else self.copy(it, {}), (), {}) for it in chunk])
+
+    def _copy_simple(self, call: Call) -> Copy:
+        self._simple.dump(call)
+        data = b"".join(self._written)
+        self._written.clear()
+        self.new_bytes += len(data)
+        return Copy(self._function, [*self._start.parts, _Part(data)])
 
     @functools.cached_property
     def _marked_start(self) -> tuple[list[_Part], object]:
@@ -202,6 +213,10 @@ class Copier:
         return part
 
 
+def _call_each(function: Callable[..., Any], inputs: list[tuple[Any, ...]]) -> list[Any]:
+    return [function(*args) for args in inputs]
+
+
 def _is_constant(value: Any) -> bool:
     """Return whether an earlier pickle of a value can stand for the value. Classes and modules count as code."""
     if type(value) is FunctionType:
@@ -214,7 +229,9 @@ def _is_constant(value: Any) -> bool:
 
 
 def _is_simple(value: object) -> bool:
-    """Return whether a value is short, and refers to no other."""
+    """Return whether a value is short and immutable."""
+    if type(value) is tuple:
+        return len(value) <= 16 and tuple not in map(type, value) and all(map(_is_simple, value))
     return type(value) in _NUMBERS or (type(value) in (str, bytes) and len(value) < 1024)  # type: ignore[arg-type]
 
 

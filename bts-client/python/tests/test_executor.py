@@ -168,7 +168,8 @@ def test_calls_of_a_map_have_their_own_copies(config):
         for function in functools.partial(extend, path), lambda step: extend(path, step), Tally(path), Tally(path).__call__:
             assert list(executor.map(function, steps)) == [3, 4, 5, 6, 7]
         assert all(executor.map(lambda first, second: first is second[0] is path, [path] * 5, [[path]] * 5))
-        assert list(executor.map(extend, [path] * 4, steps, chunksize=2)) == [3, 4, 5, 8]
+        assert list(executor.map(extend, [path] * 4, steps, chunksize=2)) == [3, 4, 5, 6]
+        assert list(executor.map(Tally(path), steps, chunksize=2)) == [3, 4, 5, 8, 7]
 
 
 def test_simple_arguments_and_others_mix_in_one_map(config):
@@ -186,16 +187,19 @@ def test_map_with_a_buffer_reads_only_that_many_inputs_ahead(config, chunksize):
         assert [next(results) for _ in range(3)] == [0, 1, 2] and next(inputs) == 5
 
 
-def test_map_copies_each_input_when_it_reads_it(config):
+@pytest.mark.parametrize("chunksize, max_tasks", [(None, None), (3, None), (None, 99)])
+def test_map_copies_each_input_when_it_reads_it(config, chunksize, max_tasks):
     def rows(row):
         for row[0] in range(5):
             yield row
+        yield 2, 3
 
-    with bts.Executor(1) as executor:
-        assert list(executor.map(sum, rows([0]))) == list(range(5))
+    with bts.Executor(1, max_tasks_per_child=max_tasks) as executor:
+        assert list(executor.map(sum, rows([0]), chunksize=chunksize)) == list(range(6))
 
 
-def test_map_copies_an_argument_that_the_function_also_has(config):
+@pytest.mark.parametrize("chunksize", [None, 2])
+def test_map_copies_an_argument_that_the_function_also_has(config, chunksize):
     class Settings:
         rate = 0
 
@@ -219,7 +223,7 @@ def test_map_copies_an_argument_that_the_function_also_has(config):
         (itself := lambda it: row[0], itself),
     ]
     with bts.Executor(1) as executor:
-        assert [list(executor.map(function, sweep(it))) for function, it in cases] == [[1, 2, 3]] * len(cases)
+        assert [list(executor.map(function, sweep(it), chunksize=chunksize)) for function, it in cases] == [[1, 2, 3]] * len(cases)
 
 
 def test_function_is_pickled_once_if_arguments_share_only_constants_with_it():
