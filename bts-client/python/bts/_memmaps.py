@@ -3,10 +3,14 @@
 The copies of a call stay writable, because compiled code often demands a writable buffer although it only reads.
 """
 
+import io
 import mmap
+import pickle
 import sys
 import zlib
+from collections.abc import Callable
 from dataclasses import dataclass
+from multiprocessing.reduction import ForkingPickler
 from typing import Any
 
 # The copies that this process has unpickled since the last `take`, with their checksums.
@@ -38,6 +42,25 @@ class _Unwatched:
 def reduce(array: Any) -> tuple[Any, ...]:
     """Pickle an array so that `take` returns its copy."""
     return _watch, (_Unwatched(array),)
+
+
+class _SpawningPickler(ForkingPickler):
+    def reducer_override(self, value: Any) -> Any:
+        return reduce(value) if is_mapped(value) else NotImplemented
+
+
+@dataclass
+class Watched:
+    """A function for a new process. If multiprocessing pickles the function, `take` returns the copies of its arrays."""
+
+    function: Callable[[], object]
+
+    def __call__(self) -> object:
+        return self.function()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        _SpawningPickler(file := io.BytesIO()).dump(self.function)
+        return pickle.loads, (file.getvalue(),)
 
 
 def _watch(array: Any) -> Any:

@@ -252,7 +252,7 @@ class Calls:
                 function = _dumps(initializer) if type(initializer) is FunctionType else initializer
             except Exception:
                 function = initializer
-            self.initializer = functools.partial(_initialize, self._id, function, initargs)
+            self.initializer = _memmaps.Watched(functools.partial(_initialize, self._id, function, initargs))
 
     def copier(self, function: Callable[..., Any]) -> Copier:
         return Copier(function, self._shared, shares_globals=bool(self._id))

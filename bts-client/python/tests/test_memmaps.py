@@ -80,3 +80,11 @@ def test_joblib_reads_a_large_array_and_loses_no_write(config, mapped, monkeypat
         assert run(joblib.delayed(lambda it: numpy.ctypeslib.as_ctypes(it)[0][0])(array) for _ in range(4)) == [1] * 4
         with pytest.raises(ValueError, match="memmap"):
             run(joblib.delayed(lambda n, to: to["out"][0][n].fill(7))(n, to={"out": [array]}) for n in range(4))
+
+
+def test_joblib_loses_no_write_to_an_argument_of_its_initializer(config, mapped, monkeypatch):
+    monkeypatch.setattr(bts.joblib._idle, "put", lambda executor, _: executor.shutdown())
+    keep = lambda it: setattr(bts, "kept", it["out"])
+    with joblib.parallel_config(backend="bts", n_jobs=2, initializer=keep, initargs=({"out": mapped()[1:]},)):
+        with pytest.raises(ValueError, match="read-only"):
+            joblib.Parallel()([joblib.delayed(lambda: bts.kept.fill(7))()])
