@@ -165,6 +165,8 @@ impl Key {
     /// The call may still take effect after the future is dropped, but at most once.
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
+        // Nobody could correct an unreadable value.
+        self.0.decode::<T>(&own)?;
         let first = self.update(|current| {
             // The client overwrites a value that is not permanent. Making the value of another client permanent would use this
             // client's quota forever.

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::large::{Defect, large_bytes};
 use crate::stream::ResultStream;
 use crate::template::{Query, Template};
-use crate::tuple::to_tuple;
+use crate::tuple::{ToTupleError, Tuple, to_tuple};
 
 /// Number of tuples that `out_all` writes at the same time. Concurrent writes share signatures and disk syncs.
 const CONCURRENT_WRITES: usize = 128;
@@ -48,18 +48,27 @@ impl<M: Mode> Space<M> {
     /// # Cancel safety
     ///
     /// After the future is dropped, the call may have done any part of its work.
-    pub async fn out_all<T: Serialize>(
+    pub fn out_all<'a, T: Serialize + 'a, I>(
+        &'a self,
+        tuples: I,
+    ) -> impl Future<Output = Result<Vec<TupleId>, Error>> + Send
+    where
+        I: IntoIterator<Item = T, IntoIter: Send + 'a>,
+    {
+        // The compiler cannot see that a future is `Send` if it holds a closure over references.
+        self.write_all(Box::new(tuples.into_iter().map(|tuple| to_tuple(&tuple))))
+    }
+
+    async fn write_all(
         &self,
-        tuples: impl IntoIterator<Item = T>,
+        mut tuples: Box<dyn Iterator<Item = Result<Tuple, ToTupleError>> + Send + '_>,
     ) -> Result<Vec<TupleId>, Error> {
         calls::run(async {
             // Otherwise each of the first writes would check this.
             self.entries.check_not_sealed().await?;
             let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
-            let mut tuples = tuples.into_iter();
             while let Some(tuple) = calls::outside(|| tuples.next()) {
-                let write =
-                    self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?), None);
+                let write = self.encode_and_write(self.entries.options.apply(tuple?), None);
                 writing.push_back(write.map_ok(TupleId).inspect_ok(|_| calls::note_progress()));
                 if writing.len() == CONCURRENT_WRITES {
                     ids.extend(writing.try_next().await?);

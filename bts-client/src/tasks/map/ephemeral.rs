@@ -58,11 +58,11 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// Dropping the future leaves no task in the queue.
-    pub async fn map(
+    pub fn map(
         &self,
         inputs: impl IntoIterator<Item: Borrow<T>, IntoIter: Send + 'static>,
-    ) -> Result<Map<R>, Error> {
-        self.map_stream(stream::iter(inputs)).await
+    ) -> impl Future<Output = Result<Map<R>, Error>> + Send {
+        self.map_stream(stream::iter(inputs))
     }
 
     /// Works like [`map`](Self::map), with inputs that arrive over time.
@@ -74,18 +74,23 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// Dropping the future leaves no task in the queue.
-    pub async fn map_stream(
+    pub fn map_stream(
         &self,
         inputs: impl Stream<Item: Borrow<T>> + Send + 'static,
-    ) -> Result<Map<R>, Error> {
-        self.queue.check_name()?;
-        let token = host::random();
-        let starting = start(self.cast(), token, Order::OfInputs, Arc::default());
-        let driver = calls::run(starting).await?;
+    ) -> impl Future<Output = Result<Map<R>, Error>> + Send {
         let is_checked = self.check.is_some();
         let fields = inputs.map(move |input| to_field::<T>(input.borrow(), is_checked));
         let inputs = fields.map_ok(Input::from).map_err(invalid);
         let inputs = StreamExt::ready_chunks(inputs, CHUNK).boxed();
+        // The compiler cannot see that a future is `Send` if it holds a closure over references.
+        self.map_inputs(inputs)
+    }
+
+    async fn map_inputs(&self, inputs: Inputs) -> Result<Map<R>, Error> {
+        self.queue.check_name()?;
+        let token = host::random();
+        let starting = start(self.cast(), token, Order::OfInputs, Arc::default());
+        let driver = calls::run(starting).await?;
         let news = Arc::clone(&driver.news);
         let drive = |port| drive(driver, token, inputs, port);
         Map::start(&self.queue, Scope::Heartbeat(token), news, drive)
