@@ -355,9 +355,8 @@ impl Client {
     /// [`Error::ClosedDuringOperation`], and new ones fail.
     ///
     /// The client first puts back the tuples of cancelled takes, releases dropped leases, and returns the tasks of its workers.
-    /// Other leases expire after their
-    /// TTL. If the client has sent a take or a swap, it then tells the replicas that it knows the outcomes, so that they can
-    /// delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
+    /// Other leases expire after their TTL. If the client has sent a take or a swap, it then tells the replicas that it knows the outcomes,
+    /// so that they can delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
     ///
     /// # Cancel safety
     ///

@@ -32,7 +32,7 @@ pub(super) async fn work(program: &Program, queue: Tasks<Field, String>, slots: 
     let worker = queue.worker().slots(slots).claim_ttl(lab.plan.claim_ttl());
     let stopper = worker.stopper();
     let own = program.clone();
-    let serving = worker.run(move |input, attempt| run(own, input, attempt));
+    let serving = worker.run(move |input, attempt| run(own.clone(), input, attempt));
     serve_until_collected(lab, &stopper, serving).await;
 }
 

@@ -328,6 +328,10 @@ impl Execution {
         progress.is_accepted
     }
 
+    pub(super) fn is_accepted(&self) -> bool {
+        lock(&self.progress).is_accepted
+    }
+
     /// Stops the execution, unless the slot has accepted the task. Returns whether it did.
     pub(super) fn recall(&self) -> bool {
         let progress = lock(&self.progress);

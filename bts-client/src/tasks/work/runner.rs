@@ -84,14 +84,14 @@ type Call = Box<dyn FnOnce() + Send>;
 
 impl<T: Send, R, F, Fut> Runner<T, R> for Function<F>
 where
-    F: FnOnce(T, Attempt) -> Fut + Clone + Send + Sync + 'static,
+    F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
     Fut: Future<Output: TaskOutput<R>> + Send,
 {
     async fn run(&mut self, input: T, attempt: &Attempt) -> Outcome<R> {
         tokio::select! {
             biased;
             () = attempt.stopped() => Outcome::Failed("stopped".into()),
-            output = F::clone(&self.0)(input, attempt.clone()) => output.into_outcome(),
+            output = self.0(input, attempt.clone()) => output.into_outcome(),
         }
     }
 }

@@ -51,8 +51,8 @@ where
     /// caller's runtime, so use [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a
     /// `tracing` span named `task`.
     ///
-    /// Each attempt calls a clone of the function, as each request does with a handler of axum. So an `async move` closure can capture a
-    /// pool of connections. Put into an [`Arc`] whatever is large, or changes:
+    /// Each future owns what it uses. So a function with state, such as a pool of connections, clones its handles, and then returns an
+    /// `async move` block. For an `async` closure with state, the compiler says that it "does not implement `Fn`".
     ///
     /// ```
     /// use std::sync::Arc;
@@ -62,7 +62,10 @@ where
     /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let deposits = space.tasks::<u64, u64>("deposits");
     /// let total = Arc::new(AtomicU64::new(0));
-    /// let add = async move |amount, _| total.fetch_add(amount, Ordering::Relaxed) + amount;
+    /// let add = move |amount, _| {
+    ///     let total = Arc::clone(&total);
+    ///     async move { total.fetch_add(amount, Ordering::Relaxed) + amount }
+    /// };
     /// tokio::spawn(deposits.worker().run(add));
     /// deposits.push(3).await?.wait().await?;
     /// assert_eq!(deposits.push(4).await?.wait().await?, 7);
@@ -80,7 +83,7 @@ where
     /// [closing](crate::Client::close) the client. If a panic drops the future, each running task loses a claim.
     pub async fn run<F, Fut>(self, run: F) -> Result<Worked, Error>
     where
-        F: FnOnce(T, Attempt) -> Fut + Clone + Send + Sync + 'static,
+        F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: TaskOutput<R>> + Send + 'static,
     {
         let run = Arc::new(run);

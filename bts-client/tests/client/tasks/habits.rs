@@ -191,9 +191,9 @@ fn dropped_worker_returns_its_task_although_its_runtime_never_runs_again() -> Te
     let tasks = idle.block_on(queue::<u64, u64>("select"));
     let task = idle.block_on(tasks.push(1))?;
     let (begins, mut begun) = tokio::sync::mpsc::unbounded_channel();
-    let work = async move |_, _| {
+    let work = move |_, _| {
         let _ = begins.send(());
-        pending::<u64>().await
+        pending::<u64>()
     };
     idle.block_on(async {
         tokio::select! {
@@ -260,4 +260,59 @@ fn no_call_panics_because_its_runtime_has_ended() -> Tested {
     last.spawn(tasks.worker().run(async |number, _| number));
     assert_eq!(last.block_on(waiting).0?, 7);
     Ok(())
+}
+
+#[tokio::test]
+async fn closing_returns_a_task_whose_function_does_not_stop() -> Tested {
+    let task = queue::<u64, u64>("stubborn").await.push(1).await?;
+    let (client, space) = connect("stubborn").await;
+    let (begins, mut begun) = tokio::sync::mpsc::unbounded_channel();
+    let work = move |number, _| {
+        let _ = begins.send(());
+        std::thread::sleep(LONG);
+        number
+    };
+    tokio::spawn(
+        space
+            .tasks::<u64, u64>("q")
+            .worker()
+            .claim_ttl(LONG)
+            .run_blocking(work),
+    );
+    begun.recv().await;
+    client.close().await;
+    assert_eq!(returned(&task).await?, (0, 0));
+    Ok(())
+}
+
+#[tokio::test]
+async fn once_writes_no_value_that_it_cannot_read() -> Tested {
+    let key = connect("once").await.1.key("k");
+    let deep = (0..200).fold(serde_json::Value::Null, |inner, _| vec![inner].into());
+    assert!(key.once(deep).await.is_err());
+    assert_eq!(key.once(7).await?, 7);
+    Ok(())
+}
+
+/// The compiler cannot see that a future is `Send` if it holds a closure over references.
+#[tokio::test]
+async fn calls_with_borrowing_iterators_can_be_spawned() -> Tested {
+    let (_, space) = connect("iterators").await;
+    let program = async move {
+        let tasks = space.tasks::<usize, usize>("q");
+        space.out_all("a b".split(' ').map(|word| (word,))).await?;
+        let words = || ["a", "b"].into_iter();
+        tasks.push_all(words().map(|word| word.len() + 1)).await?;
+        drop(tasks.map(words().map(|word| word.len() + 1)).await?);
+        drop(
+            tasks
+                .map_stream(futures_util::stream::iter(words()).map(|word| word.len() + 1))
+                .await?,
+        );
+        tasks
+            .map_job("j", words().map(|word| word.len() + 1))
+            .await
+            .map(drop)
+    };
+    Ok(tokio::spawn(program).await??)
 }

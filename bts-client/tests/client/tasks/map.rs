@@ -76,7 +76,7 @@ async fn map_puts_short_inputs_into_few_tasks() -> Tested {
     let (_cluster, [space, _]) = own_cluster().await.expect("a cluster");
     let tasks = space.tasks::<u64, bool>("q");
     // The attempts of one task are stopped together, when it ends.
-    let previous = Arc::new(Mutex::new(None::<Attempt>));
+    let previous = Mutex::new(None::<Attempt>);
     let begins_task = move |_, attempt| {
         let previous = previous.lock().expect("no panic").replace(attempt);
         std::future::ready(previous.is_none_or(|previous| previous.is_stopped()))

@@ -57,7 +57,7 @@ struct Orders {
 
 /// Why a task has left its slot.
 enum Left {
-    /// The slot has dropped its assignment, or the program has dropped the slot.
+    /// The slot has dropped its assignment, or the program has ended the worker.
     Dropped,
     /// The slot has not accepted the task in time.
     Recalled,
@@ -285,13 +285,13 @@ impl ClaimDriver {
         match ending? {
             None => held.apply(&Event::Remove).await,
             Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
-                let is_suspect = held.worker.has_failed() && !held.execution.recall();
-                held.apply(if is_suspect {
-                    &Event::Lose
+                let is_suspect = held.worker.has_failed() && held.execution.is_accepted();
+                let event = if is_suspect {
+                    Event::Lose
                 } else {
-                    &Event::Release
-                })
-                .await
+                    Event::Release
+                };
+                held.apply(&event).await
             }
             // Nobody knows which version has made the outcome.
             Some(Ending::Outcomes(_))
@@ -340,8 +340,11 @@ impl ClaimDriver {
             true = recalled => Ok(Left::Recalled),
             () = enforce_time_limit(held) => Ok(Left::TimeLimit),
             unwanted = until_unwanted(held) => unwanted.map(|()| Left::Unwanted),
-            // A slot stops when the client closes. The program may go on with its input, so its claim is left to expire.
-            () = self.shutdown.requested(), if taker == Taker::Program => Err(Error::Closed),
+            () = self.shutdown.requested() => match taker {
+                Taker::Slot(_) => Ok(Left::Dropped),
+                // The program may go on with its input, so its claim is left to expire.
+                Taker::Program => Err(Error::Closed),
+            },
         }
     }
 

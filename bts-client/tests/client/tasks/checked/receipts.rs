@@ -5,7 +5,7 @@ use bts_client::tasks::ReceiptError::{
     BadSignature, InvalidCheck, Malformed, Mismatch, OtherType, RepeatedSigner, TooFew,
     UnknownSigner,
 };
-use bts_client::tasks::{Push, Receipt};
+use bts_client::tasks::{Check, Push, Receipt};
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde_json::{Value, json};
@@ -118,5 +118,35 @@ fn check_changed_copies(genuine: &Value, other: &Value, attesters: &[PublicKey])
     let signature = BASE64.decode(first["sig"].as_str().ok_or("text")?.as_bytes())?;
     VerifyingKey::from_bytes(&attesters[0].0)?
         .verify_strict(&signed.concat(), &Signature::from_slice(&signature)?)?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_attester_or_submitter_can_change_how_agreed_bytes_are_read() -> Outcome {
+    let [alice, paris, oslo, lima, ..] = parties("typed").await;
+    let attesters = [paris.key, oslo.key, lima.key];
+    let queue = alice
+        .space
+        .tasks::<Value, Value>("q")
+        .checked(Check::by(attesters))?;
+    let task = queue.push(json!("17")).await?;
+    paris.answer(text("17")).await;
+    for attester in [&oslo, &lima] {
+        let worker = attester.space.tasks::<Value, Value>("q").worker();
+        worker.until_empty().run(async |input, _| input).await?;
+    }
+    assert_eq!(task.wait().await?, json!("17"));
+    let receipt = task
+        .info()
+        .await?
+        .verdict
+        .and_then(|verdict| verdict.receipt)
+        .ok_or("a receipt")?;
+    assert_eq!(
+        receipt.verify(&attesters, None, "17", &text("17"))?.signers,
+        attesters[1..]
+    );
+    let untyped = receipt.verify(&attesters, None, &text("17"), "17");
+    assert!(matches!(untyped, Err(OtherType { what: "task", .. })));
     Ok(())
 }
