@@ -8,7 +8,7 @@
 //! A future that the program polls must use `Shared::sleep`, because a timer panics once its runtime has ended.
 
 use std::fmt::Debug;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -25,6 +25,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::Error;
 
@@ -90,6 +91,25 @@ pub(crate) fn state_dir() -> PathBuf {
 /// Returns the runtime of the caller, for work that runs code of the program.
 pub(crate) fn runtime() -> Result<Handle, Error> {
     Handle::try_current().or(Err(Error::NoRuntime))
+}
+
+/// Returns whether a runtime has begun to shut down. It then cancels each new task at once.
+pub(crate) fn has_ended(runtime: &Handle) -> bool {
+    AbortOnDropHandle::new(runtime.spawn(pending::<()>())).is_finished()
+}
+
+/// Runs a future that uses the timers or sockets of the caller's runtime. Returns `None` if there is none, or once it has ended.
+pub(crate) async fn while_runtime_lasts<F: Future>(future: F) -> Option<F::Output> {
+    let runtime = runtime().ok()?;
+    let mut future = Box::pin(future);
+    let checking = poll_fn(|context| {
+        if has_ended(&runtime) {
+            return Poll::Ready(None);
+        }
+        let _within = runtime.enter();
+        future.as_mut().poll(context).map(Some)
+    });
+    checking.await
 }
 
 /// Runs a function that may wait for the disk on a thread of this runtime. A simulated host has no other thread.

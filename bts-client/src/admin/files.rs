@@ -13,7 +13,7 @@ use bts_link::{FileLink, ask_all};
 use futures_util::{Stream, StreamExt};
 use tokio::time::{Instant, sleep};
 
-use super::{AdminError, Operator, Unanswered};
+use super::{AdminError, Operator, Unanswered, in_runtime};
 
 /// How long an operator waits for a report, and before it asks again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,45 +40,48 @@ impl Operator {
         &self,
         mut show: impl FnMut(&BTreeMap<String, u64>),
     ) -> Result<Unanswered, AdminError> {
-        let Some(mut copies) = self.copies.clone() else {
-            return Ok(Unanswered::default());
-        };
-        let links = self.file_links();
-        let mut least_left = BTreeMap::new();
-        let mut progress_at = Instant::now();
-        loop {
-            let mut answers = pin!(ask_for_reports(&links));
-            while !copies.behind().is_empty()
-                && let Some((replica, report)) = answers.next().await
-            {
-                // An overruled replica never follows the change.
-                let name = self.cluster.name_of(&replica).unwrap_or_default();
-                if !self.dissents.contains_key(name) {
-                    copies.on_answer(replica, report);
+        in_runtime(async {
+            let Some(mut copies) = self.copies.clone() else {
+                return Ok(Unanswered::default());
+            };
+            let links = self.file_links();
+            let mut least_left = BTreeMap::new();
+            let mut progress_at = Instant::now();
+            loop {
+                let mut answers = pin!(ask_for_reports(&links));
+                while !copies.behind().is_empty()
+                    && let Some((replica, report)) = answers.next().await
+                {
+                    // An overruled replica never follows the change.
+                    let name = self.cluster.name_of(&replica).unwrap_or_default();
+                    if !self.dissents.contains_key(name) {
+                        copies.on_answer(replica, report);
+                    }
                 }
-            }
-            if copies.is_done() {
-                return Ok(self.describe_behind(&copies));
-            }
-            let mut left = BTreeMap::new();
-            for (_, replica) in self.cluster.replicas() {
-                let Some(summary) = copies.summary_of(&replica.key) else {
-                    continue;
-                };
-                let bytes = summary.inherited.bytes;
-                let least = least_left.entry(replica.key).or_insert(u64::MAX);
-                if bytes < *least {
-                    *least = bytes;
-                    progress_at = Instant::now();
+                if copies.is_done() {
+                    return Ok(self.describe_behind(&copies));
                 }
-                left.extend((bytes > 0).then(|| (replica.name.clone(), bytes)));
+                let mut left = BTreeMap::new();
+                for (_, replica) in self.cluster.replicas() {
+                    let Some(summary) = copies.summary_of(&replica.key) else {
+                        continue;
+                    };
+                    let bytes = summary.inherited.bytes;
+                    let least = least_left.entry(replica.key).or_insert(u64::MAX);
+                    if bytes < *least {
+                        *least = bytes;
+                        progress_at = Instant::now();
+                    }
+                    left.extend((bytes > 0).then(|| (replica.name.clone(), bytes)));
+                }
+                if progress_at.elapsed() > self.change_timeout {
+                    return Err(AdminError::FilesNotCopied(self.describe_behind(&copies)));
+                }
+                show(&left);
+                sleep(POLL_PAUSE).await;
             }
-            if progress_at.elapsed() > self.change_timeout {
-                return Err(AdminError::FilesNotCopied(self.describe_behind(&copies)));
-            }
-            show(&left);
-            sleep(POLL_PAUSE).await;
-        }
+        })
+        .await
     }
 
     /// Returns links to the removed replicas, which may have copies of lost files.

@@ -141,6 +141,11 @@ pub enum AdminError {
         "start each replica that you repair first, after `bts replica prepare repair` if it does not start otherwise: {0}"
     )]
     NotRunning(Unanswered),
+    /// The call began outside a runtime of tokio, or this runtime has ended. An approval may have arrived.
+    #[error(
+        "an operator's call needs the tokio runtime in which it starts: keep this runtime running until the end"
+    )]
+    NoRuntime,
     /// These replicas claim that the cluster has lost data which they still have. Nothing was approved or saved.
     #[error("{0}. If this claim is false, go on with --overrule and the name of the replica")]
     Dissent(Unanswered),
@@ -172,6 +177,7 @@ impl AdminError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Invalid(_) => ErrorKind::Invalid,
+            Self::NoRuntime => ErrorKind::Other,
             Self::NotAnOperator(_) | Self::Superseded | Self::Dissent(_) => ErrorKind::Refused,
             Self::NoQuorum(_) | Self::NotStarted(_) | Self::NotRunning(_) => ErrorKind::NoQuorum,
             Self::Incomplete(_) | Self::FilesNotCopied(_) | Self::NoBackup(_) => ErrorKind::Timeout,
@@ -233,42 +239,45 @@ impl Operator {
     ///
     /// Dropping the future has no effect.
     pub async fn connect(config: &Config) -> Result<Self, AdminError> {
-        let mut operator = Self {
-            cluster: config.cluster.clone(),
-            follower: Follower::new(config.transitions.clone()),
-            identity: config.identity.clone(),
-            connect_timeout: config.connect_timeout,
-            change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
-            lacking_resources: Vec::new(),
-            expected_pause: None,
-            copies: None,
-            dissents: BTreeMap::new(),
-            overruled: BTreeSet::new(),
-            heard: BTreeSet::new(),
-        };
-        let is_known = |reply: &ChangeReply| {
-            matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
-        };
-        let mut replies = operator.catch_up(config.connect_timeout, is_known).await?;
-        let estimates = replies.values().filter_map(|reply| match reply {
-            Ok(ChangeReply::Serving {
-                expected_pause_ms, ..
-            }) => Some(*expected_pause_ms),
-            _ => None,
-        });
-        let weak_quorum = operator.cluster.configuration().size().weak_quorum();
-        operator.expected_pause = reached_by(weak_quorum, estimates).map(Duration::from_millis);
-        replies.retain(|_, reply| {
-            matches!(
-                reply,
+        in_runtime(async {
+            let mut operator = Self {
+                cluster: config.cluster.clone(),
+                follower: Follower::new(config.transitions.clone()),
+                identity: config.identity.clone(),
+                connect_timeout: config.connect_timeout,
+                change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
+                lacking_resources: Vec::new(),
+                expected_pause: None,
+                copies: None,
+                dissents: BTreeMap::new(),
+                overruled: BTreeSet::new(),
+                heard: BTreeSet::new(),
+            };
+            let is_known = |reply: &ChangeReply| {
+                matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
+            };
+            let mut replies = operator.catch_up(config.connect_timeout, is_known).await?;
+            let estimates = replies.values().filter_map(|reply| match reply {
                 Ok(ChangeReply::Serving {
-                    has_capacity: false,
-                    ..
-                })
-            )
-        });
-        operator.lacking_resources = replies.into_keys().collect();
-        Ok(operator)
+                    expected_pause_ms, ..
+                }) => Some(*expected_pause_ms),
+                _ => None,
+            });
+            let weak_quorum = operator.cluster.configuration().size().weak_quorum();
+            operator.expected_pause = reached_by(weak_quorum, estimates).map(Duration::from_millis);
+            replies.retain(|_, reply| {
+                matches!(
+                    reply,
+                    Ok(ChangeReply::Serving {
+                        has_capacity: false,
+                        ..
+                    })
+                )
+            });
+            operator.lacking_resources = replies.into_keys().collect();
+            Ok(operator)
+        })
+        .await
     }
 
     /// Returns the latest configuration that this operator knows.
@@ -362,8 +371,11 @@ impl Operator {
         &mut self,
         change: impl Into<Change>,
     ) -> Result<ApprovalOutcome, AdminError> {
-        let Change(change) = change.into();
-        self.approve_for(change, &[]).await
+        in_runtime(async {
+            let Change(change) = change.into();
+            self.approve_for(change, &[]).await
+        })
+        .await
     }
 
     /// Approves a change that gives the replicas with these names a new copy of the data, because their disks are empty, old or
@@ -379,6 +391,7 @@ impl Operator {
     ///
     /// The call may still take effect after the future is dropped, but at most once.
     pub async fn repair(&mut self, names: &[&str]) -> Result<ApprovalOutcome, AdminError> {
+        in_runtime(async {
         self.check_is_operator()?;
         let repaired = self.replicas_named(names)?;
         let cluster = self.cluster.clone();
@@ -410,7 +423,7 @@ impl Operator {
             }
         }
         let keys = Vec::from_iter(repaired.iter().map(|replica| replica.key));
-        self.approve_for(change, &keys).await
+        self.approve_for(change, &keys).await}).await
     }
 
     /// Returns the replicas with these names, each once. Fails if a name is unknown.
@@ -476,29 +489,32 @@ impl Operator {
     /// Dropping the future has no effect.
     #[doc(hidden)]
     pub async fn pending(&mut self) -> Result<Vec<Pending>, AdminError> {
-        let operators = self.cluster.configuration().policy().operators.clone();
-        let me = PublicKey(self.identity.identity().key);
-        if !operators.contains(&me) {
-            return Err(AdminError::NotAnOperator(me));
-        }
-        let mut approvals = Vec::new();
-        for operator in operators {
-            approvals.extend(self.approvals_of(operator).await?);
-        }
-        let verifier = Verifier::new(self.cluster.configuration().clone());
-        let mut all = BTreeMap::new();
-        for signed in approvals {
-            let approved_by = signed.operators(&verifier).unwrap_or_default();
-            for operator in approved_by {
-                let new = || Pending {
-                    change: signed.change.clone(),
-                    approved_by: BTreeSet::new(),
-                };
-                let pending = all.entry(signed.change.hash()).or_insert_with(new);
-                pending.approved_by.insert(operator);
+        in_runtime(async {
+            let operators = self.cluster.configuration().policy().operators.clone();
+            let me = PublicKey(self.identity.identity().key);
+            if !operators.contains(&me) {
+                return Err(AdminError::NotAnOperator(me));
             }
-        }
-        Ok(all.into_values().collect())
+            let mut approvals = Vec::new();
+            for operator in operators {
+                approvals.extend(self.approvals_of(operator).await?);
+            }
+            let verifier = Verifier::new(self.cluster.configuration().clone());
+            let mut all = BTreeMap::new();
+            for signed in approvals {
+                let approved_by = signed.operators(&verifier).unwrap_or_default();
+                for operator in approved_by {
+                    let new = || Pending {
+                        change: signed.change.clone(),
+                        approved_by: BTreeSet::new(),
+                    };
+                    let pending = all.entry(signed.change.hash()).or_insert_with(new);
+                    pending.approved_by.insert(operator);
+                }
+            }
+            Ok(all.into_values().collect())
+        })
+        .await
     }
 
     /// Returns what `n-f` replicas show as the last approval of an operator.
@@ -780,6 +796,15 @@ fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
         _ => None,
     });
     reached_by(size.weak_quorum(), approvals).unwrap_or(0)
+}
+
+/// Runs a call of an operator, which has no thread of its own.
+pub(crate) async fn in_runtime<T, E: From<AdminError>>(
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    crate::host::while_runtime_lasts(call)
+        .await
+        .ok_or(AdminError::NoRuntime)?
 }
 
 impl Unanswered {

@@ -31,7 +31,7 @@ use scratch::Scratch;
 use values::Pins;
 
 use crate::access::now_ms;
-use crate::admin::{AdminError, Operator};
+use crate::admin::{AdminError, Operator, in_runtime};
 
 /// The clock of a restore may be this far behind that of the backup.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -70,27 +70,30 @@ pub async fn save(
     path: &Path,
     if_lost: IfLost,
 ) -> Result<Saved, BackupError> {
-    let scratch = Scratch::beside(path)?;
-    for _ in 0..=RETRIES_MAX {
-        let mut file = Writer::create(path, &scratch)?;
-        let pins = Pins::begin_backup(operator).await?;
-        let copying = async {
-            let genesis = fetch::merged(operator, &scratch).await?;
-            let saved = operator.cluster().after_checkpoint(genesis);
-            let stored = file.begin(now_ms(), &saved, &scratch)?;
-            Ok((saved, pins.copy_all(stored, &mut file).await?))
-        };
-        let copied = pins.keep_during(copying).await;
-        pins.release().await;
-        match copied {
-            Ok((saved, lost)) => return file.finish(&saved, &scratch, &lost, if_lost),
-            Err(BackupError::Interrupted) => {
-                tracing::info!("the replicas have dropped the backup, which begins again")
+    in_runtime(async {
+        let scratch = Scratch::beside(path)?;
+        for _ in 0..=RETRIES_MAX {
+            let mut file = Writer::create(path, &scratch)?;
+            let pins = Pins::begin_backup(operator).await?;
+            let copying = async {
+                let genesis = fetch::merged(operator, &scratch).await?;
+                let saved = operator.cluster().after_checkpoint(genesis);
+                let stored = file.begin(now_ms(), &saved, &scratch)?;
+                Ok((saved, pins.copy_all(stored, &mut file).await?))
+            };
+            let copied = pins.keep_during(copying).await;
+            pins.release().await;
+            match copied {
+                Ok((saved, lost)) => return file.finish(&saved, &scratch, &lost, if_lost),
+                Err(BackupError::Interrupted) => {
+                    tracing::info!("the replicas have dropped the backup, which begins again")
+                }
+                Err(error) => return Err(error),
             }
-            Err(error) => return Err(error),
         }
-    }
-    Err(BackupError::Interrupted)
+        Err(BackupError::Interrupted)
+    })
+    .await
 }
 
 /// Returns the files that `q` replicas report as lost, and that the operator cannot read either: at most about a thousand. Only a
@@ -101,32 +104,35 @@ pub async fn save(
 /// Dropping the future creates no file. The replicas may still prepare a backup.
 #[doc(hidden)]
 pub async fn lost_files(operator: &mut Operator) -> Result<Losses, BackupError> {
-    let reported = operator.lost_files().await?;
-    if reported.is_empty() {
-        return Ok(Losses::default());
-    }
-    let removed = operator.removed_links();
-    let scratch = Scratch::beside(&std::env::temp_dir().join("backup"))?;
-    let unreadable = |unreadable| scratch.lost(unreadable);
-    let pins = Pins::begin_backup(operator).await?;
-    let finding = async {
-        let saved = operator
-            .cluster()
-            .after_checkpoint(fetch::merged(operator, &scratch).await?);
-        let files = stored_files(&saved, &scratch)
-            .map_err(unreadable)?
-            .into_keys();
-        let suspects = files.filter(|file| reported.contains(&file.name()));
-        let lost = pins.find_lost(suspects.collect(), &removed).await?;
-        Ok(Losses {
-            files: describe(&saved, &scratch, |file| lost.contains_key(file))
-                .map_err(unreadable)?,
-            silent: lost.into_values().flatten().collect(),
-        })
-    };
-    let found = pins.keep_during(finding).await;
-    pins.release().await;
-    found
+    in_runtime(async {
+        let reported = operator.lost_files().await?;
+        if reported.is_empty() {
+            return Ok(Losses::default());
+        }
+        let removed = operator.removed_links();
+        let scratch = Scratch::beside(&std::env::temp_dir().join("backup"))?;
+        let unreadable = |unreadable| scratch.lost(unreadable);
+        let pins = Pins::begin_backup(operator).await?;
+        let finding = async {
+            let saved = operator
+                .cluster()
+                .after_checkpoint(fetch::merged(operator, &scratch).await?);
+            let files = stored_files(&saved, &scratch)
+                .map_err(unreadable)?
+                .into_keys();
+            let suspects = files.filter(|file| reported.contains(&file.name()));
+            let lost = pins.find_lost(suspects.collect(), &removed).await?;
+            Ok(Losses {
+                files: describe(&saved, &scratch, |file| lost.contains_key(file))
+                    .map_err(unreadable)?,
+                silent: lost.into_values().flatten().collect(),
+            })
+        };
+        let found = pins.keep_during(finding).await;
+        pins.release().await;
+        found
+    })
+    .await
 }
 
 impl Backup {

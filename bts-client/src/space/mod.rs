@@ -338,7 +338,7 @@ impl<M: Mode> Space<M> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let taken = calls::run(self.take_one::<Q>(query.template(), false)).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
@@ -362,7 +362,7 @@ impl<M: Mode> Space<M> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(calls::run(self.take_one::<Q>(query.template(), true)).await?).keep())
     }

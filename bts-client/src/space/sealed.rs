@@ -23,7 +23,7 @@ impl Space {
     ///
     /// # Cancel safety
     ///
-    /// The call may still take effect after the future is dropped, but at most once.
+    /// After the future is dropped, the key may exist although the space is not marked as sealed. Loading the key completes that.
     pub async fn create_sealing_key(
         &self,
         layout: &[Protection],
@@ -43,7 +43,7 @@ impl Space {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future has no effect.
+    /// The call may still mark the space as sealed after the future is dropped. It is safe to repeat.
     pub async fn load_sealing_key(&self, founder: PublicKey) -> Result<SealingKey, Error> {
         calls::run(SealingKey::load(&self.entries, founder)).await
     }

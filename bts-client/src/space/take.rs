@@ -67,7 +67,7 @@ impl<M: Mode> Space<M> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future loses no tuple: the client [puts back](crate::guide::clients#cancelling) what it has taken.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
     #[doc(hidden)]
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,

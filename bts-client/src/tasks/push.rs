@@ -138,11 +138,11 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// After the future is dropped, the call may have done any part of its work.
-    pub async fn push_all(
+    pub fn push_all(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
-    ) -> Result<Vec<Handle<R>>, Error> {
-        self.push_all_with(tasks, Push::default()).await
+    ) -> impl Future<Output = Result<Vec<Handle<R>>, Error>> {
+        self.push_all_with(tasks, Push::default())
     }
 
     /// Adds many tasks like [`push_all`](Self::push_all), all with the same options. With an id, there must be at most one task.
@@ -154,21 +154,23 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// After the future is dropped, the call may have done any part of its work.
-    pub async fn push_all_with(
+    pub fn push_all_with(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
         options: Push,
-    ) -> Result<Vec<Handle<R>>, Error> {
-        let keeps_nothing = self.terms.limits.keep_ms == Some(0);
-        if self.check.is_some() && (!options.after.is_empty() || keeps_nothing) {
-            let reason = "a checked task has no dependencies, and its result must be kept";
-            return Err(Error::invalid("option")(reason.into()));
+    ) -> impl Future<Output = Result<Vec<Handle<R>>, Error>> {
+        let inputs = self.to_fields(tasks);
+        async move {
+            let keeps_nothing = self.terms.limits.keep_ms == Some(0);
+            if self.check.is_some() && (!options.after.is_empty() || keeps_nothing) {
+                let reason = "a checked task has no dependencies, and its result must be kept";
+                return Err(Error::invalid("option")(reason.into()));
+            }
+            calls::run(self.push_inputs(inputs?, options)).await
         }
-        let inputs = self.to_fields(tasks)?;
-        calls::run(self.push_inputs(inputs, options)).await
     }
 
-    /// Also checks the name of the queue.
+    /// Also checks the name of the queue. Call this outside the future, which may otherwise not count as `Send`.
     pub(super) fn to_fields(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,

@@ -1,6 +1,6 @@
 //! Finds the values that JSON would change: serde_json writes `null` for NaN, for infinities, and for `Some(None)`.
 //!
-//! An attribute of a field can read such a `null` back, so a field may have these values. Only a NaN is always refused.
+//! An attribute of a field can read such a `null` back, so a field may have `Some(None)` or a bare infinity.
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Result};
@@ -13,11 +13,22 @@ pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
 /// A serializer that visits all parts of a value, and writes nothing. It says where the part is.
 #[derive(Clone, Copy, PartialEq)]
 enum Check {
-    /// In a field of a struct or variant. The values of maps count too, because a flattened struct is a map.
+    /// In a field of a struct or variant.
     Field,
+    /// There, directly in a `Some`.
+    SomeInField,
     /// Elsewhere, directly in a `Some`, so that its `null` would be read as `None`.
     InSome,
     Other,
+}
+
+impl Check {
+    fn of_elements(self) -> Self {
+        match self {
+            Self::Field | Self::SomeInField => Self::Field,
+            Self::InSome | Self::Other => Self::Other,
+        }
+    }
 }
 
 /// Defines methods that ignore their parameters, and return the expression. `$this` names the serializer.
@@ -56,15 +67,19 @@ impl Serializer for Check {
 
     methods! {
         serialize_seq(Option<usize>), serialize_tuple(usize)
-        => Self, |this| Ok(if this == Self::Field { this } else { Self::Other })
+        => Self, |this| Ok(this.of_elements())
     }
 
     methods! {
-        serialize_map(Option<usize>),
         serialize_tuple_struct(&'static str, usize), serialize_struct(&'static str, usize),
         serialize_tuple_variant(&'static str, u32, &'static str, usize),
         serialize_struct_variant(&'static str, u32, &'static str, usize)
         => Self, |_| Ok(Self::Field)
+    }
+
+    /// A map without a length may be a struct with flattened fields.
+    fn serialize_map(self, length: Option<usize>) -> Result<Self> {
+        Ok(length.map_or(Self::Field, |_| self.of_elements()))
     }
 
     fn serialize_f32(self, value: f32) -> Result<()> {
@@ -83,7 +98,7 @@ impl Serializer for Check {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<()> {
         value.serialize(match self {
-            Self::Field => Self::Field,
+            Self::Field | Self::SomeInField => Self::SomeInField,
             Self::InSome | Self::Other => Self::InSome,
         })
     }

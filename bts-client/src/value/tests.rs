@@ -220,6 +220,8 @@ fn value_that_json_would_change_is_refused() {
     assert!(to_field(&Shape::Circle { radius: f64::NAN }, false).is_err());
     assert!(to_field(&Some(None::<u8>), false).is_err());
     assert!(to_field(&vec![Some(())], false).is_err());
+    assert!(to_field(&BTreeMap::from([("a", f32::NEG_INFINITY)]), false).is_err());
+    assert!(to_field(&Ok::<_, ()>(Some(f64::INFINITY)), false).is_err());
 }
 
 #[test]

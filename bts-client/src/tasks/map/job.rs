@@ -87,13 +87,13 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// After the future is dropped, the call may have done any part of its work.
-    pub async fn map_job(
+    pub fn map_job(
         &self,
         name: &str,
         inputs: impl IntoIterator<Item: Borrow<T>>,
-    ) -> Result<Map<R>, Error> {
-        let job = self.plan_job(name, inputs, Reuse::UpToDate).await?;
-        job.start().await
+    ) -> impl Future<Output = Result<Map<R>, Error>> {
+        let planning = self.plan_job(name, inputs, Reuse::UpToDate);
+        async { planning.await?.start().await }
     }
 
     /// Does the first half of [`map_job`](Self::map_job): finds out which inputs have to run. Changes nothing.
@@ -110,22 +110,25 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    pub async fn plan_job(
+    pub fn plan_job(
         &self,
         name: &str,
         inputs: impl IntoIterator<Item: Borrow<T>>,
         reuse: Reuse,
-    ) -> Result<Job<R>, Error> {
-        let inputs = self.to_fields(inputs)?;
-        let survey = Survey::new(self.cast(), name)?;
-        let planned = calls::run(Box::pin(survey.plan(&inputs, reuse))).await?;
-        Ok(Job {
-            may_change: survey.is_own(),
-            survey,
-            inputs,
-            planned,
-            result: PhantomData,
-        })
+    ) -> impl Future<Output = Result<Job<R>, Error>> {
+        let inputs = self.to_fields(inputs);
+        async move {
+            let inputs = inputs?;
+            let survey = Survey::new(self.cast(), name)?;
+            let planned = calls::run(Box::pin(survey.plan(&inputs, reuse))).await?;
+            Ok(Job {
+                may_change: survey.is_own(),
+                survey,
+                inputs,
+                planned,
+                result: PhantomData,
+            })
+        }
     }
 }
 

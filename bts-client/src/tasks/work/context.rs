@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, VersionId};
@@ -100,6 +100,8 @@ pub(super) struct Context {
     report: Mutex<Report>,
     /// Is cancelled when the program has dropped the worker.
     pub(super) abandoned: CancellationToken,
+    /// The runtime of the worker's own slots.
+    pub(super) runtime: OnceLock<tokio::runtime::Handle>,
     has_failed: AtomicBool,
     pub(super) junk_removed: AtomicU64,
     pub(super) drop_reports: DropReports,
@@ -157,6 +159,7 @@ impl Context {
             mode: watch::Sender::new(Mode::Working),
             report: Mutex::default(),
             abandoned: CancellationToken::new(),
+            runtime: OnceLock::new(),
             has_failed: AtomicBool::new(false),
             junk_removed: AtomicU64::new(0),
             drop_reports: DropReports::default(),
@@ -237,8 +240,11 @@ impl Context {
         self.has_failed.store(true, Ordering::Release);
     }
 
+    /// The end of the runtime counts too, unless the program has ended the worker before. A panic in `main` may be its cause.
     pub(super) fn has_failed(&self) -> bool {
-        self.has_failed.load(Ordering::Acquire)
+        let has_lost_runtime = self.runtime.get().is_some_and(host::has_ended);
+        let was_asked = self.abandoned.is_cancelled() || self.mode() >= Mode::Stopping;
+        (has_lost_runtime && !was_asked) || self.has_failed.load(Ordering::Acquire)
     }
 
     /// Waits until the worker is in this mode, or in a later one.

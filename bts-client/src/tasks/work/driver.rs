@@ -123,7 +123,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if std::thread::panicking() || self.context.has_failed() {
             self.context.note_failure();
         }
         self.context.abandoned.cancel();

@@ -80,7 +80,8 @@ where
     /// # Cancel safety
     ///
     /// Dropping the future returns the running tasks to the queue at once, and counts nothing against them. So does
-    /// [closing](crate::Client::close) the client. If a panic drops the future, each running task loses a claim.
+    /// [closing](crate::Client::close) the client. If a panic or the end of the runtime drops the future,
+    /// each running task loses a claim.
     pub async fn run<F, Fut>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
@@ -120,7 +121,8 @@ where
     /// # Cancel safety
     ///
     /// Dropping the future returns the running tasks to the queue at once, and counts nothing against them. So does
-    /// [closing](crate::Client::close) the client. If a panic drops the future, each running task loses a claim.
+    /// [closing](crate::Client::close) the client. If a panic or the end of the runtime drops the future,
+    /// each running task loses a claim.
     pub async fn run_with<S: Runner<T, R>>(
         self,
         mut runner_for: impl FnMut(usize) -> S,
@@ -131,6 +133,7 @@ where
         let mut slots = JoinSet::new();
         let driver = self.into_driver()?;
         let worker = &driver.context;
+        worker.runtime.get_or_init(|| runtime.clone());
         driver.run(stopper.clone());
         for number in 0..worker.settings.slots {
             let slot = Slot {

@@ -4,9 +4,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_client::admin::{AdminError, Operator};
 use bts_client::tasks::{Attempt, Handle, Outcome, Runner, TaskState};
 use bts_client::{Error, Field};
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
@@ -302,17 +303,48 @@ async fn calls_with_borrowing_iterators_can_be_spawned() -> Tested {
         let tasks = space.tasks::<usize, usize>("q");
         space.out_all("a b".split(' ').map(|word| (word,))).await?;
         let words = || ["a", "b"].into_iter();
-        tasks.push_all(words().map(|word| word.len() + 1)).await?;
+        let pairs = [(1, 2)];
+        let firsts = || pairs.iter().map(|pair| &pair.0).peekable();
+        tasks.push_all(firsts()).await?;
         drop(tasks.map(words().map(|word| word.len() + 1)).await?);
         drop(
             tasks
                 .map_stream(futures_util::stream::iter(words()).map(|word| word.len() + 1))
                 .await?,
         );
-        tasks
-            .map_job("j", words().map(|word| word.len() + 1))
-            .await
-            .map(drop)
+        tasks.map_job("j", firsts()).await.map(drop)
     };
     Ok(tokio::spawn(program).await??)
+}
+
+#[test]
+fn runtime_that_ends_beneath_a_worker_costs_its_task_a_claim() -> Tested {
+    let main = Runtime::new()?;
+    let tasks = main.block_on(queue::<u64, u64>("beneath"));
+    let task = main.block_on(tasks.push(1))?;
+    let (begins, begun) = std::sync::mpsc::channel();
+    let work = move |_, _| {
+        let _ = begins.send(());
+        pending::<u64>()
+    };
+    main.spawn(tasks.worker().claim_ttl(LONG).run(work));
+    begun.recv()?;
+    drop(main);
+    assert_eq!(runtime().block_on(returned(&task))?, (0, 1));
+    Ok(())
+}
+
+#[test]
+fn operator_fails_when_its_runtime_has_ended() {
+    let (client, _) = runtime().block_on(connect("operator"));
+    let mut connecting = Box::pin(Operator::connect(client.config()));
+    assert!(
+        runtime()
+            .block_on(async { connecting.as_mut().now_or_never() })
+            .is_none()
+    );
+    assert!(matches!(
+        runtime().block_on(connecting),
+        Err(AdminError::NoRuntime)
+    ));
 }
