@@ -138,3 +138,37 @@ async fn verify_tells_a_number_from_its_text() -> Outcome {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn verify_needs_the_type_of_a_rust_task_only_if_it_matters() -> Outcome {
+    let site = Site::with_processes(1, "", "");
+    let alice = site.client("alice").await;
+    let queue = alice
+        .space("default")?
+        .tasks::<serde_json::Value, serde_json::Value>("q");
+    let queue = queue.checked(Check::by([alice.public_key()]))?;
+    tokio::spawn(queue.worker().run(async |input, _| input));
+    site.expect(r#"grep -E '^"?alice"? =' cluster.toml > attesters"#, 0, "");
+    for (json, kind, code) in [
+        (r#""a""#, "string", 0),
+        (r#""7""#, "string", 1),
+        ("{}", "json", 0),
+        ("[7]", "json", 1),
+    ] {
+        let task = queue.push(json.parse::<serde_json::Value>()?).await?;
+        task.wait().await?;
+        site.expect(
+            &format!(
+                "rm -f a.json; alice tasks wait q {} --receipt a.json > a.txt",
+                task.id()
+            ),
+            0,
+            "",
+        );
+        let verify =
+            format!("bts verify a.json --attesters attesters --task {json} --output a.txt");
+        site.expect(&verify, code, "");
+        site.expect(&format!("{verify} --task-type {kind}"), 0, "verified");
+    }
+    Ok(())
+}
