@@ -392,38 +392,41 @@ impl Operator {
     /// The call may still take effect after the future is dropped, but at most once.
     pub async fn repair(&mut self, names: &[&str]) -> Result<ApprovalOutcome, AdminError> {
         in_runtime(async {
-        self.check_is_operator()?;
-        let repaired = self.replicas_named(names)?;
-        let cluster = self.cluster.clone();
-        let all_answer: (usize, Expected) = (repaired.len(), |_| true);
-        let polled = self.poll(
-            (&cluster, &repaired),
-            None,
-            self.connect_timeout,
-            all_answer,
-        );
-        let replies = match polled.await? {
-            Polled::Enough(replies) => replies,
-            Polled::Ended(_) => return Err(AdminError::Superseded),
-            Polled::TimedOut(unanswered) => return Err(AdminError::NotRunning(unanswered)),
-        };
-        self.check_dissents()?;
-        let mut change = self.cluster.unchanged();
-        for (name, reply) in replies {
-            match reply {
-                Ok(ChangeReply::Abstains(Abstention::AwaitsRepair(disk))) => {
-                    change.repairs.push(disk)
+            self.check_is_operator()?;
+            let repaired = self.replicas_named(names)?;
+            let cluster = self.cluster.clone();
+            let all_answer: (usize, Expected) = (repaired.len(), |_| true);
+            let polled = self.poll(
+                (&cluster, &repaired),
+                None,
+                self.connect_timeout,
+                all_answer,
+            );
+            let replies = match polled.await? {
+                Polled::Enough(replies) => replies,
+                Polled::Ended(_) => return Err(AdminError::Superseded),
+                Polled::TimedOut(unanswered) => return Err(AdminError::NotRunning(unanswered)),
+            };
+            self.check_dissents()?;
+            let mut change = self.cluster.unchanged();
+            for (name, reply) in replies {
+                match reply {
+                    Ok(ChangeReply::Abstains(Abstention::AwaitsRepair(disk))) => {
+                        change.repairs.push(disk)
+                    }
+                    Ok(ChangeReply::Abstains(Abstention::Dissents(_))) => {
+                        return Err(AdminError::Invalid(format!(
+                            "{name} keeps its data: its owner must first move the data aside, \
+                             and run `bts replica prepare repair`"
+                        )));
+                    }
+                    _ => {}
                 }
-                Ok(ChangeReply::Abstains(Abstention::Dissents(_))) => {
-                    return Err(AdminError::Invalid(format!(
-                        "{name} keeps its data: its owner must first move the data aside, and run `bts replica prepare repair`"
-                    )));
-                }
-                _ => {}
             }
-        }
-        let keys = Vec::from_iter(repaired.iter().map(|replica| replica.key));
-        self.approve_for(change, &keys).await}).await
+            let keys = Vec::from_iter(repaired.iter().map(|replica| replica.key));
+            self.approve_for(change, &keys).await
+        })
+        .await
     }
 
     /// Returns the replicas with these names, each once. Fails if a name is unknown.

@@ -33,7 +33,11 @@ types! {
     struct Name(String);
     struct Point(u8, u8);
     struct Flat { a: Option<u8>, #[serde(flatten)] rest: BTreeMap<String, Either> }
-    struct Patch { #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")] a: Option<Option<u8>> }
+    /// Tells a missing field from `null`, as the body of an HTTP PATCH does.
+    struct Patch {
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+        a: Option<Option<u8>>,
+    }
     struct Limit(u8, #[serde(deserialize_with = "or_infinity")] f64);
     #[serde(transparent)]
     struct Narrow(#[serde(deserialize_with = "from_wide")] Vec<u8>);
