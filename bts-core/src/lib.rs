@@ -32,3 +32,4 @@ pub mod time;
 pub mod tombstones;
 pub mod tuple;
 pub mod verified;
+mod wal_history;

@@ -3,35 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::ids::{Incarnation, Lsn, ReplicaId, ReplicaSet};
+use crate::ids::{Lsn, ReplicaId, ReplicaSet, RunId};
+use crate::limits::WAL_RUNS_MAX;
 use crate::quorum::ClusterSize;
 use crate::replica::Input;
-
-/// The last known state of a peer's WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownWal {
-    /// The random id of the WAL.
-    pub incarnation: Incarnation,
-    /// The last record that is known to have been durable.
-    pub position: Lsn,
-}
-
-impl KnownWal {
-    /// Returns whether this WAL is another one than that of the same replica which is `known`, or is shorter.
-    pub(crate) fn lacks_records_of(self, known: Self) -> bool {
-        self.incarnation != known.incarnation || self.position < known.position
-    }
-}
+pub use crate::wal_history::{KnownWal, ReportedWal, WalHistory, WalRun};
 
 /// What a replica knows about its own WAL, and about those of its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalView {
     /// The generation in which these WALs began.
     pub generation: u64,
-    pub own: KnownWal,
+    pub own: WalHistory,
     pub peers: Peers,
     /// The peers whose WALs the replica has rejected in their last handshakes.
     pub lost: Vec<ReplicaId>,
@@ -39,18 +24,6 @@ pub struct WalView {
 
 /// The WALs of all peers that have connected in this configuration.
 pub type Peers = BTreeMap<ReplicaId, KnownWal>;
-
-/// The state of a peer's WAL, as the peer reports it in the handshake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReportedWal {
-    /// The random id of the WAL.
-    pub incarnation: Incarnation,
-    /// The last durable record.
-    pub position: Lsn,
-    /// A random number that is new each time the peer starts. Handshakes can arrive out of order, so a lower `position` proves a
-    /// loss only if the peer has restarted.
-    pub run: u64,
-}
 
 /// The loss of a peer's WAL, or of a part of it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -72,14 +45,38 @@ pub enum WalLoss {
         /// The last record that was durable before.
         before: Lsn,
     },
+    /// The peer has continued an older copy of its WAL, or has forgotten the run that wrote the known record.
+    #[error(
+        "the replica has lost records: it has continued an older copy of its write-ahead log, or has restarted \
+         {WAL_RUNS_MAX} times since the last contact. `bts admin repair` gives it a new copy of the data"
+    )]
+    Diverged,
+}
+
+impl WalLoss {
+    fn since(known: KnownWal, reported: &ReportedWal) -> Option<Self> {
+        let history = &reported.history;
+        // Handshakes can arrive out of order, and a WAL loses nothing while it is open.
+        let is_same_run = known.run == Some(reported.run);
+        if history.incarnation != known.incarnation {
+            Some(Self::Whole)
+        } else if is_same_run || history.contains(known) {
+            None
+        } else if history.position < known.position {
+            Some(Self::Part {
+                now: history.position,
+                before: known.position,
+            })
+        } else {
+            Some(Self::Diverged)
+        }
+    }
 }
 
 /// The last known states of all peers' WALs. The caller must store them before the replica accepts a peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerWals {
     peers: Peers,
-    /// The latest `run` of each peer that has connected since this replica started.
-    runs: BTreeMap<ReplicaId, u64>,
     /// The peers whose last check has failed.
     lost: ReplicaSet,
     /// Whether `peers` has changed since the last call of [`Self::take_changes`].
@@ -96,39 +93,21 @@ impl PeerWals {
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the length of the WAL.
-    pub(crate) fn check(&mut self, peer: ReplicaId, reported: ReportedWal) -> Result<(), WalLoss> {
-        let ReportedWal {
-            incarnation,
-            position,
-            run,
-        } = reported;
+    pub(crate) fn check(&mut self, peer: ReplicaId, reported: &ReportedWal) -> Result<(), WalLoss> {
         let known = self.peers.get(&peer).copied();
-        let is_other = known.is_some_and(|known| known.incarnation != incarnation);
-        if is_other {
+        if let Some(loss) = known.and_then(|known| WalLoss::since(known, reported)) {
             self.lost.insert(peer);
-            return Err(WalLoss::Whole);
-        }
-        let before = known.map_or(Lsn(0), |known| known.position);
-        let is_shorter = position < before && self.runs.get(&peer) != Some(&run);
-        if is_shorter {
-            self.lost.insert(peer);
-            return Err(WalLoss::Part {
-                now: position,
-                before,
-            });
+            return Err(loss);
         }
         self.lost.remove(peer);
-        self.runs.insert(peer, run);
-        let now = KnownWal {
-            incarnation,
-            position: position.max(before),
-        };
-        self.is_changed |= known != Some(now);
-        self.peers.insert(peer, now);
+        if known.is_none_or(|known| known.position < reported.history.position) {
+            self.peers.insert(peer, reported.history.end());
+            self.is_changed = true;
+        }
         Ok(())
     }
 
-    pub(crate) fn view(&self, generation: u64, own: KnownWal) -> WalView {
+    pub(crate) fn view(&self, generation: u64, own: WalHistory) -> WalView {
         WalView {
             generation,
             own,
@@ -137,11 +116,12 @@ impl PeerWals {
         }
     }
 
-    /// Notes up to which record the WAL of a peer is durable.
-    pub(crate) fn on_position(&mut self, peer: ReplicaId, position: Lsn) {
+    /// Notes up to which record the WAL of a peer is durable. Its handshake has covered the records of earlier runs.
+    pub(crate) fn on_position(&mut self, peer: ReplicaId, position: Lsn, run: RunId) {
         let known = self.peers.get_mut(&peer);
         if let Some(known) = known.filter(|known| known.position < position) {
             known.position = position;
+            known.run = Some(run);
             self.is_changed = true;
         }
     }
@@ -269,59 +249,88 @@ impl WalAcceptance {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::Incarnation;
 
     const PEER: ReplicaId = ReplicaId(1);
 
-    fn reported(incarnation: u64, position: u64, run: u64) -> ReportedWal {
+    /// Returns the handshake of a run, for a WAL in which earlier ones have written up to these records.
+    fn reported(written: &[(u64, u64)], run: u64) -> ReportedWal {
+        let mut history = WalHistory::new(Incarnation(7));
+        for (run, last) in written {
+            history.extend(RunId(*run), Lsn(*last));
+        }
         ReportedWal {
-            incarnation: Incarnation(incarnation),
-            position: Lsn(position),
-            run,
+            history,
+            run: RunId(run),
         }
     }
 
     #[test]
     fn peer_wals_a8_shorter_wal_is_rejected_but_not_a_late_hello() {
         let mut wals = PeerWals::default();
-        assert_eq!(wals.check(PEER, reported(7, 10, 1)), Ok(()));
+        assert_eq!(wals.check(PEER, &reported(&[(1, 10)], 1)), Ok(()));
         assert_eq!(
             wals.take_changes().expect("it is new")[&PEER].position,
             Lsn(10)
         );
-        assert_eq!(wals.check(PEER, reported(7, 30, 1)), Ok(()));
-        assert_eq!(wals.check(PEER, reported(7, 20, 1)), Ok(()), "a late Hello");
+        assert_eq!(wals.check(PEER, &reported(&[(1, 30)], 1)), Ok(()));
+        let late = reported(&[(1, 20)], 1);
+        assert_eq!(wals.check(PEER, &late), Ok(()), "a late Hello");
         assert_eq!(
             wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(30)
         );
         assert_eq!(wals.take_changes(), None);
-        let other = wals.check(PEER, reported(8, 40, 1));
-        assert_eq!(other, Err(WalLoss::Whole));
+        let mut other = reported(&[(1, 40)], 1);
+        other.history.incarnation = Incarnation(8);
+        assert_eq!(wals.check(PEER, &other), Err(WalLoss::Whole));
         let (now, before) = (Lsn(20), Lsn(30));
         let rolled_back = Err(WalLoss::Part { now, before });
-        assert_eq!(wals.check(PEER, reported(7, 20, 2)), rolled_back);
+        assert_eq!(wals.check(PEER, &reported(&[(1, 20)], 2)), rolled_back);
         assert_eq!(
-            wals.check(PEER, reported(7, 20, 2)),
+            wals.check(PEER, &reported(&[(1, 20)], 2)),
             rolled_back,
             "the rejection is repeated"
         );
-        assert_eq!(wals.check(PEER, reported(7, 30, 2)), Ok(()));
+        assert_eq!(wals.check(PEER, &reported(&[(1, 30)], 2)), Ok(()));
         assert_eq!(wals.take_changes(), None);
-        wals.on_position(PEER, Lsn(20));
-        wals.on_position(ReplicaId(2), Lsn(90));
+        wals.on_position(PEER, Lsn(20), RunId(2));
+        wals.on_position(ReplicaId(2), Lsn(90), RunId(2));
         assert_eq!(wals.take_changes(), None, "nothing new, and no known peer");
-        wals.on_position(PEER, Lsn(50));
+        wals.on_position(PEER, Lsn(50), RunId(2));
         assert_eq!(
             wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(50)
         );
         assert!(
-            wals.check(PEER, reported(7, 40, 3)).is_err(),
+            wals.check(PEER, &reported(&[(1, 30), (2, 40)], 3)).is_err(),
             "it has reported 50"
         );
-        assert_eq!(wals.check(PEER, reported(7, 50, 3)), Ok(()));
+        assert_eq!(wals.check(PEER, &reported(&[(1, 30), (2, 50)], 3)), Ok(()));
         wals.on_store_failed();
         assert_eq!(wals.take_changes().expect("again").len(), 1);
+    }
+
+    #[test]
+    fn peer_wals_a8_old_copy_is_rejected_however_long_it_grows() {
+        let check_after_30 = |written: &[(u64, u64)]| {
+            let mut wals = PeerWals::default();
+            assert_eq!(wals.check(PEER, &reported(&[(1, 30)], 1)), Ok(()));
+            wals.check(PEER, &reported(written, 999))
+        };
+        assert_eq!(check_after_30(&[(1, 30), (2, 90)]), Ok(()));
+        assert_eq!(check_after_30(&[(1, 29), (2, 90)]), Err(WalLoss::Diverged));
+
+        let after_runs = |runs: u64, records: u64| {
+            let written: Vec<_> = (0..=runs)
+                .map(|run| (1 + run, 30 + run * records))
+                .collect();
+            check_after_30(&written)
+        };
+        let runs_max = WAL_RUNS_MAX as u64;
+        assert_eq!(after_runs(runs_max - 1, 1), Ok(()));
+        assert_eq!(after_runs(runs_max, 1), Err(WalLoss::Diverged));
+        assert_eq!(after_runs(runs_max, 0), Ok(()), "idle runs do not count");
     }
 
     /// A8: faulty peers can neither get a lost WAL accepted, nor get an intact one rejected.

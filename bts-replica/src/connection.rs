@@ -23,7 +23,7 @@ use crate::session_registry::{HandshakeGuard, SessionGuard};
 use crate::shared::{Arrival, Connection, PositionsRequest, Shared};
 
 /// Maximum length of a Hello. A real one has about 130 bytes.
-pub(crate) const HELLO_BYTES_MAX: usize = 1024;
+pub(crate) const HELLO_BYTES_MAX: usize = 2048;
 /// How long a connection may take to send its Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time that a client waits for this replica to become ready.

@@ -4,7 +4,7 @@
 //! in its role, and whether both sides have the same configuration. The driver then checks that a peer has lost no part of its
 //! write-ahead log (R-1.2).
 
-use bts_core::ids::{ClientId, ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, ClusterId, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_core::peer_wals::{ReportedWal, WalLoss};
 use bts_link::Identity;
@@ -13,7 +13,7 @@ use bts_link::cluster::Cluster;
 pub(crate) const CHANGING: &str = "this replica waits for a change of the configuration";
 
 /// The role in which the other side of a connection was admitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Admitted {
     /// A client session.
     Client(ClientId),
@@ -31,6 +31,11 @@ pub(crate) enum HelloError {
          the replicas. `bts admin show` prints the current file"
     )]
     Configuration,
+    #[error(
+        "this replica does not know how your generation has ended, so it cannot prove that the cluster has your data. If all \
+         peers say so, keep a copy of your data directory, and follow `Repairing disks` in docs/operations.md"
+    )]
+    ForgottenGeneration,
     #[error("you connect as a client, but your public key is that of replica {0}")]
     KeyOfReplica(String),
     #[error(
@@ -65,12 +70,12 @@ impl HelloError {
 }
 
 /// The positions that a replica sends at the beginning of a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WalPositions {
     /// The number of the next decision that this replica expects from the peer.
     pub(crate) stream_next: u64,
-    /// This replica's write-ahead log is durable up to here.
-    pub(crate) position: Lsn,
+    /// The durable part of this replica's write-ahead log.
+    pub(crate) wal: ReportedWal,
 }
 
 /// Creates and checks Hellos.
@@ -78,19 +83,11 @@ pub(crate) struct WalPositions {
 pub(crate) struct Handshake {
     pub(crate) cluster: Cluster,
     id: ReplicaId,
-    incarnation: Incarnation,
-    /// A random number that is new at each start of the replica.
-    run: u64,
 }
 
 impl Handshake {
-    pub(crate) fn new(cluster: Cluster, id: ReplicaId, incarnation: Incarnation) -> Self {
-        Self {
-            cluster,
-            id,
-            incarnation,
-            run: rand::random(),
-        }
+    pub(crate) fn new(cluster: Cluster, id: ReplicaId) -> Self {
+        Self { cluster, id }
     }
 
     pub(crate) fn generation(&self) -> u64 {
@@ -100,28 +97,21 @@ impl Handshake {
     /// Checks a Hello, and returns the role in which the other side is admitted.
     pub(crate) fn admit(&self, identity: &Identity, hello: &Hello) -> Result<Admitted, HelloError> {
         check_cluster(hello, self.cluster.id())?;
+        let is_peer = matches!(hello.role, HelloRole::Replica { .. });
+        if is_peer && hello.configuration.generation < self.generation() {
+            return Err(HelloError::ForgottenGeneration);
+        }
         if hello.configuration != self.cluster.configuration().id() {
             return Err(HelloError::Configuration);
         }
-        match hello.role {
-            HelloRole::Client { session } => {
+        match &hello.role {
+            &HelloRole::Client { session } => {
                 let key = self.admit_client(identity)?;
                 Ok(Admitted::Client(ClientId { key, session }))
             }
-            HelloRole::Replica {
-                replica,
-                incarnation,
-                stream_next: _,
-                position,
-                run,
-            } => {
-                self.check_replica(replica, identity)?;
-                let reported = ReportedWal {
-                    incarnation,
-                    position,
-                    run,
-                };
-                Ok(Admitted::Replica(replica, reported))
+            HelloRole::Replica { replica, wal, .. } => {
+                self.check_replica(*replica, identity)?;
+                Ok(Admitted::Replica(*replica, wal.clone()))
             }
             HelloRole::Reconfiguration | HelloRole::Files => {
                 unreachable!("the endpoint serves these connections")
@@ -136,10 +126,8 @@ impl Handshake {
             configuration: self.cluster.configuration().id(),
             role: HelloRole::Replica {
                 replica: self.id,
-                incarnation: self.incarnation,
                 stream_next: positions.stream_next,
-                position: positions.position,
-                run: self.run,
+                wal: positions.wal,
             },
         }
     }
@@ -148,10 +136,8 @@ impl Handshake {
     pub(crate) fn ack(&self, positions: WalPositions) -> HelloReply {
         HelloReply::Ack {
             replica: self.id,
-            incarnation: self.incarnation,
             stream_next: positions.stream_next,
-            position: positions.position,
-            run: self.run,
+            wal: positions.wal,
         }
     }
 
@@ -174,19 +160,8 @@ impl Handshake {
                 self.name_of(replica),
             )),
             HelloReply::Ack {
-                incarnation,
-                stream_next,
-                position,
-                run,
-                ..
-            } => {
-                let reported = ReportedWal {
-                    incarnation,
-                    position,
-                    run,
-                };
-                Ok((stream_next, reported))
-            }
+                stream_next, wal, ..
+            } => Ok((stream_next, wal)),
         }
     }
 

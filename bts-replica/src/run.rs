@@ -7,8 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bts_core::ids::Incarnation;
-use bts_core::peer_wals::Peers;
+use bts_core::ids::{Incarnation, RunId};
+use bts_core::peer_wals::{Peers, ReportedWal, WalHistory};
 use bts_core::replica::{RemainingTtls, Replica, Unreplayable};
 use bts_link::Role;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -279,12 +279,12 @@ impl Process {
         let mut settings = history.settings.clone();
         let opened = open_store(&mut settings, &history)?;
         let scrub = self.start_scrub(&opened)?;
-        let incarnation = opened.incarnation;
-        let mut shared = Shared::new(settings, incarnation);
+        let mut shared = Shared::new(settings);
         shared.threads = self.threads.clone();
         let shared = Arc::new(shared);
-        log_identity(&shared, incarnation);
+        log_identity(&shared, opened.wal.history.incarnation);
         let mut options = options(&shared.settings);
+        options.wal_run = opened.wal.run;
         options.roots = shared.roots.clone();
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
@@ -429,7 +429,10 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
         return Ok(Opened {
             store: Box::new(MemoryStore::default()),
             log: None,
-            incarnation: Incarnation(rand::random()),
+            wal: ReportedWal {
+                history: WalHistory::new(Incarnation(rand::random())),
+                run: RunId(rand::random()),
+            },
             peers: Peers::new(),
             is_accepted: false,
         });
@@ -452,7 +455,7 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
     settings.limits.store_bytes = capacity.store_bytes;
     Ok(Opened {
         log: Some(store.durable_log()),
-        incarnation: store.incarnation(),
+        wal: store.wal(),
         peers: store.peers().clone(),
         is_accepted: store.is_accepted(),
         store: Box::new(store),

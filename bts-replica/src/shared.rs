@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 use bts_core::precheck::Prechecked;
@@ -111,7 +111,7 @@ pub(crate) fn wal_rejected(name: &str) -> String {
 }
 
 impl Shared {
-    pub(crate) fn new(settings: Settings, incarnation: Incarnation) -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         let configuration = settings.cluster.configuration();
         let id = settings
             .id()
@@ -121,11 +121,7 @@ impl Shared {
             id,
             started: Instant::now(),
             stop: CancellationToken::new(),
-            handshake: watch::Sender::new(Handshake::new(
-                settings.cluster.clone(),
-                id,
-                incarnation,
-            )),
+            handshake: watch::Sender::new(Handshake::new(settings.cluster.clone(), id)),
             inbox: Inbox::new(),
             threads: Threads::default(),
             slice: Slice::default(),

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use bts_certs::PrivateKey;
 use bts_client::{Client, Config, Error, LinkState, ReplicaAnswers, template};
 use bts_core::codec;
-use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
+use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
+use bts_core::peer_wals::ReportedWal;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{LinkLimits, Listener, Members, replica_name};
 use bts_test_signing::policy_of;
@@ -213,10 +214,8 @@ async fn answer(replica: ReplicaId, behavior: Behavior, mut link: bts_link::Link
     assert!(matches!(hello.role, HelloRole::Client { .. }));
     let ack = |replica| HelloReply::Ack {
         replica,
-        incarnation: Incarnation(1),
         stream_next: 0,
-        position: Lsn(0),
-        run: 5,
+        wal: ReportedWal::default(),
     };
     let reply = match behavior {
         Behavior::Refuses => HelloReply::Refused("you are unwelcome".into()),

@@ -74,6 +74,10 @@ number!(
     Incarnation(u64), "{:x}"
 );
 number!(
+    /// Random identity of the time for which a replica has its write-ahead log open.
+    RunId(u64), "{:x}"
+);
+number!(
     /// Random identity of an empty disk that waits for a repair.
     DiskId(u64), "{:x}"
 );

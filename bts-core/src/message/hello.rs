@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Pause;
 use crate::configuration::ConfigurationId;
-use crate::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
+use crate::ids::{ClusterId, ReplicaId, Session};
+use crate::wal_history::ReportedWal;
 
 /// The first frame on a connection, from the side that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,14 +26,11 @@ pub enum HelloRole {
     /// A replica. It sends messages on this connection, and receives only the reply to its Hello.
     Replica {
         replica: ReplicaId,
-        incarnation: Incarnation,
         /// The record at which the receiver is to continue its stream of decisions. The receiver ignores it, and uses the
         /// one in [`HelloReply::Ack`].
         stream_next: u64,
-        /// The last durable record of its write-ahead log.
-        position: Lsn,
-        /// Identifies the run of its process, as in [`ReportedWal`](crate::peer_wals::ReportedWal).
-        run: u64,
+        /// Its write-ahead log.
+        wal: ReportedWal,
     },
     /// An operator or a replica that sends [reconfiguration requests](crate::reconfiguration::ChangeRequest). Its configuration may
     /// differ. It gets no reply to the Hello.
@@ -48,13 +46,10 @@ pub enum HelloReply {
     /// The replica accepts the connection.
     Ack {
         replica: ReplicaId,
-        incarnation: Incarnation,
         /// The record at which the receiver is to continue its stream of decisions.
         stream_next: u64,
-        /// The last durable record of its write-ahead log.
-        position: Lsn,
-        /// Identifies the run of its process, as in [`ReportedWal`](crate::peer_wals::ReportedWal).
-        run: u64,
+        /// Its write-ahead log. A reply to a client has the default.
+        wal: ReportedWal,
     },
     /// The replica refuses the connection for this reason.
     Refused(String),

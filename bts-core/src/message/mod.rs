@@ -20,8 +20,8 @@ use crate::content::{Attributes, Content, Decision, NewTuple};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::{
-    AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, TakeHash,
-    TakeNumber, VersionId,
+    AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, RunId, SpaceName,
+    TakeHash, TakeNumber, VersionId,
 };
 use crate::limits::{CANDIDATES_MAX, RESERVED_AT_ONCE_MAX};
 use crate::template::Template;
@@ -354,6 +354,8 @@ pub enum PeerMessage {
         items: Vec<(u64, VersionId, TakeHash)>,
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
+        /// The current run of the sender.
+        run: RunId,
     },
     /// Requests something that the sender lacks.
     Fetch(FetchTarget),

@@ -337,7 +337,7 @@ impl Transition {
 }
 
 /// A replica keeps the transitions of this many checkpoints, so that an absent peer can check the one that has ended its log.
-const CHECKPOINTS_KEPT: usize = 100;
+const CHECKPOINTS_KEPT: usize = 1000;
 
 /// The transitions that a replica keeps: those of all changes and of the latest checkpoints, and the last one.
 #[derive(Clone, Debug, Default)]
@@ -368,12 +368,11 @@ impl Transitions {
         later.find(|kept| kept.change().is_some()).or(last)
     }
 
-    /// Works like [`after`](Self::after), but for a peer that has a log: it skips only checkpoints that are too old to be kept.
-    /// A replica that has merely missed one leaves the answer to those that have it.
+    /// Works like [`after`](Self::after), but for a peer that has a log: it skips no checkpoint. Returns `None` if the replica
+    /// has missed the next one, or keeps it no longer.
     pub fn next_after(&self, generation: u64) -> Option<&Transition> {
         let next = self.0.iter().find(|kept| kept.generation > generation)?;
-        let skips = next.ended_since() > generation;
-        (!skips || self.checkpoints() >= CHECKPOINTS_KEPT).then_some(next)
+        (next.ended_since() <= generation).then_some(next)
     }
 
     fn checkpoints(&self) -> usize {

@@ -48,11 +48,11 @@ impl Dissent {
                 let peer = current.replica_of(&signed.signer)?;
                 let header: SnapshotHeader = codec::decode_payload(&signed.payload).ok()?;
                 let known = if signed.signer == me {
-                    view.own
+                    view.own.end()
                 } else {
                     *view.peers.get(&peer)?
                 };
-                let is_behind = header.wal?.lacks_records_of(known);
+                let is_behind = !header.wal?.contains(known);
                 (is_behind || view.lost.contains(&peer)).then_some(peer)
             };
             let merged = transition.successor.snapshots.iter();

@@ -38,7 +38,7 @@ use crate::configuration::{Configuration, ConfigurationId};
 use crate::consensus::certificate::QuorumCertificate;
 use crate::crypto::sign::{SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
-use crate::ids::{DiskId, PublicKey, ReplicaId, ReplicaSet};
+use crate::ids::{DiskId, PublicKey, ReplicaId};
 use crate::message::PauseCause;
 use crate::peer_wals::WalView;
 use crate::time::{Span, Time};
@@ -72,8 +72,6 @@ pub struct Reconfigurer {
     prepared_disk: Option<DiskId>,
     wals: Option<WalView>,
     dissent: Option<Dissent>,
-    /// The peers that have shown only later transitions than the one which has ended the log.
-    skipping: ReplicaSet,
 }
 
 #[derive(Debug)]
@@ -122,7 +120,6 @@ impl Reconfigurer {
             prepared_disk: None,
             wals: None,
             dissent: None,
-            skipping: ReplicaSet::default(),
         };
         match &stored.log {
             LogState::Prepared(Preparation::Repair(disk)) => machine.prepared_disk = Some(*disk),
@@ -518,7 +515,7 @@ impl Reconfigurer {
     /// Returns the status with which the replica joins the agreement. It keeps the votes that it gave while it served.
     fn new_status(&self, snapshot: Option<FileId>, store_bytes: u64) -> StoppedStatus {
         let signer = self.stop.signer(&self.key);
-        let wal = self.current_wals().map(|wals| wals.own);
+        let wal = self.current_wals().map(|wals| wals.own.clone());
         let ballots = self.part.as_ref().map(|part| part.agreement.own.clone());
         StoppedStatus {
             wishes: self.stop.shown(self.approvals.approved.clone()),
@@ -608,7 +605,7 @@ impl Reconfigurer {
             } => return self.on_part(now, from, (file, offset), &bytes, files, out),
             ChangeReply::Resumed(resumption) => self.on_resumption(now, resumption, files, out),
             ChangeReply::Ended(transition) => {
-                if self.on_transition(from, *transition, files, out) {
+                if self.on_transition(*transition, files, out) {
                     return;
                 }
             }
@@ -719,7 +716,6 @@ impl Reconfigurer {
     /// configuration, or if the replica cannot trust it.
     fn on_transition(
         &mut self,
-        from: PublicKey,
         transition: Transition,
         files: &dyn Files,
         out: &mut Outputs,
@@ -738,7 +734,9 @@ impl Reconfigurer {
             self.begin_dissent(dissent, out);
             return false;
         }
-        if transition.ended != self.configuration().genesis() && !self.may_skip_checkpoints(from) {
+        // Only the transition that has ended the log shows whether the cluster still has its records.
+        let has_log = !matches!(self.phase, Phase::Fetching(_) | Phase::Standby);
+        if has_log && transition.ended != self.configuration().genesis() {
             return false;
         }
         let name = FileName::Transition(transition.generation);
@@ -774,14 +772,6 @@ impl Reconfigurer {
             }
         }
         true
-    }
-
-    /// Notes that a peer has skipped the transition which ended this replica's log. A faulty one may do so to prevent a dissent, so
-    /// the replica waits for `f+1`.
-    fn may_skip_checkpoints(&mut self, from: PublicKey) -> bool {
-        self.skipping.extend(self.configuration().replica_of(&from));
-        let has_no_log = matches!(self.phase, Phase::Fetching(_) | Phase::Standby);
-        has_no_log || self.skipping.len() >= self.configuration().size().weak_quorum()
     }
 
     /// Lets the running replica continue after a light transition.
@@ -833,7 +823,7 @@ impl Reconfigurer {
                     successor: *successor,
                     certificate,
                 };
-                self.on_transition(self.public_key(), transition, files, out);
+                self.on_transition(transition, files, out);
             }
             Some((StopOutcome::Resume, certificate)) => {
                 self.on_resumption(now, Resumption { stop, certificate }, files, out)
@@ -914,7 +904,6 @@ impl Reconfigurer {
         self.stop = NextStop::new(next, None);
         self.part = None;
         self.is_backup_requested = false;
-        self.skipping = ReplicaSet::default();
         self.saved = None;
     }
 

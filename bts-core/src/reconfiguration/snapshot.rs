@@ -21,7 +21,7 @@ use crate::content::{Decision, PreparedTake, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::FileId;
 use crate::ids::{Ballot, ClientId, ReplicaId, ReplicaSet, TakeHash, TakeNumber, VersionId};
-use crate::peer_wals::KnownWal;
+use crate::peer_wals::WalHistory;
 use crate::replica::Record;
 use crate::tombstones::RemovedRanges;
 use crate::verified::{Verified, Verifier};
@@ -51,15 +51,15 @@ pub fn write_snapshot(records: impl IntoIterator<Item = Record>, files: &dyn Fil
 }
 
 /// The statement that a replica has stopped with the archive of this manifest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     pub manifest: FileId,
     /// The log from which the snapshot was made, so that absent peers can notice a loss. `None` for a backup.
-    pub wal: Option<KnownWal>,
+    pub wal: Option<WalHistory>,
 }
 
 /// Returns the signed header of a snapshot.
-pub fn sign_snapshot(signer: &Signer, manifest: FileId, wal: Option<KnownWal>) -> SignedBytes {
+pub fn sign_snapshot(signer: &Signer, manifest: FileId, wal: Option<WalHistory>) -> SignedBytes {
     signer.sign(
         Kind::Snapshot,
         codec::encode(&SnapshotHeader { manifest, wal }),

@@ -12,7 +12,7 @@ use crate::configuration::{Configuration, ConfigurationError};
 use crate::crypto::sign::SigningContext;
 use crate::hash::Digest;
 use crate::ids::{DiskId, PublicKey};
-use crate::peer_wals::{KnownWal, Peers, WalView};
+use crate::peer_wals::{Peers, WalHistory, WalView};
 
 /// The stored data from which a reconfigurer starts.
 #[derive(Clone, Debug, Default)]
@@ -61,8 +61,7 @@ pub struct LogWriter {
     pub context: SigningContext,
     /// The number and the [terms](Configuration::terms) of the configuration in which the log began.
     pub terms: (u64, Digest),
-    /// The id of the log, and its last record.
-    pub wal: KnownWal,
+    pub wal: WalHistory,
     /// When the replica last wrote to the log, by its own clock, in milliseconds since 1970.
     pub written_at_ms: u64,
     /// Whether the peers have accepted the log.
@@ -107,7 +106,7 @@ impl LogSummary {
     pub(super) fn view(&self) -> Option<WalView> {
         self.writer.as_ref().map(|writer| WalView {
             generation: self.generation,
-            own: writer.wal,
+            own: writer.wal.clone(),
             peers: writer.peers.clone(),
             lost: Vec::new(),
         })

@@ -12,11 +12,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 
-use crate::ids::{Incarnation, Lsn, ReplicaId};
+use crate::ids::{Lsn, ReplicaId};
 use crate::message::PeerMessage;
-use crate::peer_wals::{
-    KnownWal, PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict, WalView,
-};
+use crate::peer_wals::{PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict, WalView};
 use crate::quorum::ClusterSize;
 use crate::replica::{DiskState, Input, Outputs, Record};
 use crate::time::{Span, Time};
@@ -37,8 +35,8 @@ pub struct Supervisor<H> {
     peers_saved_at: Time,
     /// The connected peers, each with the record at which it expects this replica's stream of decisions to continue.
     connected: BTreeMap<ReplicaId, u64>,
-    /// The last durable record.
-    position: Lsn,
+    /// The durable part of the WAL.
+    own: ReportedWal,
     next_batch: WriteBatch,
     /// The handshakes that wait for `next_batch`.
     handshakes: Vec<H>,
@@ -55,8 +53,8 @@ pub struct Supervisor<H> {
 pub enum Action<H> {
     /// Pass this input to the replica.
     Deliver(Input),
-    /// Continue this handshake. The WAL is durable up to this record.
-    Answer(H, Lsn),
+    /// Continue this handshake. This part of the WAL is durable.
+    Answer(H, ReportedWal),
     /// The peers have accepted the WAL: admit clients.
     Serve,
     /// The peers have rejected the WAL: disconnect all clients, and admit no more.
@@ -99,14 +97,14 @@ struct RunningDiskOp<H> {
 }
 
 impl<H> Supervisor<H> {
-    /// Starts with the content of a WAL: the states of the peers' WALs, whether it was ever accepted, and its last record.
-    pub fn new(size: ClusterSize, peers: Peers, was_accepted: bool, position: Lsn) -> Self {
+    /// Starts with the content of a WAL: the states of the peers' WALs, whether it was ever accepted, and its history.
+    pub fn new(size: ClusterSize, peers: Peers, was_accepted: bool, own: ReportedWal) -> Self {
         let mut new = Self {
             acceptance: WalAcceptance::new(size, was_accepted),
             peer_wals: PeerWals::new(peers),
             peers_saved_at: Time::ZERO,
             connected: BTreeMap::new(),
-            position,
+            own,
             next_batch: WriteBatch::default(),
             handshakes: Vec::new(),
             running: None,
@@ -124,13 +122,9 @@ impl<H> Supervisor<H> {
         self.acceptance.verdict()
     }
 
-    /// Returns what the reconfigurer must know about the WALs. The replica's own began in this generation, with this id.
-    pub fn wal_view(&self, generation: u64, incarnation: Incarnation) -> WalView {
-        let own = KnownWal {
-            incarnation,
-            position: self.position,
-        };
-        self.peer_wals.view(generation, own)
+    /// Returns what the reconfigurer must know about the WALs. The replica's own began in this generation.
+    pub fn wal_view(&self, generation: u64) -> WalView {
+        self.peer_wals.view(generation, self.own.history.clone())
     }
 
     pub fn disk_state(&self) -> &DiskState {
@@ -204,8 +198,8 @@ impl<H> Supervisor<H> {
                 self.update_acceptance(|acceptance| acceptance.on_accepted(peer));
             }
             Input::PeerDisconnected(peer) => _ = self.connected.remove(&peer),
-            Input::Peer(peer, PeerMessage::Applied { durable, .. }) => {
-                self.peer_wals.on_position(peer, durable);
+            Input::Peer(peer, PeerMessage::Applied { durable, run, .. }) => {
+                self.peer_wals.on_position(peer, durable, run);
             }
             _ => {}
         }
@@ -226,7 +220,7 @@ impl<H> Supervisor<H> {
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the state of that WAL.
-    pub fn check_peer(&mut self, peer: ReplicaId, reported: ReportedWal) -> Result<(), WalLoss> {
+    pub fn check_peer(&mut self, peer: ReplicaId, reported: &ReportedWal) -> Result<(), WalLoss> {
         self.peer_wals.check(peer, reported)
     }
 
@@ -262,8 +256,8 @@ impl<H> Supervisor<H> {
     /// Ends a [`DiskOp::Write`]. `last` is the last record in the WAL.
     pub fn on_synced(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
         let disk_op = self.end_disk_op(now);
-        if let Some(last) = last.filter(|last| *last > self.position) {
-            self.position = last;
+        if let Some(last) = last.filter(|last| *last > self.own.history.position) {
+            self.own.history.extend(self.own.run, last);
             self.actions.push_back(Action::Deliver(Input::Synced(last)));
         }
         if disk_op.stores_acceptance {
@@ -289,7 +283,7 @@ impl<H> Supervisor<H> {
         (self.next_batch, self.running) = (WriteBatch::default(), None);
         self.handshakes.clear();
         self.peer_wals.on_store_failed();
-        self.position = position;
+        self.own.history.extend(self.own.run, position);
         self.set_disk(now, DiskState::Full(why));
         if self.wal_verdict() == WalVerdict::Accepted {
             self.announce_peers();
@@ -312,7 +306,7 @@ impl<H> Supervisor<H> {
     }
 
     fn answer(&mut self, handshake: H) {
-        let answer = Action::Answer(handshake, self.position);
+        let answer = Action::Answer(handshake, self.own.clone());
         self.actions.push_back(answer);
     }
 

@@ -6,13 +6,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::Incarnation;
+use crate::ids::RunId;
 
 /// The driver stops only when no disk operation is due.
 #[test]
 fn supervisor_pauses_between_slow_checks_for_disk_space() {
     let size = ClusterSize::new(4, 1).expect("a legal size");
-    let mut supervisor = Supervisor::<()>::new(size, Peers::new(), true, Lsn(0));
+    let mut supervisor = Supervisor::<()>::new(size, Peers::new(), true, wal_up_to(Lsn(0)));
     let (headroom, mut now) = (DiskState::Low("full".into()), Time::ZERO);
     supervisor.on_restored(now, Lsn(0), "full".into());
     for _ in 0..3 {
@@ -80,7 +80,12 @@ impl World {
     fn start(wal: Wal) -> Self {
         let size = ClusterSize::new(4, 1).unwrap();
         Self {
-            supervisor: Supervisor::new(size, wal.peers.clone(), wal.is_accepted, wal.position),
+            supervisor: Supervisor::new(
+                size,
+                wal.peers.clone(),
+                wal.is_accepted,
+                wal_up_to(wal.position),
+            ),
             replica: restore(&wal),
             now: Time::ZERO,
             disk_op: None,
@@ -205,13 +210,9 @@ impl World {
     fn handshake(&mut self, peer: ReplicaId, has_grown: bool) {
         let position = self.reported.entry(peer).or_default();
         position.0 += u64::from(has_grown);
-        let reported = ReportedWal {
-            incarnation: Incarnation(1),
-            position: *position,
-            run: 1,
-        };
-        self.supervisor.check_peer(peer, reported).unwrap();
-        self.supervisor.on_handshake((peer, reported.position));
+        let reported = wal_up_to(*position);
+        self.supervisor.check_peer(peer, &reported).unwrap();
+        self.supervisor.on_handshake((peer, *position));
         self.unanswered += usize::from(!self.is_full());
     }
 
@@ -229,6 +230,7 @@ impl World {
                 after: 0,
                 items: Vec::new(),
                 durable: *position,
+                run: RunId(0),
             };
             self.supervisor.on_input(Input::Peer(peer, applied));
         }
@@ -240,7 +242,7 @@ impl World {
                 Action::Deliver(input) => self.handle(input),
                 Action::Answer((peer, reported), own) => {
                     assert!(self.wal.peers[&peer].position >= reported);
-                    assert_eq!(own, self.wal.position);
+                    assert_eq!(own, wal_up_to(self.wal.position));
                     self.unanswered -= 1;
                 }
                 Action::Serve => {
@@ -305,4 +307,10 @@ fn positions(peers: &Peers) -> BTreeMap<ReplicaId, Lsn> {
 
 fn record() -> Record {
     Record::Entry(SignedBytes::unsigned(Vec::new()), None)
+}
+
+fn wal_up_to(last: Lsn) -> ReportedWal {
+    let mut wal = ReportedWal::default();
+    wal.history.extend(wal.run, last);
+    wal
 }

@@ -9,8 +9,8 @@ use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakeRequest
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, Session,
-    SpaceName, TakeNumber, VersionId,
+    AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, RunId,
+    Session, SpaceName, TakeNumber, VersionId,
 };
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
@@ -23,6 +23,7 @@ use bts_core::template::{Pattern, Template};
 use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::{FieldType, Tuple};
 use bts_core::verified::Verified;
+use bts_test_signing::reported_wal;
 use bts_test_signing::{CLUSTER, Keys, statement};
 
 use crate::support::{entry_payload, swap_by, verify_entry};
@@ -186,10 +187,8 @@ impl Samples {
         let session = Session(1_700_000_000_000_000);
         let replica = HelloRole::Replica {
             replica: ReplicaId(2),
-            incarnation: Incarnation(0xfeed),
             stream_next: 70_000,
-            position: Lsn(1 << 30),
-            run: 5,
+            wal: reported_wal(Incarnation(0xfeed), Lsn(1 << 30)),
         };
         vec![
             ("hello.client", hello(HelloRole::Client { session })),
@@ -202,10 +201,8 @@ impl Samples {
     pub(crate) fn hello_replies(&self) -> Vec<Named<HelloReply>> {
         let ack = HelloReply::Ack {
             replica: ReplicaId(3),
-            incarnation: Incarnation(0xfeed),
             stream_next: 1,
-            position: Lsn(1 << 20),
-            run: 5,
+            wal: reported_wal(Incarnation(0xfeed), Lsn(1 << 20)),
         };
         let pause = Pause {
             cause: PauseCause::Checkpoint,
@@ -449,6 +446,7 @@ impl Samples {
             after: 70_000,
             items: vec![(70_003, id(), self.take.hash())],
             durable: Lsn(70_010),
+            run: RunId(5),
         };
         let content = FetchTarget::Content(self.next_id(), ContentHash(self.take.leaf()));
         let take_key = FetchTarget::Take(id(), self.take.hash());

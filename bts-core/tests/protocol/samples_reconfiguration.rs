@@ -6,18 +6,14 @@ use bts_core::crypto::batch::PathStep;
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{DiskId, Incarnation, Lsn};
-use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::{
     Abstention, Ballots, ChangeReply, ChangeRequest, ConfigurationChange, Obstacle, Resumption,
     Selection, SignedChange, StoppedStatus, Successor, Transition, Wishes, sign_snapshot,
 };
+use bts_test_signing::reported_wal;
 
 use crate::samples::{Named, Samples};
 
-const WAL: KnownWal = KnownWal {
-    incarnation: Incarnation(3),
-    position: Lsn(4),
-};
 const UNREPAIRED: Abstention = Abstention::AwaitsRepair(DiskId(5));
 
 impl Samples {
@@ -53,7 +49,8 @@ impl Samples {
 
     pub(crate) fn change_replies(&self) -> Vec<Named<ChangeReply>> {
         let state = FileId::of(&[9]);
-        let snapshot = sign_snapshot(&self.cluster.replicas[0], state, Some(WAL));
+        let wal = reported_wal(Incarnation(3), Lsn(4)).history;
+        let snapshot = sign_snapshot(&self.cluster.replicas[0], state, Some(wal));
         let status = StoppedStatus {
             discarded: Vec::new(),
             wishes: self.wishes(),

@@ -9,8 +9,8 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::TakeRequest;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::FileId;
-use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId, VersionId};
-use bts_core::peer_wals::KnownWal;
+use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId, RunId, VersionId};
+use bts_core::peer_wals::WalHistory;
 use bts_core::reconfiguration::{
     Agreement, ClusterFile, Doubts, Finding, LogSummary, LogWriter, SourcedDirectory, Successor,
     Transition, Transitions, Trust, rescue, sign_snapshot,
@@ -35,11 +35,10 @@ struct Rescued {
     written: BTreeSet<VersionId>,
 }
 
-fn wal_of(world: &World, replica: u16) -> KnownWal {
-    KnownWal {
-        incarnation: Incarnation(replica.into()),
-        position: Lsn(world.records(replica).len() as u64),
-    }
+fn wal_of(world: &World, replica: u16) -> WalHistory {
+    let mut wal = WalHistory::new(Incarnation(replica.into()));
+    wal.extend(RunId(1), Lsn(world.records(replica).len() as u64));
+    wal
 }
 
 fn disk(world: &World, replica: u16) -> MemoryDirectory {
@@ -51,7 +50,7 @@ fn disk(world: &World, replica: u16) -> MemoryDirectory {
         written_at_ms: 0,
         is_accepted: true,
         peers: ALL
-            .map(|peer| (ReplicaId(peer), wal_of(world, peer)))
+            .map(|peer| (ReplicaId(peer), wal_of(world, peer).end()))
             .into(),
     };
     MemoryDirectory {
@@ -356,18 +355,17 @@ fn rescue_r917_lets_one_directory_displace_a_log_only_with_proof() {
 }
 
 #[test]
-fn dissent_r919_peer_skips_only_checkpoints_that_are_too_old() {
+fn dissent_r919_peer_skips_no_checkpoint() {
     let (world, _) = World::with_client(&ALL);
     let (_missed, mut keys) = after_checkpoint(&world, &world.keys, 0);
     let mut kept = Transitions::default();
-    for _ in 0..100 {
-        assert!(kept.next_after(0).is_none());
+    for _ in 0..101 {
         let (mut disk, next) = after_checkpoint(&world, &keys, 0);
         kept.add(disk.transitions.remove(0));
         keys = next;
+        assert!(kept.next_after(0).is_none());
         assert_eq!(kept.next_after(1).map(|next| next.generation), Some(2));
     }
-    assert!(kept.next_after(0).is_some());
 }
 
 #[test]

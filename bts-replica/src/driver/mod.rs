@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::precheck::Prechecked;
@@ -59,7 +59,6 @@ pub(crate) struct Driver<M, F> {
     supervisor: Supervisor<PositionsRequest>,
     writer: Writer,
     log: Option<Arc<DurableLog>>,
-    incarnation: Incarnation,
     /// Time 0 of the machine. A suspension moves it.
     started: Instant,
     suspended_at: Option<Instant>,
@@ -93,7 +92,7 @@ where
         monitor: Monitor,
     ) -> Result<Self, StoreError> {
         let (mut store, mut out) = (opened.store, Outputs::default());
-        let (machine, position) = factory.make(&mut *store, Time::ZERO, &mut out)?;
+        let (machine, _) = factory.make(&mut *store, Time::ZERO, &mut out)?;
         let started = Instant::now();
         let size = shared.configuration().size();
         Ok(Self {
@@ -101,9 +100,8 @@ where
             writer: Writer::start(store)?,
             factory,
             machine,
-            supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, position),
+            supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, opened.wal),
             log: opened.log,
-            incarnation: opened.incarnation,
             started,
             suspended_at: None,
             next_tick: started,
@@ -239,7 +237,7 @@ where
                 self.handle_prechecked(prechecked, Input::Peer(peer, message));
             }
             Arrival::WalReported(peer, reported, answer) => {
-                let checked = self.supervisor.check_peer(peer, reported);
+                let checked = self.supervisor.check_peer(peer, &reported);
                 self.publish_wals();
                 // The connection may have ended.
                 let _ = answer.send(checked);
@@ -356,13 +354,10 @@ where
                     }
                     self.machine.handle(self.now(), input, &mut self.out);
                 }
-                Action::Answer(PositionsRequest { peer, answer }, position) => {
+                Action::Answer(PositionsRequest { peer, answer }, wal) => {
                     let stream_next = self.machine.stream_next(peer);
                     // The connection may have ended.
-                    let _ = answer.send(WalPositions {
-                        stream_next,
-                        position,
-                    });
+                    let _ = answer.send(WalPositions { stream_next, wal });
                 }
                 Action::Serve => {
                     tracing::info!(

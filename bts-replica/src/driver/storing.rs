@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use bts_core::ids::Incarnation;
-use bts_core::peer_wals::Peers;
+use bts_core::peer_wals::{Peers, ReportedWal};
 use bts_core::replica::{Outputs, Unreplayable};
 use bts_core::replicator;
 use bts_core::supervisor::DiskOp;
@@ -26,7 +25,7 @@ pub(crate) struct Opened {
     pub(crate) store: Box<dyn Store>,
     /// `None` if the store has no disk.
     pub(crate) log: Option<Arc<DurableLog>>,
-    pub(crate) incarnation: Incarnation,
+    pub(crate) wal: ReportedWal,
     pub(crate) peers: Peers,
     /// Whether enough peers have accepted the write-ahead log in an earlier run.
     pub(crate) is_accepted: bool,
@@ -82,7 +81,7 @@ where
     /// Tells the reconfigurer what the supervisor knows about the write-ahead logs.
     pub(super) fn publish_wals(&self) {
         let generation = self.shared.configuration().initial_generation();
-        let view = self.supervisor.wal_view(generation, self.incarnation);
+        let view = self.supervisor.wal_view(generation);
         self.observed.monitor.wals.send_replace(Some(view));
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
-use bts_core::peer_wals::Peers;
+use bts_core::peer_wals::{Peers, WalHistory, WalRun};
 use serde::{Deserialize, Serialize};
 
 /// The first bytes of each file. The data directory has the version (`locked_dir.rs`).
@@ -77,6 +77,8 @@ pub(super) struct State {
     pub(super) hash: FrameHash,
     /// The number of the last record.
     pub(super) last: Lsn,
+    /// The latest runs that have written records.
+    pub(super) runs: Vec<WalRun>,
     /// When the last batch was written, in milliseconds since 1970.
     pub(super) written_at_ms: u64,
     /// Whether enough peers have accepted this store.
@@ -98,12 +100,23 @@ impl CompleteFile {
 }
 
 impl State {
+    pub(super) fn history(&self) -> WalHistory {
+        WalHistory {
+            incarnation: self.incarnation,
+            position: self.last,
+            runs: self.runs.clone(),
+        }
+    }
+
     /// Moves on to the state after a batch with this hash, which ends at `end` in the same file.
     pub(super) fn add_batch(&mut self, hash: FrameHash, end: u64, changes: MetadataUpdate) {
         (self.batches, self.hash, self.tail.end) = (self.batches + 1, hash, end);
         (self.last, self.accepted) = (changes.last, changes.accepted);
         self.tail_saved = changes.saved;
         self.written_at_ms = changes.written_at_ms;
+        if let Some(runs) = changes.runs {
+            self.runs = runs;
+        }
         if let Some(peers) = changes.peers {
             self.peers = peers;
         }
@@ -135,6 +148,7 @@ pub(super) struct MetadataUpdate {
     pub(super) identity: Option<(StoreIdentity, Incarnation)>,
     pub(super) complete_files: Option<Vec<CompleteFile>>,
     pub(super) peers: Option<Peers>,
+    pub(super) runs: Option<Vec<WalRun>>,
     /// The file of the next batch, if this is the last batch in its file.
     pub(super) next_file: Option<SegmentId>,
 }

@@ -231,6 +231,7 @@ fn first_state(changes: MetadataUpdate, first: &Frame, file: SegmentId) -> Optio
         written_at_ms: changes.written_at_ms,
         accepted: changes.accepted,
         peers: changes.peers?,
+        runs: changes.runs?,
         complete_files: changes.complete_files?,
         tail: Tail {
             file,
@@ -316,6 +317,7 @@ pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
         identity: Some((identity.clone(), Incarnation(rand::random()))),
         complete_files: Some(Vec::new()),
         peers: Some(Peers::new()),
+        runs: Some(Vec::new()),
         ..MetadataUpdate::default()
     };
     let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bts_core::codec;
 use bts_core::crypto::sign::SigningContext;
-use bts_core::peer_wals::KnownWal;
 use bts_core::reconfiguration::LogWriter;
 use bts_core::replica::Record;
 
@@ -122,10 +121,7 @@ fn writer_of(state: &State) -> LogWriter {
             cluster: state.identity.cluster,
             configuration: state.identity.configuration,
         },
-        wal: KnownWal {
-            incarnation: state.incarnation,
-            position: state.last,
-        },
+        wal: state.history(),
         terms: state.identity.terms,
         written_at_ms: state.written_at_ms,
         is_accepted: state.accepted,

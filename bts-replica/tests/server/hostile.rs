@@ -49,7 +49,7 @@ async fn hostile_first_frames_are_refused() {
     let _running = fixture.start(0);
     for (frame, why) in [
         (vec![7; 100], "not a valid Hello"),
-        (vec![0; 1025], "over the limit of 1024"),
+        (vec![0; 2049], "over the limit of 2048"),
         (request(1, ping()), "not a valid Hello"),
     ] {
         let link = fixture.dial("w1", 0).await.expect("a link");
@@ -279,6 +279,7 @@ async fn hostile_peer_is_disconnected_and_may_reconnect() {
         after: 0,
         items: Vec::new(),
         durable: bts_core::ids::Lsn(0),
+        run: bts_core::ids::RunId(0),
     });
     new.writer.try_send(message).expect("it is sent");
     running.seen.wait("peer s1").await;

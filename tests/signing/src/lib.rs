@@ -16,7 +16,10 @@ use bts_core::content::Decision;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
-use bts_core::ids::{Ballot, ClusterId, PublicKey, ReplicaId, Session, TakeHash, VersionId};
+use bts_core::ids::{
+    Ballot, ClusterId, Incarnation, Lsn, PublicKey, ReplicaId, RunId, Session, TakeHash, VersionId,
+};
+use bts_core::peer_wals::{ReportedWal, WalHistory};
 use bts_core::reconfiguration::Wish;
 use bts_core::time::Span;
 use bts_core::verified::{VerifiedRoots, Verifier};
@@ -194,6 +197,7 @@ impl Keys {
             configuration: Arc::clone(&self.configuration),
             key: key(self.first_seed + number as u8),
             run: 0,
+            wal_run: RunId(0),
             ballot_timeout,
             reservation,
             limits: replica::Limits::default(),
@@ -259,4 +263,12 @@ pub fn statement(id: &VersionId, ballot: u32, hash: TakeHash) -> Statement {
         ballot: Ballot(ballot),
         hash,
     }
+}
+
+/// Returns a write-ahead log in which one run has written all records.
+pub fn reported_wal(incarnation: Incarnation, last: Lsn) -> ReportedWal {
+    let run = RunId(5);
+    let mut history = WalHistory::new(incarnation);
+    history.extend(run, last);
+    ReportedWal { history, run }
 }

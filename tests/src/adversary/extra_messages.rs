@@ -4,7 +4,9 @@ use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
-use bts_core::ids::{AbsenceCheckId, Ballot, ClientId, ContentHash, Lsn, ReplicaId, VersionId};
+use bts_core::ids::{
+    AbsenceCheckId, Ballot, ClientId, ContentHash, Lsn, ReplicaId, RunId, VersionId,
+};
 use bts_core::message::{
     ClientBody, ClientRequest, Disclosed, PeerMessage, Proposal, ReplyBody, Since,
 };
@@ -127,6 +129,7 @@ fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
         after,
         items,
         durable,
+        run: RunId(0),
     };
     vec![Outgoing::Peer(to, message)]
 }

@@ -12,6 +12,7 @@ use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_link::{Versions, client_config, server_config};
 use bts_replica::{RunError, Settings};
+use bts_test_signing::reported_wal;
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
@@ -118,10 +119,8 @@ impl Source {
         receive.read_exact(&mut hello).await.ok()?;
         let welcome = HelloReply::Ack {
             replica: self.settings.id()?,
-            incarnation: self.incarnation,
             stream_next: 0,
-            position: Lsn(u64::MAX),
-            run: 5,
+            wal: reported_wal(self.incarnation, Lsn(u64::MAX)),
         };
         send.write_all(&framed(&codec::encode(&welcome)))
             .await
@@ -162,10 +161,8 @@ impl Source {
             configuration: configuration.id(),
             role: HelloRole::Replica {
                 replica: self.settings.id()?,
-                incarnation: self.incarnation,
                 stream_next: 0,
-                position: Lsn(u64::MAX),
-                run: 5,
+                wal: reported_wal(self.incarnation, Lsn(u64::MAX)),
             },
         };
         send.write_all(&framed(&codec::encode(&hello))).await.ok()?;

@@ -10,6 +10,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::replica::Record;
+use bts_test_signing::reported_wal;
 use quinn::rustls::pki_types::CertificateDer;
 use quinn::rustls::pki_types::pem::PemObject;
 
@@ -199,10 +200,8 @@ fn hellos() -> Seeds {
     };
     let replica = HelloRole::Replica {
         replica: ReplicaId(3),
-        incarnation: Incarnation(u64::MAX),
         stream_next: 300,
-        position: Lsn(u64::MAX),
-        run: 5,
+        wal: reported_wal(Incarnation(u64::MAX), Lsn(u64::MAX)),
     };
     let hello = |role| Hello {
         cluster: ClusterId([1; 32]),
@@ -214,10 +213,8 @@ fn hellos() -> Seeds {
     };
     let welcome = HelloReply::Ack {
         replica: ReplicaId(0),
-        incarnation: Incarnation(5),
         stream_next: 70_000,
-        position: Lsn(u64::MAX),
-        run: 5,
+        wal: reported_wal(Incarnation(5), Lsn(u64::MAX)),
     };
     let refused = HelloReply::Refused("another cluster".into());
     [

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{Incarnation, Lsn, ReplicaId};
-use bts_core::peer_wals::{KnownWal, Peers, WalView};
+use bts_core::ids::{Incarnation, ReplicaId};
+use bts_core::peer_wals::{Peers, WalHistory, WalView};
 use bts_core::reconfiguration::{FileName, LogState, LogSummary, LogWriter};
 use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
 
@@ -89,10 +89,7 @@ impl World {
             key,
             context: *began.signing_context(),
             terms: (began.number(), began.terms()),
-            wal: KnownWal {
-                incarnation: disk.incarnation(),
-                position: disk.position(),
-            },
+            wal: disk.wal().history.clone(),
             written_at_ms,
             is_accepted: disk.is_accepted(),
             peers: self.by_place(began, disk.peers()),
@@ -109,18 +106,14 @@ impl World {
         let current = node.host.serves.as_ref()?;
         let generation = current.initial_generation();
         let Some(supervisor) = &node.supervisor else {
-            let own = KnownWal {
-                incarnation: Incarnation(0),
-                position: Lsn(0),
-            };
             return Some(WalView {
                 generation,
-                own,
+                own: WalHistory::default(),
                 peers: Peers::new(),
                 lost: Vec::new(),
             });
         };
-        let view = supervisor.wal_view(generation, node.disk.incarnation());
+        let view = supervisor.wal_view(generation);
         Some(WalView {
             peers: self.by_place(current, &view.peers),
             lost: view

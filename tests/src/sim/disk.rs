@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::ids::{Incarnation, Lsn};
-use bts_core::peer_wals::Peers;
+use bts_core::ids::{Incarnation, Lsn, RunId};
+use bts_core::peer_wals::{Peers, ReportedWal, WalHistory};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Input, Record};
 use bts_core::supervisor::{Supervisor, WriteBatch};
@@ -13,7 +13,7 @@ use crate::kit::rng::Rng;
 /// The write-ahead log (WAL) of a replica, and the states of its peers' WALs.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    incarnation: Incarnation,
+    wal: ReportedWal,
     is_accepted: bool,
     peers: Peers,
     records: Vec<(Lsn, Record)>,
@@ -25,7 +25,10 @@ impl Disk {
     /// Creates an empty disk.
     pub fn new(incarnation: Incarnation) -> Self {
         Self {
-            incarnation,
+            wal: ReportedWal {
+                history: WalHistory::new(incarnation),
+                run: RunId(0),
+            },
             is_accepted: false,
             peers: Peers::new(),
             records: Vec::new(),
@@ -43,7 +46,16 @@ impl Disk {
     }
 
     pub fn incarnation(&self) -> Incarnation {
-        self.incarnation
+        self.wal.history.incarnation
+    }
+
+    pub fn wal(&self) -> &ReportedWal {
+        &self.wal
+    }
+
+    /// Opens the log, as a replica does when it starts.
+    pub(super) fn begin_run(&mut self, run: RunId) {
+        self.wal.run = run;
     }
 
     /// Returns whether enough peers have accepted the WAL.
@@ -53,7 +65,7 @@ impl Disk {
 
     /// Returns the supervisor of a replica that starts with this disk.
     pub(super) fn supervisor(&self, size: ClusterSize) -> Supervisor<()> {
-        Supervisor::new(size, self.peers.clone(), self.is_accepted, self.position())
+        Supervisor::new(size, self.peers.clone(), self.is_accepted, self.wal.clone())
     }
 
     /// Returns the supervisor of a replica that all known peers have already accepted.
@@ -104,6 +116,7 @@ impl Disk {
         for (lsn, record) in records {
             assert!(self.position() < lsn, "{lsn} after {}", self.position());
             self.records.push((lsn, record));
+            self.wal.history.extend(self.wal.run, lsn);
         }
     }
 
@@ -126,9 +139,9 @@ impl Disk {
 
     /// Clears the stored positions up to which the WALs of the peers were durable.
     pub fn clear_positions(&mut self) {
-        self.peers
-            .values_mut()
-            .for_each(|known| known.position = Lsn(0));
+        for known in self.peers.values_mut() {
+            *known = WalHistory::new(known.incarnation).end();
+        }
     }
 
     /// Simulates a power failure. Of the unsynced records, only `surviving` reach the disk.

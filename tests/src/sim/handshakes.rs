@@ -2,7 +2,7 @@
 //! A8).
 
 use bts_core::ids::ReplicaId;
-use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
+use bts_core::peer_wals::{WalLoss, WalVerdict};
 
 use super::events::Event;
 use super::network::Link;
@@ -55,13 +55,9 @@ impl World {
     /// no supervisor.
     fn check_wal(&mut self, id: ReplicaId, peer: ReplicaId) -> Result<(), WalLoss> {
         let other = &self.replicas[&peer];
-        let presented = other.supervisor.as_ref().map(|_| ReportedWal {
-            incarnation: other.disk.incarnation(),
-            position: other.disk.position(),
-            run: other.run,
-        });
+        let presented = other.supervisor.as_ref().map(|_| other.disk.wal().clone());
         if let (Some(supervisor), Some(presented)) = (&mut self.node(id).supervisor, presented) {
-            supervisor.check_peer(peer, presented)?;
+            supervisor.check_peer(peer, &presented)?;
             self.node(id).on_handshake();
             self.run_supervisor(id);
         }

@@ -233,7 +233,7 @@ impl World {
                 self.stop_replica(id);
                 let node = self.node(id);
                 if let Some(mut wals) = wals {
-                    wals.own.position = node.disk.position();
+                    wals.own = node.disk.wal().history.clone();
                     node.host.reconfigurer.observe(wals);
                 }
                 let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());

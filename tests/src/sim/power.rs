@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{Incarnation, Lsn, ReplicaId};
-use bts_core::peer_wals::{KnownWal, WalVerdict};
+use bts_core::ids::{Incarnation, Lsn, ReplicaId, RunId};
+use bts_core::peer_wals::{WalHistory, WalVerdict};
 use bts_core::reconfiguration::StartError;
 use bts_core::replica::{self, Replica};
 
@@ -115,12 +115,13 @@ impl World {
 
     /// Recovers a replica from its log, unless the reconfigurer keeps it stopped.
     pub(super) fn recover(&mut self, id: ReplicaId, run: u64) {
+        self.node(id).disk.begin_run(RunId(run));
         let own = self.configuration_of(Node::Replica(id));
         let (Some(own), Some(mut out)) = (own, self.replay(id, run)) else {
             return;
         };
         let node = self.node(id);
-        (node.supervisor, node.run) = (Some(node.disk.supervisor(own.size())), run);
+        node.supervisor = Some(node.disk.supervisor(own.size()));
         // Nobody is connected yet.
         out.send.clear();
         self.drop_notices(Node::Replica(id));
@@ -137,6 +138,7 @@ impl World {
         let records = node.disk.durable().to_vec();
         let mut options = self.setup.replica_options(&own, id.0);
         options.run = run;
+        options.wal_run = node.disk.wal().run;
         let now = node.timing.restart(now_us);
         self.trace.line(now_us, || {
             format!("{id} restarts with {} records", records.len())
@@ -222,10 +224,7 @@ impl World {
 
     /// Returns an empty disk whose log all peers have already accepted.
     pub(super) fn settled_disk(&self, id: ReplicaId) -> Disk {
-        let known = |peer| KnownWal {
-            incarnation: incarnation(peer),
-            position: Lsn(0),
-        };
+        let known = |peer| WalHistory::new(incarnation(peer)).end();
         let peers = self.configuration.replicas().filter(|peer| *peer != id);
         Disk::settled(
             incarnation(id),

@@ -81,6 +81,7 @@ fn peer(message: &PeerMessage) -> String {
             after,
             items,
             durable,
+            ..
         } => {
             let items = items
                 .iter()

@@ -58,8 +58,6 @@ pub struct ReplicaNode {
     pub(super) supervisor: Option<Supervisor<()>>,
     /// The batch that the disk is syncing.
     pub(super) batch: Option<WriteBatch>,
-    /// A random number that is new at each restart.
-    pub(super) run: u64,
     /// Whether the replica restarted without a part of its log.
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
@@ -204,7 +202,6 @@ impl World {
             alive: true,
             supervisor: correct.then(|| disk.settled_supervisor(self.configuration.size())),
             batch: None,
-            run: 0,
             lost: false,
             disk,
             timing: self.timing(),

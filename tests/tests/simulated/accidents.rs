@@ -15,6 +15,7 @@ fn accidents_seeds_hold() {
     for situation in [
         "all replicas repaired",
         "disk prepared for a repair",
+        "old copies outgrow the lost logs",
         "replica dissents",
         "rescue refused",
         "rescued without doubts",

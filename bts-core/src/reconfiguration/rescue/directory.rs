@@ -155,11 +155,11 @@ pub(super) fn judge(
     let mut finding = Finding::Whole;
     for other in all.iter().filter(|other| other.context == writer.context) {
         let known = if other.key == writer.key {
-            other.is_accepted.then_some(other.wal)
+            other.is_accepted.then(|| other.wal.end())
         } else {
             other.peers.get(&witness).copied()
         };
-        let Some(known) = known.filter(|known| writer.wal.lacks_records_of(*known)) else {
+        let Some(known) = known.filter(|known| !writer.wal.contains(*known)) else {
             continue;
         };
         if known.incarnation != writer.wal.incarnation || other.written_at_ms < writer.written_at_ms

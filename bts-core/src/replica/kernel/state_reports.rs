@@ -156,6 +156,7 @@ impl Kernel {
             after: after.0,
             items,
             durable: self.last_lsn(),
+            run: self.wal_run,
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_certs::deployment::settings_path;
 use bts_core::crypto::sign::{BatchSignature, SignedBytes};
-use bts_core::ids::{Incarnation, Lsn};
-use bts_core::peer_wals::{KnownWal, Peers};
+use bts_core::ids::{Incarnation, Lsn, RunId};
+use bts_core::peer_wals::{KnownWal, Peers, ReportedWal};
 use bts_core::replica::{DiskState, Record};
 use bts_core::supervisor::WriteBatch;
 
@@ -157,6 +157,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let known = KnownWal {
         incarnation: Incarnation(2),
         position: Lsn(3),
+        run: None,
     };
     let peers = [(PEER, known)].into();
     let (mut driver, trace) = driver_knowing(peers, 4, StoreFault::Never);
@@ -319,12 +320,12 @@ fn driver_knowing(
         was_probed: false,
         is_low: false,
     };
-    let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
+    let shared = Arc::new(Shared::new(settings_among(replicas)));
     let options = crate::state_machine::options(&shared.settings);
     let opened = Opened {
         log: None,
         store: Box::new(store),
-        incarnation: Incarnation(1),
+        wal: ReportedWal::default(),
         peers,
         is_accepted: true,
     };
@@ -381,6 +382,7 @@ fn message() -> PeerMessage {
         after: 0,
         items: Vec::new(),
         durable: Lsn(9),
+        run: RunId(0),
     }
 }
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bts_core::codec;
-use bts_core::ids::{Incarnation, Lsn};
-use bts_core::peer_wals::Peers;
+use bts_core::ids::{Incarnation, Lsn, RunId};
+use bts_core::peer_wals::{Peers, ReportedWal};
 use bts_core::replica::{DiskState, Unreplayable};
 
 use super::ballast::Ballast;
@@ -46,6 +46,7 @@ pub(crate) struct DiskStore {
     disk_space: DiskSpace,
     salt: Salt,
     state: State,
+    run: RunId,
     durable: Arc<DurableLog>,
     files: WalFiles,
     log: Writing,
@@ -158,6 +159,7 @@ impl DiskStore {
             dir,
             wal_dir,
             salt: examined.salt,
+            run: RunId(rand::random()),
             state: examined.state.clone(),
             files: WalFiles::default(),
             log: Writing::ReadOnly,
@@ -238,6 +240,13 @@ impl DiskStore {
 
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.state.incarnation
+    }
+
+    pub(crate) fn wal(&self) -> ReportedWal {
+        ReportedWal {
+            history: self.state.history(),
+            run: self.run,
+        }
     }
 
     pub(crate) fn identity(&self) -> &StoreIdentity {
@@ -333,6 +342,11 @@ impl DiskStore {
         let is_first = self.segments()?.is_fresh();
         if is_first || !obsolete_files.is_empty() {
             changes.complete_files = Some(self.files.list());
+        }
+        let mut history = self.state.history();
+        history.extend(self.run, changes.last);
+        if is_first || history.runs != self.state.runs {
+            changes.runs = Some(history.runs);
         }
         if is_first {
             changes.identity = Some((self.state.identity.clone(), self.state.incarnation));

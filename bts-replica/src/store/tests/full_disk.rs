@@ -194,6 +194,7 @@ fn of_peers(count: u16) -> WriteBatch {
     let known = KnownWal {
         incarnation: Incarnation(1),
         position: Lsn(1),
+        run: None,
     };
     let known = |peer| (ReplicaId(peer), known);
     WriteBatch {

@@ -23,6 +23,7 @@ fn store_opened_again_has_what_was_written() {
     let known = KnownWal {
         incarnation: Incarnation(7),
         position: Lsn(8),
+        run: None,
     };
     let first = WriteBatch {
         peers: Some([(ReplicaId(1), known)].into()),
@@ -50,6 +51,24 @@ fn store_opened_again_has_what_was_written() {
     let (mut store, found) = DiskStore::open(&path, &identity()).expect("it was dropped");
     assert_eq!(found, StateAtOpen::Unclean);
     assert_eq!(numbers(&mut store).expect("intact"), expected);
+}
+
+#[test]
+fn store_a8_remembers_which_run_wrote_each_record() {
+    let dir = directory();
+    let mut expected = None;
+    for records in [1..=3, 4..=1000, 1001..=1002] {
+        drop(open(dir.path()).expect("a run without records"));
+        let mut store = open(dir.path()).expect("it is intact");
+        let wal = store.wal();
+        let history = expected.get_or_insert(wal.history.clone());
+        assert_eq!(wal.history, *history);
+        history.extend(wal.run, Lsn(*records.end()));
+        for record in records {
+            store.write(batch([record], 300)).expect("it fits");
+        }
+        assert_eq!(store.wal().history, *history);
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ use bts_core::time::Time;
 use bts_link::cluster::Cluster;
 use bts_link::{Link, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use bts_replica::{RunError, Settings, Start, StateMachine};
+use bts_test_signing::reported_wal;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -191,10 +192,8 @@ impl Fixture {
     pub(crate) fn replica_hello(&self, replica: u16, incarnation: u64) -> Hello {
         self.hello(HelloRole::Replica {
             replica: ReplicaId(replica),
-            incarnation: Incarnation(incarnation),
             stream_next: 0,
-            position: Lsn(0),
-            run: 5,
+            wal: reported_wal(Incarnation(incarnation), Lsn(0)),
         })
     }
 

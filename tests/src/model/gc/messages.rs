@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    ClientId, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId,
+    ClientId, ContentHash, Lsn, ReplicaId, RequestId, RunId, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
     ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest,
@@ -313,6 +313,7 @@ impl Messages {
                     after,
                     items,
                     durable,
+                    run: RunId(0),
                 };
                 vec![peer(by, news)]
             }

@@ -9,9 +9,12 @@ use bts_core::reconfiguration::{Abstention, ChangeReply, Input, Preparation, Sta
 
 use super::rescue;
 use super::site::Site;
-use crate::sim::cluster::{read, template};
+use crate::sim::cluster::{out, read, template, tuple};
 use crate::sim::data_dirs::DataDir;
 use crate::sim::host::LogOrigin;
+
+/// More records than a log gets before the accident.
+const OUTGROWING_WRITES: usize = 60;
 
 /// What a replica finds after the power failure, instead of its own directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +61,9 @@ pub(super) fn recover(site: &mut Site) -> Result<(), String> {
         check_answer(site)?;
     }
     check_losses_shown(site)?;
+    if late.is_some() && rolled_back > faults {
+        outgrow(site);
+    }
     // The operator has also lost what the client remembered, and so can talk to replicas that have gone back in time.
     site.configurations.truncate(1);
     site.transitions.clear();
@@ -127,6 +133,22 @@ fn start_after(site: &mut Site, id: ReplicaId, mishap: Mishap) -> Result<(), Str
     };
     site.world().mount(id, next);
     start(site, id)
+}
+
+/// Lets a client write so much that old copies of logs become longer than the lost ones.
+fn outgrow(site: &mut Site) {
+    let client = site.cluster.client();
+    let writes: Vec<_> = (0..OUTGROWING_WRITES)
+        .map(|_| site.cluster.start(client, out(tuple("later 1"))))
+        .collect();
+    site.wait();
+    if writes
+        .iter()
+        .all(|write| site.world().outcome(*write).is_some())
+    {
+        site.mark("old copies outgrow the lost logs");
+    }
+    site.cluster.crash_client(client);
 }
 
 /// Repairs all replicas, and overrules each dissent.
