@@ -142,6 +142,8 @@ class Copier:
         self._file = _Parts()
         self._pickler = _pickler(self._file, shares_globals)
         self._start = self._dump(self._pickler, self._file, [*_values_of((function, (), {})), function])
+        classes = (it for _, it in self._pickler.memo.copy().values() if isinstance(it, type) and not _travels_by_name(it))
+        self._classes = [(it, _attributes_of(it)) for it in classes]
         # Simple arguments need no memo of their own, so one pickler serves for all such calls. That is several times as fast.
         self._simple = pickle.Pickler(SimpleNamespace(write=self._written.append), _SIMPLE_PROTOCOL)
         self._simple.memo, self._simple.fast = self._pickler.memo, True
@@ -152,16 +154,15 @@ class Copier:
         if not kwargs and all(map(_is_simple, args)):
             return self._copy_simple((self._function, args, kwargs))
         values = list(_values_in([*args, *kwargs.values()]))
-        # A class that is an argument itself may hold settings.
-        if not any(isinstance(it, type) for it in values):
-            start, alias = self._marked_start
-            pickler = _pickler(file := _Parts(), shares_globals=False)
-            pickler.memo = self._pickler.memo
-            pickler.globals_ref.update(self._pickler.globals_ref)
-            rest = self._dump(pickler, file, [*values, (alias, args, kwargs)])
-            # Data that has these bytes by chance only costs a new pickle.
-            if not any(_STALE_REFERENCE in part.data for part in rest.parts):
-                return Copy(self._function, start + rest.parts, rest.error)
+        start, alias = self._marked_start
+        self._mark_changed_classes()
+        pickler = _pickler(file := _Parts(), shares_globals=False)
+        pickler.memo = self._pickler.memo
+        pickler.globals_ref.update(self._pickler.globals_ref)
+        rest = self._dump(pickler, file, [*values, (alias, args, kwargs)])
+        # Data that has these bytes by chance only costs a new pickle.
+        if not any(_STALE_REFERENCE in part.data for part in rest.parts):
+            return Copy(self._function, start + rest.parts, rest.error)
         call = self._function, args, kwargs
         return self._dump(_pickler(file := _Parts(), self._shares_globals), file, [*_values_of(call), call])
 
@@ -195,6 +196,18 @@ class Copier:
         self._pickler.memo = marked
         return parts, alias
 
+    def _mark_changed_classes(self) -> None:
+        """Treat a class of the function as mutable once it has changed. Most never do, and many arguments are their instances."""
+        changed = tuple(it for it, attributes in self._classes if attributes is None or _attributes_of(it) != attributes)
+        if not changed:
+            return
+        self._classes = [(it, attributes) for it, attributes in self._classes if it not in changed]
+
+        def is_stale(value: object) -> bool:
+            return issubclass(value if isinstance(value, type) else type(value), changed)
+
+        self._pickler.memo = {key: (_STALE_INDEX if is_stale(it) else index, it) for key, (index, it) in self._pickler.memo.copy().items()}
+
     def _dump(self, pickler: Any, file: "_Parts", values: list[Any]) -> Copy:
         try:
             file.dump(pickler, values)
@@ -217,15 +230,37 @@ def _call_each(function: Callable[..., Any], inputs: list[tuple[Any, ...]]) -> l
     return [function(*args) for args in inputs]
 
 
+def _attributes_of(kind: type) -> dict[str, object] | None:
+    """Return something that differs once an attribute of a class has changed, or None if that cannot be known."""
+    attributes: dict[str, object] = {}
+    for name, value in vars(kind).items():
+        # pickle and cloudpickle add these to a class.
+        if name in ("__slotnames__", "__annotations__", "_abc_impl"):
+            continue
+        is_code = name.startswith("__") or hasattr(type(value), "__get__")
+        try:
+            attributes[name] = id(value) if is_code else cloudpickle.dumps(value)
+        except Exception:
+            return None
+    return attributes
+
+
+def _travels_by_name(value: object) -> bool:
+    """Return whether the worker imports a function, a class or a module, instead of getting a copy."""
+    if isinstance(value, ModuleType):
+        reduce: Any = _Pickler.dispatch_table[ModuleType]
+        return bool(reduce(value)[1] == (value.__name__,))
+    return _Pickler(io.BytesIO()).reducer_override(value) is NotImplemented
+
+
 def _is_constant(value: Any) -> bool:
-    """Return whether an earlier pickle of a value can stand for the value. Classes and modules count as code."""
-    if type(value) is FunctionType:
-        # cloudpickle has no reducer for a function that travels as its name.
-        return _Pickler(io.BytesIO()).reducer_override(value) is NotImplemented
+    """Return whether an earlier pickle of a value can stand for the value. A class can, as long as it has not changed."""
+    if isinstance(value, (FunctionType, ModuleType)):
+        return _travels_by_name(value)
     if type(value) is BuiltinFunctionType:
         return value.__self__ is None or _is_constant(value.__self__)
     dtype = getattr(sys.modules.get("numpy"), "dtype", ())
-    return type(value) in (str, bytes, CodeType) or isinstance(value, (type, ModuleType, Enum, dtype))
+    return type(value) in (str, bytes, CodeType) or isinstance(value, (type, Enum, dtype))
 
 
 def _is_simple(value: object) -> bool:

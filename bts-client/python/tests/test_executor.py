@@ -203,13 +203,19 @@ def test_map_copies_an_argument_that_the_function_also_has(config, chunksize):
     class Settings:
         rate = 0
 
+    class Derived(Settings):
+        pass
+
+    class Nested:
+        rates = [0]
+
     def sweep(argument):
         for rate in 1, 2, 3:
-            row[0] = large[0] = tally[0] = Settings.rate = rate
+            row[0] = large[0] = tally[0] = Settings.rate = Nested.rates[0] = module.rate = rate
             yield argument
 
     row, large, tally = [0], bytearray(200_000), Tally([0])
-    read = lambda: row[0]
+    read, module = lambda: row[0], type(os)("settings")
     cases = [
         (eval("lambda it: it is row and it[0]", {"row": row}), row),
         (lambda it: it is row and it[0], row),
@@ -219,6 +225,10 @@ def test_map_copies_an_argument_that_the_function_also_has(config, chunksize):
         (lambda it: it is large and it[0], large),
         (lambda it: it is read and it(), read),
         (lambda it: it is Settings and it.rate, Settings),
+        (lambda it: type(it) is Settings and it.rate, Settings()),
+        (lambda it: type(it) is Derived and it.rate, Derived()),
+        (lambda it: type(it) is Nested and it.rates[0], Nested()),
+        (lambda it: it is module and it.rate, module),
         (tally.first_of, tally),
         (itself := lambda it: row[0], itself),
     ]
