@@ -1,32 +1,44 @@
 //! Finds the values that JSON would change: serde_json writes `null` for NaN, for infinities, and for `Some(None)`.
 //!
-//! An attribute of a field can read such a `null` back, so a field may have `Some(None)` or a bare infinity.
+//! A type can read such a `null` back, by an attribute or by code of its own, and a serializer cannot see that. So the check is
+//! complete only for the types of the standard library. In others it refuses only NaN, which equals no value that a reader gets.
+
+use std::any::type_name;
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Result};
 
-/// Fails if a part of the value would be lost in JSON.
+/// Fails if a part of the value would surely be lost in JSON.
 pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
-    value.serialize(Check::Other)
+    if is_standard::<T>() {
+        value.serialize(Check::Standard)
+    } else {
+        value.serialize(Check::Custom)
+    }
+}
+
+/// Returns whether a type and all its parameters belong to the standard library.
+fn is_standard<T: ?Sized>() -> bool {
+    let words = type_name::<T>().split(['<', '>', '(', ')', '[', ']', '&', ',', ';', ' ']);
+    let mut paths = words.filter_map(|word| word.split_once("::"));
+    paths.all(|(package, _)| matches!(package, "core" | "alloc" | "std"))
 }
 
 /// A serializer that visits all parts of a value, and writes nothing. It says where the part is.
 #[derive(Clone, Copy, PartialEq)]
 enum Check {
-    /// In a field of a struct or variant.
-    Field,
-    /// There, directly in a `Some`.
-    SomeInField,
-    /// Elsewhere, directly in a `Some`, so that its `null` would be read as `None`.
+    /// In a type that may read a `null` in its own way.
+    Custom,
+    Standard,
+    /// In a standard type, directly in a `Some`, so that its `null` would be read as `None`.
     InSome,
-    Other,
 }
 
 impl Check {
-    fn of_elements(self) -> Self {
+    fn of_parts(self) -> Self {
         match self {
-            Self::Field | Self::SomeInField => Self::Field,
-            Self::InSome | Self::Other => Self::Other,
+            Self::Custom => Self::Custom,
+            Self::Standard | Self::InSome => Self::Standard,
         }
     }
 }
@@ -66,20 +78,11 @@ impl Serializer for Check {
     }
 
     methods! {
-        serialize_seq(Option<usize>), serialize_tuple(usize)
-        => Self, |this| Ok(this.of_elements())
-    }
-
-    methods! {
+        serialize_seq(Option<usize>), serialize_tuple(usize), serialize_map(Option<usize>),
         serialize_tuple_struct(&'static str, usize), serialize_struct(&'static str, usize),
         serialize_tuple_variant(&'static str, u32, &'static str, usize),
         serialize_struct_variant(&'static str, u32, &'static str, usize)
-        => Self, |_| Ok(Self::Field)
-    }
-
-    /// A map without a length may be a struct with flattened fields.
-    fn serialize_map(self, length: Option<usize>) -> Result<Self> {
-        Ok(length.map_or(Self::Field, |_| self.of_elements()))
+        => Self, |this| Ok(this.of_parts())
     }
 
     fn serialize_f32(self, value: f32) -> Result<()> {
@@ -87,7 +90,7 @@ impl Serializer for Check {
     }
 
     fn serialize_f64(self, value: f64) -> Result<()> {
-        if value.is_finite() || (value.is_infinite() && self == Self::Field) {
+        if value.is_finite() || (value.is_infinite() && self == Self::Custom) {
             Ok(())
         } else {
             Err(Error::custom(format!(
@@ -98,8 +101,8 @@ impl Serializer for Check {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<()> {
         value.serialize(match self {
-            Self::Field | Self::SomeInField => Self::SomeInField,
-            Self::InSome | Self::Other => Self::InSome,
+            Self::Custom => Self::Custom,
+            Self::Standard | Self::InSome => Self::InSome,
         })
     }
 
@@ -108,7 +111,7 @@ impl Serializer for Check {
         _: &'static str,
         value: &T,
     ) -> Result<()> {
-        value.serialize(Self::Field)
+        value.serialize(self.of_parts())
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -118,7 +121,7 @@ impl Serializer for Check {
         _: &'static str,
         value: &T,
     ) -> Result<()> {
-        value.serialize(Self::Field)
+        value.serialize(self.of_parts())
     }
 }
 

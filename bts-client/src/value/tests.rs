@@ -229,6 +229,30 @@ fn value_that_json_would_change_is_refused() {
 }
 
 #[test]
+fn value_whose_attributes_read_null_back_survives() {
+    fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u8>>, D::Error> {
+        Option::deserialize(from).map(Some)
+    }
+    fn unlimited<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
+        Ok(Option::deserialize(from)?.or(Some(f64::INFINITY)))
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct Patch(#[serde(deserialize_with = "present")] Option<Option<u8>>);
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct Limit(#[serde(deserialize_with = "unlimited")] Option<f64>);
+
+    fn assert_survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+        let stored = to_field(&value, false).expect("serde_json keeps it");
+        assert_eq!(from_field(&stored), Ok(value));
+    }
+    assert_survives(Patch(Some(None)));
+    assert_survives(Limit(Some(f64::INFINITY)));
+    assert_survives(vec![(Patch(Some(None)), Limit(Some(f64::INFINITY)))]);
+}
+
+#[test]
 fn value_with_hash_maps_and_sets_has_one_encoding() {
     #[derive(Serialize)]
     struct Report<M, S> {
