@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use bts_client::tasks::{Outcome, TaskState, Tasks};
+use bts_client::seal::Protection;
+use bts_client::tasks::{Map, Outcome, Reuse, TaskState, Tasks};
 use bts_client::{Lease, Space, template};
 use tokio::time::{sleep, timeout};
 
@@ -16,6 +17,7 @@ use super::lab::{Faults, Program};
 const SETTLING: Duration = Duration::from_secs(10);
 const TRIAL_MAX: Duration = Duration::from_secs(300);
 const ITEMS: u64 = 3;
+const JOB: &str = "dropped";
 
 type Checked = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
@@ -29,13 +31,16 @@ pub(super) async fn try_one_kind(program: Program) {
     let trial = Trial::new(program);
     let lab = &trial.program.lab;
     let trying = async {
-        match lab.plan.seed % 6 {
+        match lab.plan.seed % 9 {
             0 => trial.drop_workers().await,
             1 => trial.drop_claims().await,
             2 => trial.drop_takes().await,
             3 => trial.drop_leases().await,
             4 => trial.drop_writes().await,
-            _ => trial.drop_maps().await,
+            5 => trial.drop_maps().await,
+            6 => trial.drop_jobs().await,
+            7 => trial.drop_interventions().await,
+            _ => trial.drop_barriers_and_seals().await,
         }
     };
     let checked = timeout(TRIAL_MAX, Box::pin(trying)).await;
@@ -249,12 +254,11 @@ impl Trial {
             self.cut(map.next()).await;
             self.cut(map.close()).await;
         }
-        sleep(SETTLING).await;
-        ensure(
-            self.queue.info().await?.total() == 0,
-            "a map leaves no task",
-        )?;
-        let mut map = self.queue.map(0..ITEMS).await?;
+        ensure(self.tasks_left().await? == 0, "a map leaves no task")?;
+        self.read_results(self.queue.map(0..ITEMS).await?).await
+    }
+
+    async fn read_results(&self, mut map: Map<u64>) -> Checked {
         let reading = async {
             for input in 0..ITEMS {
                 ensure(
@@ -268,5 +272,84 @@ impl Trial {
             read = reading => read,
             worked = self.queue.worker().slots(1).run(async |input, _| input) => Err(format!("{worked:?}").into()),
         }
+    }
+
+    async fn drop_jobs(&self) -> Checked {
+        let queue = &self.queue;
+        self.cut(queue.plan_job(JOB, 0..ITEMS, Reuse::default()))
+            .await;
+        self.cut(queue.collect_job(JOB)).await;
+        ensure(self.tasks_left().await? == 0, "a plan pushes nothing")?;
+        if let Some(job) = self.cut(queue.map_job(JOB, 0..ITEMS)).await {
+            self.cut(job?.next()).await;
+        }
+        self.cut(queue.remove_job(JOB)).await;
+        sleep(SETTLING).await;
+        let job = queue.map_job(JOB, 0..ITEMS).await?;
+        self.read_results(job).await?;
+        ensure(
+            self.tasks_left().await? == ITEMS,
+            "a job has one task for each input",
+        )?;
+        self.cut(queue.clear()).await;
+        sleep(SETTLING).await;
+        queue.remove_job(JOB).await?;
+        ensure(self.tasks_left().await? == 0, "a removal can be repeated")
+    }
+
+    async fn drop_interventions(&self) -> Checked {
+        let task = self.queue.push(0).await?;
+        self.cut(task.info()).await;
+        self.cut(task.holdups()).await;
+        self.cut(task.ended()).await;
+        self.cut(task.remove()).await;
+        sleep(SETTLING).await;
+        ensure(
+            self.queue.info().await?.count(TaskState::Waiting) == 1,
+            "a dropped read leaves the task as it is",
+        )?;
+        self.cut(task.cancel()).await;
+        self.cut(task.retry()).await;
+        self.cut(self.queue.retry_failed()).await;
+        ensure(self.tasks_left().await? == 1, "no task is lost or doubled")?;
+        task.cancel().await?;
+        self.cut(task.remove()).await;
+        sleep(SETTLING).await;
+        task.remove().await?;
+        ensure(self.tasks_left().await? == 0, "a removal can be repeated")
+    }
+
+    async fn drop_barriers_and_seals(&self) -> Checked {
+        let barrier = self.space.barrier("a", 2);
+        let blocked = timeout(SETTLING, barrier.wait()).await;
+        ensure(blocked.is_err(), "a barrier waits for all parties")?;
+        ensure(barrier.wait().await? == 0, "an arrival stays counted")?;
+
+        let space = self.program.client.space("dropped")?;
+        let me = self.program.client.public_key();
+        let create = || space.create_sealing_key(&[Protection::Open], &[]);
+        self.cut(create()).await;
+        self.cut(space.load_sealing_key(me)).await;
+        sleep(SETTLING).await;
+        let key = match space.load_sealing_key(me).await {
+            Ok(key) => key,
+            Err(_) => create().await?,
+        };
+        ensure(space.is_sealed().await?, "loading a key seals its space")?;
+        let sealed = space.sealed(&key);
+        sealed.out(("item", 1u64)).await?;
+        let item = || template!["item", ?u64];
+        let taken = self.cut(sealed.take(item())).await.transpose()?;
+        sleep(SETTLING).await;
+        let left = sealed.rd_all(item()).await?;
+        ensure(
+            taken.iter().chain(&left).count() == 1,
+            "no sealed tuple is lost or doubled",
+        )
+    }
+
+    async fn tasks_left(&self) -> Result<u64, bts_client::Error> {
+        sleep(SETTLING).await;
+        Ok(self.queue.info().await?.total())
     }
 }

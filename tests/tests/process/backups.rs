@@ -106,3 +106,45 @@ async fn backup_survives_the_restart_of_all_replicas() -> Outcome {
     };
     back_up_during(restart).await.map(drop)
 }
+
+#[tokio::test]
+async fn backups_and_repairs_may_be_dropped_at_any_time() -> Outcome {
+    let cluster = Cluster::start(NODE, Deployment::with_operators(4, 1, 1, 1).durable(), &[]).await;
+    let space = cluster.space(0, "data").await;
+    space.out(("file", random(200_000))).await?;
+    let config = cluster.deployment().config(0).with_timeout(Some(TIMEOUT));
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("saved.bts");
+    let mut operator = Operator::connect(&config).await?;
+    for polls in [1, 2, 4, 8, 16, 32] {
+        let saving = backup::save(&mut operator, &path, IfLost::Fail);
+        if drop_after(polls, saving).await.transpose()?.is_some() {
+            fs::remove_file(&path)?;
+        }
+        assert_eq!(fs::read_dir(&directory)?.count(), 0, "it leaves no file");
+    }
+
+    let before = operator.cluster().configuration().number();
+    for polls in [1, 3] {
+        drop_after(polls, operator.repair(&["replica-0"])).await;
+    }
+    backup::save(&mut operator, &path, IfLost::Fail).await?;
+    let repairs = operator.cluster().configuration().number() - before;
+    assert!(repairs <= 2, "each call takes effect at most once");
+    assert_eq!(space.count(template!["file", _]).await?, 1);
+    Ok(())
+}
+
+/// Returns the output of a future, if it needs at most this many polls.
+async fn drop_after<T>(mut polls: u32, future: impl Future<Output = T>) -> Option<T> {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        polls -= 1;
+        match future.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending if polls == 0 => Poll::Ready(None),
+            Poll::Pending => Poll::Pending,
+        }
+    })
+    .await
+}

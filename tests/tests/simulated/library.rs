@@ -4,7 +4,7 @@ use bts_tests::kit::runs::{Detail, run_all};
 use bts_tests::kit::short_or_long;
 use bts_tests::library;
 
-const SEEDS: u64 = short_or_long(6, 200);
+const SEEDS: u64 = short_or_long(9, 200);
 
 #[test]
 fn library_seeds_hold() {

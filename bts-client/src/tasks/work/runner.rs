@@ -39,6 +39,10 @@ pub trait Runner<T, R>: Send + 'static {
     /// time counts against no time limit. The worker calls this before each input, and may drop the future when it no longer needs it.
     ///
     /// A panic here belongs to no task, so it ends the worker. The tasks of its other slots then lose a claim.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future must lose nothing when it is dropped, because the worker then calls this again.
     fn ready(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -47,6 +51,10 @@ pub trait Runner<T, R>: Send + 'static {
     ///
     /// Once the attempt is [stopped](Attempt::stopped), clean up and return any outcome. The slot stays busy until then, and a worker that
     /// was stopped keeps the task from other workers. But a worker that ends waits only for five seconds, and then drops the future.
+    ///
+    /// # Cancel safety
+    ///
+    /// The worker drops the future only when it ends. The task then returns to the queue, so the future should stop its work.
     fn run(&mut self, input: T, attempt: &Attempt) -> impl Future<Output = Outcome<R>> + Send;
 
     /// Shows the short inputs that follow the one which [`run`](Self::run) gets next, as far as its batch has them, and no time
@@ -64,6 +72,10 @@ pub trait Runner<T, R>: Send + 'static {
     }
 
     /// Ends what the runner has started. The worker calls this last, unless its own future is dropped.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future is dropped with that of the worker. So the destructor of the runner should end the same things.
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
