@@ -56,6 +56,7 @@ pub struct Config {
     pub(crate) cluster: Cluster,
     pub(crate) transitions: Option<TransitionFile>,
     pub(crate) identity: LocalIdentity,
+    key_file: Option<PathBuf>,
     pub(crate) timeout: Timeout,
     pub(crate) connect_timeout: Duration,
 }
@@ -93,6 +94,7 @@ impl Config {
         Ok(Self {
             cluster,
             transitions: None,
+            key_file: None,
             identity,
             timeout: Timeout::ExceptWaiting(OPERATION_TIMEOUT),
             connect_timeout: CONNECT_TIMEOUT,
@@ -130,9 +132,11 @@ impl Config {
             given: Cluster::load(&file.resolve(&settings.cluster)).map_err(unusable)?,
         };
         let cluster = transitions.newest();
-        let identity = LocalIdentity::load(&certificate, &file.resolve(&settings.key));
+        let key_file = file.resolve(&settings.key);
+        let identity = LocalIdentity::load(&certificate, &key_file);
         let mut config = Self::new(cluster, identity.map_err(unusable)?)?;
         config.transitions = Some(transitions);
+        config.key_file = Some(std::path::absolute(&key_file).unwrap_or(key_file));
         if let Some(ms) = settings.timeouts.operation_ms {
             config.timeout = Timeout::ExceptWaiting(Duration::from_millis(ms));
         }
@@ -140,6 +144,12 @@ impl Config {
             config.connect_timeout = Duration::from_millis(ms);
         }
         Ok(config)
+    }
+
+    /// Returns the file from which the private key was read, so that a worker can check that its programs cannot read it.
+    #[doc(hidden)]
+    pub fn key_file(&self) -> Option<&Path> {
+        self.key_file.as_deref()
     }
 
     /// Sets a timeout for every operation, as [`Space::with_timeout`] does. `None` removes this timeout, as

@@ -80,6 +80,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             check: Some(check), ..
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(command) => return command.run(args.space.clone(), output),
+        Command::Pem(command) => return command.run(output),
         Command::Backup(backup) if backup.verify => return backup.verify(output),
         Command::Rescue(rescue) => return rescue.run(&args.config, output),
         Command::Restore(restore) => return restore.run(&args.config, output),
@@ -227,6 +228,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Restore(_)
         | Command::Up(_)
         | Command::Verify(_)
+        | Command::Pem(_)
         | Command::DemoLiar
         | Command::Bench(_)
         | Command::Completions { .. }

@@ -309,7 +309,7 @@ class Space:
         backoff: the seconds after the first failed attempt. The default is 3. They double with each failure, and have jitter.
         time_limit: the seconds after which an attempt fails. By default, there is no limit.
         keep_results: the seconds for which finished tasks stay. The default is 24 hours. With 0, only failed tasks stay.
-        trust: accept only the tasks and results that these clients or this client have signed, like ``bts tasks work --from``.
+        trust: accept only the tasks and results that these clients or this client have signed, like ``bts tasks work --trust``.
             Workers sign their results only if they have this setting too.
         attesters: push checked tasks. Each of these clients runs each task, and only this client can read their results.
         agree: how many of the `attesters` must deliver equal results. The default and the minimum is a majority.
@@ -637,7 +637,7 @@ class Queue:
         return cast(int, wait(self._native.remove_job(job)))
 
     def task(self, id: str) -> Handle:
-        """Return the handle of the task with this id, without checking that it exists."""
+        """Return the handle of this client's task with this id, or of ``CLIENT/ID``, without checking that it exists."""
         return Handle(self, self._native.task(id))
 
     def ephemeral(self) -> Queue:

@@ -22,7 +22,7 @@ def verify(
     attesters: Mapping[str, str],
     agree: int | None = None,
     task: Field,
-    output: Field,
+    output: Field | None = None,
     files: Iterable[FilePath] = (),
     returns: Iterable[FilePath] = (),
     directory: FilePath = ".",
@@ -34,6 +34,9 @@ def verify(
     agree: how many of them must have signed. The default and the minimum is a majority.
     files, returns, directory: the files that the task has brought and returned, as for `Space.queue`.
     scope: the `queue`, `id`, `submitter`, `space` or `cluster` from which the receipt must come. Attesters may run other programs for other queues.
+
+    Without `output`, the call checks only the files of `returns`, which may be some of them. It then checks the input files only if
+    `files` names any.
 
     The types count too: 7, "7" and b"7" differ.
 

@@ -28,10 +28,12 @@ class Vote:
 
     name: str
     key: str
-    stance: Literal["agreed", "differed", "answered", "failed", "silent"]
+    stance: Literal["agreed", "differed", "answered", "failed", "working", "silent"]
     state: str | None
-    """The state of its run, if it is silent."""
+    """The state of its run, if it has not answered."""
     sha256: str | None
+    files: dict[str, str]
+    """The SHA-256 hash of each file that it has returned."""
     error: str | None
 
 

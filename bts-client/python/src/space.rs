@@ -368,7 +368,7 @@ impl Space {
     ) -> PyResult<Queue> {
         let mut tasks = self.unsealed()?.tasks(name);
         if let Some(clients) = trust {
-            tasks = tasks.trusting(self.client.keys_of(&clients)?);
+            tasks = tasks.trust(self.client.keys_of(&clients)?);
         }
         if let Some(attempts) = attempts {
             tasks = tasks.attempts(attempts);

@@ -358,7 +358,7 @@ pub(crate) fn verify(
     attesters: Vec<String>,
     agree: Option<usize>,
     task: Value,
-    output: Value,
+    output: Option<Value>,
     files: FileNames,
     scope: &str,
 ) -> Result<Vec<String>, Failure> {
@@ -368,8 +368,10 @@ pub(crate) fn verify(
         text.parse::<PublicKey>().map_err(|_| invalid())
     };
     let keys = attesters.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
-    let verify = |receipt: Receipt| {
-        receipt.verify_with_files(&keys, agree, (&task.0, &output.0), &files_of(files))
+    let files = files_of(files);
+    let verify = |receipt: Receipt| match &output {
+        Some(output) => receipt.verify_with_files(&keys, agree, (&task.0, &output.0), &files),
+        None => receipt.verify_returned(&keys, agree, &task.0, &files),
     };
     let verified = Receipt::from_json(receipt).and_then(verify);
     let scope =

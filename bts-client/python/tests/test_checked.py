@@ -48,7 +48,7 @@ def test_receipt_is_verified_by_securesystemslib(space, attesters):
         envelope.verify(keys, 3)
     statement = json.loads(envelope.payload)
     assert statement["_type"] == "https://in-toto.io/Statement/v1"
-    assert statement["subject"] == [{"name": "a", "digest": {"sha256": hashlib.sha256(b"HELLO").hexdigest()}}]
+    assert statement["subject"] == [{"name": "/dev/stdout", "digest": {"sha256": hashlib.sha256(b"HELLO").hexdigest()}}]
     assert [it.verdict for it in space.queue("q").results()] == [verdict]
 
 
@@ -94,7 +94,7 @@ def test_http_has_the_same_options(bts_command, config, name, attesters):
     queue = f"spaces/{name}/queues/q"
     with Server(bts_command, config, TOKEN, "--grace", "0") as server:
         server.ok(f"{queue}/push", task="hello", id="a", attesters=["alice", *ATTESTERS[:2]], agree=3, deadline=600)
-        server.end(server.ok(f"{queue}/claim", **{"from": []}), "deliver", result="HELLO")
+        server.end(server.ok(f"{queue}/claim", trust=[]), "deliver", result="HELLO")
         waited = server.ok(f"{queue}/tasks/a/wait")
         assert waited["result"] == "HELLO" and len(waited["verdict"]["receipt"]["signatures"]) == 3
         assert server.show(queue, "a", "verdict") == [waited["verdict"]]

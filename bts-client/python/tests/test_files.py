@@ -40,7 +40,7 @@ def test_task_brings_and_returns_files_and_logs(client, tmp_path):
     verdict = task.info().verdict
     claim = {"attesters": {"alice": verdict.votes[0].key}, "task": "a", "output": "", "directory": tmp_path}
     assert bts.verify(verdict.receipt, files=["a"], returns=["a.up"], **claim) == ["alice"]
-    with pytest.raises(bts.ReceiptError, match="returned files"):
+    with pytest.raises(bts.ReceiptError, match="returned file"):
         bts.verify(verdict.receipt, files=["a"], **claim)
 
 

@@ -210,7 +210,7 @@ pub(crate) async fn download(
 }
 
 /// The value grows block by block, because its size may be a lie.
-async fn read_whole(entries: &Entries, reference: Reference) -> Result<Vec<u8>, Unread> {
+pub(crate) async fn read_whole(entries: &Entries, reference: Reference) -> Result<Vec<u8>, Unread> {
     let mut reader = Reader::start(entries, reference)?;
     let mut value = Vec::new();
     while let Some(bytes) = reader.next().await? {

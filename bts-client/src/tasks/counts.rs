@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 
-use super::checked::{self, entry};
-use super::record::tuple::{self, Junk, Phase, Position, TASK};
+use super::checked::{self, Agreement, entry};
+use super::record::tuple::{self, Junk, Position, TASK};
 use super::record::{TaskState, check_id, check_queue};
 use super::store::junk::{self, Groups, Skipped};
 use super::store::presence::{self, WorkerInfo};
@@ -37,6 +37,8 @@ pub struct QueueInfo {
     /// About how many finished tasks its workers have [dropped](super::Worker::results_max) before their time. The number is
     /// forgotten a day after the last drop.
     pub dropped: u64,
+    /// The [checked](super::Tasks::checked) tasks in which an attester has differed, as far as their submitters have seen.
+    pub differed: u64,
 }
 
 impl StateCounts {
@@ -103,7 +105,7 @@ impl Space {
 pub(super) struct Census {
     pub(super) queues: BTreeMap<String, QueueInfo>,
     /// Whether any client seems to have an undecided checked task.
-    has_undecided: bool,
+    has_open: bool,
 }
 
 /// What a census does if junk has more names than the replicas can send.
@@ -135,10 +137,9 @@ impl Census {
         let mut census = Self::default();
         let mut skipped = Skipped::new(entries);
         census.add_tasks(&checked, &mut skipped);
-        census.has_undecided = census
-            .queues
-            .values()
-            .any(|queue| queue.tasks.unfinished() > 0);
+        let is_open =
+            |(fields, _): &(Vec<Field>, u64)| fields.last() == Some(&Agreement::Open.into());
+        census.has_open = checked.iter().any(is_open);
         census.add_tasks(&ordinary, &mut skipped);
         for (fields, number) in workers {
             match &fields[..] {
@@ -162,6 +163,9 @@ impl Census {
             };
             let queue = self.queue(name);
             queue.tasks.0[state as usize] += number;
+            if fields.get(3) == Some(&Agreement::Differed.into()) {
+                queue.differed += number;
+            }
             if let Some(job) = job {
                 queue.jobs.entry(job.into()).or_default().0[state as usize] += number;
             }
@@ -200,7 +204,7 @@ fn queue_of(space: &Space, found: &FoundVersion) -> Result<Queue, Junk> {
 
 /// Returns the queue, the state and the job of some tasks, unless no task can have them.
 fn parse_group(fields: &[Field]) -> Option<(&str, TaskState, Option<&str>)> {
-    let [Field::Text(queue), Field::Text(state), group] = fields else {
+    let [Field::Text(queue), Field::Text(state), group, ..] = fields else {
         return None;
     };
     let job = match group {
@@ -219,10 +223,10 @@ pub(super) async fn settled_queues(
     let is_wanted = |name: &str| only.is_none_or(|only| only == name);
     let mut census = Census::take(space, OnOverflow::List).await?;
     let mut has_changed = false;
-    if census.has_undecided {
+    if census.has_open {
         // Other clients can name any number of queues.
-        let undecided = entry::template([(Position::Phase, Phase::Open.into())]);
-        let own = undecided.with_origin(Origin::Author(space.entries.shared.public_key()));
+        let open = entry::only_open(entry::template([]));
+        let own = open.with_origin(Origin::Author(space.entries.shared.public_key()));
         let counted = space
             .entries
             .count(own, vec![Position::Queue as u8])
@@ -254,7 +258,7 @@ pub(super) async fn hint(queue: &Queue) -> Option<String> {
 }
 
 /// Returns the error for a task that is not in the queue. `note` is the hint unless there is a better one.
-pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> Error {
+pub(super) async fn gone(queue: &Queue, id: &str, note: Option<String>) -> Error {
     let census = Census::take(&queue.space, OnOverflow::Fail)
         .await
         .unwrap_or_default();
@@ -267,9 +271,7 @@ pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> Error {
     Error::TaskGone {
         id: id.into(),
         queue: queue.name.clone(),
-        hint: dropped
-            .or(similar(&census, &queue.name))
-            .or(note.map(String::from)),
+        hint: note.or(dropped).or(similar(&census, &queue.name)),
     }
 }
 

@@ -323,7 +323,7 @@ fn exit_code_in(error: &str) -> Option<i32> {
 }
 
 /// Names the author of each part only if there are several, as for a checked task.
-fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
+pub(super) fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
     let mut unnamed = BTreeSet::from_iter(parts.iter().map(|part| (part.worker, part.attempt)));
     if unnamed.len() == 1 {
         unnamed.clear();
@@ -343,7 +343,7 @@ fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
 }
 
 /// Returns a text or bytes as they are, and anything else as JSON.
-fn bytes_in(field: &Field) -> Vec<u8> {
+pub(super) fn bytes_in(field: &Field) -> Vec<u8> {
     match &*untyped(field) {
         field @ (Field::Text(_) | Field::Bytes(_)) => bytes_of(field).into(),
         other => field_value(other).to_string().into(),

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use bts_core::ids::PublicKey;
+
 use super::found::Found;
 use super::record::Form;
 use super::store::Queue;
@@ -15,6 +17,10 @@ use crate::value::untyped;
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Fetched {
+    /// The id of the task, without its submitter.
+    pub id: String,
+    /// The client that has pushed it.
+    pub submitter: PublicKey,
     /// The value that was pushed.
     pub input: Field,
     /// Whether the input was pushed as a [line](super::Tasks::lines).
@@ -31,17 +37,19 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
     let submitter = *entry.origin();
     match terms.form {
         Form::Batch(_) | Form::Parts(_) => return Err(invalid("it is a batch of a map".into())),
-        Form::Files if !queue.accepts_files_of(submitter) => {
+        _ if !queue.accepts_files_of(submitter) => {
             return Err(invalid(format!(
-                "its files could run in place of your own code: accept them with `--from {}`",
+                "another client has written it, and its input or files could run as your own code: accept them with `--trust {}`",
                 queue.name_of(submitter)
             )));
         }
-        Form::Files | Form::Value => {}
+        _ => {}
     }
     let parcel = queue.input_of(entry, (terms.form, input)).await;
     let parcel = parcel.map_err(|unusable| unusable.into_error(&invalid))?;
     let mut fetched = Fetched {
+        id: task.id().into(),
+        submitter,
         input: untyped(&parcel.value).into_owned(),
         is_line: terms.is_line,
         is_checked: matches!(task, Found::Checked(_)),
@@ -56,12 +64,14 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
             .prefix("bts-task-")
             .tempdir_in(&parent);
         let directory = created.map_err(Error::file("create a directory in", &parent))?;
-        create_parents(directory.path(), &manifest);
+        if !fetched.is_checked {
+            create_parents(directory.path(), &manifest);
+        }
         Ok(directory)
     };
     let directory = queue.on_disk(create).await?;
     let saving = queue.with_files(Files::all_in(directory.path().into()));
-    let saved = saving.unpack_input(parcel).await;
+    let saved = saving.unpack_all(parcel).await;
     saved.map_err(|unusable| unusable.into_error(&invalid))?;
     fetched.directory = Some(directory.keep());
     Ok(fetched)

@@ -3,6 +3,7 @@
 use bts_core::ids::VersionId;
 
 use super::checked::{self, Conclusion, DISPUTED, Tally, Verdict, entry};
+use super::counts;
 use super::record::tuple::Position;
 use super::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
 use super::store::{Queue, Stored};
@@ -31,7 +32,7 @@ pub(super) enum Found {
 /// The task that an id stands for.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Target {
-    /// A checked task of this client comes first, because any client can write an ordinary one with the same id, and with any result.
+    /// The task of the submitter that the id names. A checked one comes first, because any client can forge the result of another.
     Any,
     /// Ordinary tasks are ignored.
     AnyChecked,
@@ -58,18 +59,15 @@ impl Target {
     }
 
     pub(super) async fn find(&self, queue: &Queue, id: &str) -> Result<Option<Found>, Error> {
-        let with_id = || [(Position::Id, id.into())];
         let checked = match self {
             Self::Ordinary(entry) => return Ok(queue.current(entry).await?.map(Found::from)),
             Self::Checked(entry) => entry::current(queue, entry).await?,
             Self::Any | Self::AnyChecked => {
-                let own = entry::find(queue, entry::own(queue, with_id()));
-                match tokio::try_join!(own, queue.find(id))? {
-                    (Some(own), _) => Some(own),
-                    (None, Some(stored)) if matches!(self, Self::Any) => {
-                        return Ok(Some(stored.into()));
-                    }
-                    (None, _) => entry::find(queue, entry::in_queue(queue, with_id())).await?,
+                let (submitter, id) = queue.resolve("id", id)?;
+                let checked = entry::with_id(queue, submitter, id);
+                match tokio::try_join!(checked, queue.find(submitter, id))? {
+                    (None, Some(stored)) if *self == Self::Any => return Ok(Some(stored.into())),
+                    (checked, _) => checked,
                 }
             }
         };
@@ -78,6 +76,34 @@ impl Target {
             None => Ok(None),
         }
     }
+
+    /// Returns the error for a task that [`find`](Self::find) has not found.
+    pub(super) async fn gone(&self, queue: &Queue, id: &str) -> Error {
+        let mut note = None;
+        if self.entry().is_none() {
+            note = Box::pin(namesake(queue, id)).await;
+        }
+        if *self == Self::AnyChecked {
+            note.get_or_insert("only checked tasks count here".into());
+        }
+        Box::pin(counts::gone(queue, id, note)).await
+    }
+}
+
+/// Returns a note that another client has a task with this id, if one has.
+async fn namesake(queue: &Queue, id: &str) -> Option<String> {
+    let ordinary = queue.find_among(queue.with_id(id), |task| task.submitter() != queue.me());
+    let checked = entry::find(queue, entry::in_queue(queue, [(Position::Id, id.into())]));
+    let (ordinary, checked) = tokio::try_join!(ordinary, checked).ok()?;
+    let mut submitters = ordinary
+        .iter()
+        .map(Stored::submitter)
+        .chain(checked.iter().map(entry::Entry::submitter));
+    let stranger = submitters.find(|submitter| *submitter != queue.me())?;
+    let name = queue.qualify(stranger, id);
+    Some(format!(
+        "an id names a task of your own client, and {name} is that of another one"
+    ))
 }
 
 impl From<Stored> for Found {
@@ -96,6 +122,13 @@ impl Found {
     /// Returns a checked task with its answers so far, unless it is gone.
     pub(super) async fn settled(queue: &Queue, entry: entry::Entry) -> Result<Option<Self>, Error> {
         Ok(Box::pin(Tally::settle(queue, entry)).await?.map(Self::from))
+    }
+
+    pub(super) fn id(&self) -> &str {
+        match self {
+            Self::Ordinary(stored) => &stored.task.id,
+            Self::Checked(tally) => &tally.entry.task.id,
+        }
     }
 
     pub(super) fn state(&self) -> TaskState {
@@ -156,6 +189,8 @@ impl Found {
                 return ended_ordinary(queue, &stored.version, &stored.task).await;
             }
         };
+        let mut tally = tally.clone();
+        Box::pin(tally.read_lists(queue)).await?;
         let verdict = tally.verdict(queue);
         let unreadable = |why| format!("cannot read the agreed result: {why}");
         let result = match tally.entry.task.failure_reason() {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use serde::de::DeserializeOwned;
 
-use super::counts;
+use super::answers::{self, SavedAnswer};
+use super::checked::Tally;
 use super::directories;
 use super::fetched::{self, Fetched};
 use super::found::{Ended, Found, Intervention, Target};
@@ -21,7 +22,7 @@ use super::store::Queue;
 use super::submit::{self, Heartbeat};
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
-use crate::error::{Error, Unusable};
+use crate::error::Error;
 use crate::mutex::lock;
 use crate::stream::ResultStream;
 use crate::tuple::Field;
@@ -75,7 +76,7 @@ impl<R> Handle<R> {
         self
     }
 
-    /// Returns the id, with which any process can get [another handle](super::Tasks::task).
+    /// Returns the id, with which any process of this client key can get [another handle](super::Tasks::task).
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -231,11 +232,9 @@ impl<R> Handle<R> {
     }
 
     async fn or_gone<V>(&self, value: Option<V>) -> Result<V, Error> {
-        let is_only_checked = matches!(self.target, Target::AnyChecked);
-        let note = is_only_checked.then_some("only checked tasks count here");
         match value {
             Some(value) => Ok(value),
-            None => Err(Box::pin(counts::gone(&self.queue, &self.id, note)).await),
+            None => Err(self.target.gone(&self.queue, &self.id).await),
         }
     }
 }
@@ -253,7 +252,11 @@ impl<R> Handle<R> {
     pub async fn info(&self) -> Result<TaskInfo, Error> {
         calls::run(async {
             let found = self.find().await?;
-            Ok(self.or_gone(found).await?.info(&self.queue))
+            let mut found = self.or_gone(found).await?;
+            if let Found::Checked(tally) = &mut found {
+                Box::pin(tally.read_lists(&self.queue)).await?;
+            }
+            Ok(found.info(&self.queue))
         })
         .await
     }
@@ -307,7 +310,7 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// Fails like [`info`](Self::info), or with [`Error::File`] if the files cannot be written. Fails with [`Error::Invalid`] for a
-    /// batch of `map`, and for the files of a client that this handle does not [trust](super::Tasks::trusting).
+    /// batch of `map`, and for the task of a client that this handle does not [trust](super::Tasks::trust).
     ///
     /// # Cancel safety
     ///
@@ -372,21 +375,51 @@ impl<R> Handle<R> {
     /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
     pub async fn output_of(&self, attester: PublicKey) -> Result<Field, Error> {
         calls::run(async {
-            let found = self.find().await?;
-            let found = self.or_gone(found).await?;
-            found.check_submitter(&self.queue)?;
-            let output = match found {
-                Found::Checked(tally) => tally.output_of(&self.queue, attester).await,
-                Found::Ordinary(_) => Err(Unusable::Defect("the task is not checked".into())),
-            };
+            let tally = self.own_tally().await?;
+            let output = tally.output_of(&self.queue, attester).await;
             let name = self.queue.name_of(attester);
             let invalid = |why: String| {
                 Error::invalid("attester")(format!("cannot read the result of {name}: {why}"))
             };
             let output = output.map_err(|unusable| unusable.into_error(invalid))?;
-            Ok(untyped(&output).into_owned())
+            Ok(untyped(&output.value).into_owned())
         })
         .await
+    }
+
+    /// Saves the output, the log and the files of each attester of a [checked](super::Tasks::checked) task in a directory of its own
+    /// below `directory`, which must be new or empty. Tools such as `diff -r` can then compare them.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`output_of`](Self::output_of), or with [`Error::File`] if the directory cannot be used. An answer that cannot be
+    /// read is no error: see [`SavedAnswer::error`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
+    pub async fn save_answers(
+        &self,
+        directory: impl AsRef<Path>,
+    ) -> Result<Vec<SavedAnswer>, Error> {
+        calls::run(async {
+            let tally = self.own_tally().await?;
+            Box::pin(answers::save(&self.queue, tally, directory.as_ref())).await
+        })
+        .await
+    }
+
+    async fn own_tally(&self) -> Result<Tally, Error> {
+        let found = self.find().await?;
+        let found = self.or_gone(found).await?;
+        found.check_submitter(&self.queue)?;
+        match found {
+            Found::Checked(tally) => Ok(*tally),
+            Found::Ordinary(_) => Err(Error::invalid("task")(format!(
+                "{} is not checked, so it has no attesters",
+                self.id
+            ))),
+        }
     }
 }
 

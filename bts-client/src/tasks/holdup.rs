@@ -165,7 +165,10 @@ async fn explain(queue: &Queue, tasks: &[Stored]) -> Result<Vec<Holdup>, Error> 
         }
         holdups.push(Holdup {
             queue: queue.name.clone(),
-            task: stored.task.run_of().unwrap_or(&stored.task.id).into(),
+            task: queue.qualify(
+                stored.submitter(),
+                stored.task.run_of().unwrap_or(&stored.task.id),
+            ),
             cause,
         });
     }
@@ -177,10 +180,11 @@ async fn end_of_chain(queue: &Queue, blocked: &Stored) -> Result<Option<Stored>,
     let mut last: Option<Stored> = None;
     for _ in 0..CHAIN_MAX {
         let dependant = last.as_ref().unwrap_or(blocked);
-        let Some(id) = unfinished_dependencies(&dependant.task).pop() else {
+        let Some(id) = unfinished_dependencies(queue, &dependant.task).pop() else {
             break;
         };
-        let Some(dependency) = Box::pin(queue.find(&id)).await? else {
+        let (submitter, id) = queue.resolve("id", &id)?;
+        let Some(dependency) = queue.find(submitter, id).await? else {
             break;
         };
         last = Some(dependency);
@@ -199,7 +203,7 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
     );
     Some(match task.status {
         Status::Blocked(_) => Cause::Dependencies {
-            tasks: unfinished_dependencies(task),
+            tasks: unfinished_dependencies(queue, task),
         },
         Status::Scheduled => Cause::Delay {
             left: Duration::from_millis(history.due.unwrap_or(0).saturating_sub(now_ms())),

@@ -25,7 +25,7 @@ use crate::value::untyped;
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct TaskInfo {
-    /// The id of the task.
+    /// The [id](super::Tasks::task) of the task. That of another submitter begins with `CLIENT/`.
     pub id: String,
     /// The state of the task.
     pub state: TaskState,
@@ -106,9 +106,10 @@ impl Found {
             .ok()
             .and_then(|parcel| parcel.manifest);
         let mut info = match self {
-            Self::Ordinary(stored) => of_ordinary(*stored),
+            Self::Ordinary(stored) => of_ordinary(queue, *stored),
             Self::Checked(tally) => of_checked(queue, &tally),
         };
+        info.id = queue.qualify(info.submitter, &info.id);
         info.input = info.input.map(|input| untyped(&input).into_owned());
         if let Some(manifest) = manifest {
             info.files = manifest
@@ -123,7 +124,7 @@ impl Found {
     }
 }
 
-fn of_ordinary(stored: Stored) -> TaskInfo {
+fn of_ordinary(queue: &Queue, stored: Stored) -> TaskInfo {
     let task = &stored.task;
     let history = &task.history;
     let state = task.state();
@@ -149,7 +150,7 @@ fn of_ordinary(stored: Stored) -> TaskInfo {
         duration: duration_ms.map(Duration::from_millis),
         errors: history.errors.clone(),
         report: history.report.clone(),
-        after: unfinished_dependencies(task),
+        after: unfinished_dependencies(queue, task),
         ..new(&task.id, &task.terms, stored.submitter(), history.place)
     }
 }
@@ -215,13 +216,14 @@ fn first_input(form: Form, input: &Field) -> Option<Field> {
     }
 }
 
-pub(super) fn unfinished_dependencies(task: &Task) -> Vec<String> {
+pub(super) fn unfinished_dependencies(queue: &Queue, task: &Task) -> Vec<String> {
     let list = Dependencies::parse(&task.dependencies).map(|dependencies| dependencies.list);
     let list = list
         .filter(|_| task.state() == TaskState::Blocked)
         .unwrap_or_default();
     let left = list.into_iter().take(task.history.dependencies_left);
-    left.map(|dependency| dependency.id).collect()
+    left.map(|dependency| queue.qualify(dependency.submitter, &dependency.id))
+        .collect()
 }
 
 fn time(unix_ms: u64) -> SystemTime {

@@ -164,7 +164,7 @@ impl<T, R> Tasks<T, R> {
     ///
     /// After the future is dropped, the call may have done any part of its work.
     pub async fn remove_job(&self, name: &str) -> Result<u64, Error> {
-        let (submitter, name) = self.queue.job_named(name)?;
+        let (submitter, name) = self.queue.resolve("job", name)?;
         let job = Group::Job(name.into());
         let belongs = |found: &FoundVersion| *found.id.origin() == submitter;
         calls::run(async {
@@ -242,7 +242,11 @@ async fn in_waves(queue: &Queue, failed: Vec<Stored>) -> Result<Vec<Vec<Found>>,
         if stored.task.failure_reason() == Some(FailureReason::Dependency)
             && let Some(all) = queue.dependencies_of(&stored).await?
         {
-            after.extend(all.list.into_iter().map(|dependency| dependency.id));
+            after.extend(
+                all.list
+                    .into_iter()
+                    .map(|dependency| (dependency.submitter, dependency.id)),
+            );
         }
         left.push((stored, after));
     }
@@ -250,10 +254,9 @@ async fn in_waves(queue: &Queue, failed: Vec<Stored>) -> Result<Vec<Vec<Found>>,
     while !left.is_empty() {
         let ids: HashSet<_> = left
             .iter()
-            .map(|(stored, _)| stored.task.id.clone())
+            .map(|(stored, _)| (stored.submitter(), stored.task.id.clone()))
             .collect();
-        let is_free =
-            |(_, after): &mut (Stored, Vec<String>)| !after.iter().any(|id| ids.contains(id));
+        let is_free = |(_, after): &mut (Stored, Vec<_>)| !after.iter().any(|id| ids.contains(id));
         let mut wave: Vec<_> = left.extract_if(.., is_free).collect();
         if wave.is_empty() {
             // Ids were used again, so the tasks seem to form a cycle.

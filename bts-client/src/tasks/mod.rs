@@ -25,7 +25,7 @@
 //!
 //! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add its own tasks, remove
 //! others, and deliver wrong results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights
-//! for each space. With [`Tasks::trusting`], other clients can still stop tasks, but cannot forge results. With [`Tasks::checked`],
+//! for each space. With [`Tasks::trust`], other clients can still stop tasks, but cannot forge results. With [`Tasks::checked`],
 //! several attesters run each task, and you need to trust none of them alone.
 //!
 //! # Submitters
@@ -48,6 +48,7 @@ mod submit;
 mod work;
 
 // The public interface, which joins them.
+mod answers;
 mod counts;
 mod directories;
 mod fetched;
@@ -64,6 +65,7 @@ mod results;
 mod settings;
 
 pub use crate::failed::{Failed, FailureReason};
+pub use answers::SavedAnswer;
 #[cfg(feature = "checked")]
 pub use checked::{Check, ReceiptError, Scope, Verified};
 pub use checked::{Receipt, Stance, Verdict, Vote};
@@ -89,3 +91,5 @@ pub use work::{
     Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, TestAttempt, Worked, Worker,
     default_slots,
 };
+#[doc(hidden)]
+pub use work::{TaskDirectories, TaskDirectory};

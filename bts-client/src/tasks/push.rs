@@ -8,7 +8,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::checked;
-use super::counts;
 use super::found::{Found, Target};
 use super::handle::Handle;
 use super::record::{Group, Parent, Priority, Task, Terms, check_id};
@@ -16,7 +15,7 @@ use super::settings::Tasks;
 use super::store::files::Scanned;
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
-use super::submit::{self, Comparison, Heartbeat, Prerequisites, Rivals};
+use super::submit::{self, Comparison, Heartbeat, Prerequisites};
 use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::Field;
@@ -32,7 +31,7 @@ pub struct Push {
     after: Vec<Dependency>,
 }
 
-/// A task for [`Push::after`]. An id names the task that has it at the time of the push. A [`Handle`] names its own task.
+/// A task for [`Push::after`]. An [id](Tasks::task) names the task that has it at the time of the push. A [`Handle`] names its own task.
 #[derive(Clone, Debug)]
 pub struct Dependency {
     id: String,
@@ -58,9 +57,9 @@ impl<R> From<&Handle<R>> for Dependency {
 }
 
 impl Push {
-    /// Chooses the id of the task. While the queue has a task with this id, even a finished one, a push adds nothing. This also
-    /// holds for pushes on several hosts at once. Such a push takes five round trips instead of one. It fails if the
-    /// tasks are [checked](Tasks::checked), and differ in their input, attesters or threshold. With [`Tasks::trusting`], it fails
+    /// Chooses the id of the task. While this client key has a task with this id, even a finished one, a push adds nothing. This
+    /// also holds for pushes on several hosts at once. Such a push takes five round trips instead of one. It fails if the
+    /// tasks are [checked](Tasks::checked), and differ in their input, attesters or threshold. With [`Tasks::trust`], it fails
     /// unless the older task has the same input and a trusted signature.
     ///
     /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and `._-:@+=,`.
@@ -118,7 +117,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a [dependency](Push::after). Fails with
     /// [`Error::Invalid`] if the id is malformed, if there are more than 40,000 dependencies, or if a checked task has or is a
-    /// dependency. A [checked](Self::checked) or [trusting](Self::trusting) handle fails with [`Error::IdInUse`] if a different task
+    /// dependency. A [checked](Self::checked) or [trusting](Self::trust) handle fails with [`Error::IdInUse`] if a different task
     /// has the [id](Push::id).
     ///
     /// # Cancel safety
@@ -217,15 +216,14 @@ impl<T, R> Tasks<T, R> {
         self.queue.new_task(input, self.terms.clone())
     }
 
-    /// Adds a task, unless another one has its id. Fails if that one cannot stand for it. A checked task has only rivals of
-    /// its own client key.
+    /// Adds a task, unless this client key has one with its id. Fails if that one cannot stand for it.
     async fn push_unique(&self, task: &Task) -> Result<Handle<R>, Error> {
         let queue = &self.queue;
         let id = task.id.clone();
         let mut packed = task.clone();
         let files = queue.pack(&mut packed, self.check.is_some()).await?;
         let Some(check) = &self.check else {
-            return match submit::push_unique(queue, &packed, &files, Rivals::All).await? {
+            return match submit::push_unique(queue, &packed, &files).await? {
                 Pushed::New(entry) => Ok(self.new_handle(id, Target::Ordinary(entry))),
                 Pushed::Existing(older) => self.older(*older, task).await,
             };
@@ -251,7 +249,7 @@ impl<T, R> Tasks<T, R> {
             // A repeated push must succeed even if the results of its dependencies are gone.
             if let [input] = &inputs[..]
                 && !options.after.is_empty()
-                && let Some(older) = self.queue.find(id).await?
+                && let Some(older) = self.queue.find(self.queue.me(), id).await?
             {
                 let task = self.task_with(input.clone(), &options);
                 return Ok(vec![self.older(older, &task).await?]);
@@ -296,18 +294,18 @@ impl<T, R> Tasks<T, R> {
         tasks: usize,
     ) -> Result<Prerequisites, Error> {
         let invalid = Error::invalid("dependency");
-        after
-            .iter()
-            .try_for_each(|dependency| check_id(&dependency.id))
-            .map_err(Error::invalid("id"))?;
+        for dependency in after {
+            let (_, id) = self.queue.resolve("id", &dependency.id)?;
+            check_id(id).map_err(Error::invalid("id"))?;
+        }
         let find = async |index: usize| {
             let Dependency { id, target } = &after[index];
             match target.find(&self.queue, id).await? {
-                Some(Found::Ordinary(stored)) if stored.task.id == *id => Ok(*stored),
+                Some(Found::Ordinary(stored)) => Ok(*stored),
                 Some(Found::Checked(_)) => Err(invalid(format!(
                     "{id} is a checked task, whose result workers cannot check: wait for it instead"
                 ))),
-                _ => Err(counts::gone(&self.queue, id, None).await),
+                None => Err(target.gone(&self.queue, id).await),
             }
         };
         let found = stream::iter(0..after.len()).map(find).buffered(CONCURRENT);

@@ -101,7 +101,7 @@ impl<T, R> Tasks<T, R> {
     /// [directory](super::Attempt::directory) with the files, and whoever reads a result through this handle saves the returned
     /// ones. The files go when their tasks go.
     ///
-    /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trusting), unless it accepts
+    /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trust), unless it accepts
     /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can
     /// reach nothing outside the task's directory. The [size limit](Space::with_size_limit) applies to the files of one task
     /// together. [`map`](Self::map) makes no batches.
@@ -173,7 +173,7 @@ impl<T, R> Tasks<T, R> {
     /// [ephemeral](Self::ephemeral) task cannot run again once its heartbeat has been gone for a few seconds. Because its submitter
     /// waits for it, such a task fails when all workers of the queue have declined it.
     #[must_use]
-    pub fn trusting(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
+    pub fn trust(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
         self.queue.trusted = Some(clients.into_iter().chain([self.queue.me()]).collect());
         self.terms.is_trusting = true;
         self
@@ -185,7 +185,7 @@ impl<T, R> Tasks<T, R> {
     ///
     /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer attesters collude than must agree.
     /// Only this client key can read results, and learn from the [`Verdict`](super::Verdict) who agrees. So a task ends only when a
-    /// client with this key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a cheat can get
+    /// client with this key looks at it or at its queue. Workers should [name](Self::trust) whom they serve, or a cheat can get
     /// their result by pushing the same input.
     ///
     /// ```
@@ -197,7 +197,7 @@ impl<T, R> Tasks<T, R> {
     /// # let (alice, paris, oslo, lima) = (connect("alice").await?, connect("paris").await?, connect("oslo").await?, connect("lima").await?);
     /// for (attester, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {
     ///     let squares = attester.space("default")?.tasks::<u64, u64>("squares");
-    ///     let worker = squares.trusting([alice.public_key()]).worker();
+    ///     let worker = squares.trust([alice.public_key()]).worker();
     ///     tokio::spawn(worker.run(move |number, _| async move { number * number + error }));
     /// }
     /// let attesters = [&paris, &oslo, &lima].map(|client| client.public_key());
@@ -220,8 +220,8 @@ impl<T, R> Tasks<T, R> {
         Ok(self.only_checked())
     }
 
-    /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and [`follow`](Self::follow) ignore ordinary tasks, which
-    /// any client can push with any id and result. A [checked](Self::checked) handle does so too.
+    /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and [`follow`](Self::follow) ignore ordinary tasks,
+    /// whose results any client can forge. A [checked](Self::checked) handle does so too.
     #[must_use]
     pub fn only_checked(mut self) -> Self {
         self.is_only_checked = true;
@@ -234,6 +234,9 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a handle for the task with this id, without checking that it exists.
+    ///
+    /// An id belongs to its submitter. So `ID` names a task of this client key, and `CLIENT/ID` one of the client with this name or
+    /// public key. Listings show ids in the same way. No push accepts an id with `/`: check a foreign text before you pass it here.
     pub fn task(&self, id: impl Into<String>) -> Handle<R> {
         let target = if self.is_only_checked {
             Target::AnyChecked

@@ -70,7 +70,7 @@ async fn interpret(target: Target) -> Result {
     let commands = client.space("interpreter")?.tasks::<String, String>("sh");
     let commands = commands.attempts(1).time_limit(Duration::from_secs(2));
     // Whoever can push a task can run any command here.
-    let worker = commands.clone().trusting([client.public_key()]).worker();
+    let worker = commands.clone().trust([client.public_key()]).worker();
     let stopper = worker.stopper();
     let working = tokio::spawn(worker.slots(1).run_with(|_slot| Interpreter(None)));
     for command in COMMANDS {

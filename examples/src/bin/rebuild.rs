@@ -49,7 +49,7 @@ fn files() -> Files {
 /// Compiles the sources of the submitter. The argument `cheats` or `hangs` makes it misbehave.
 async fn worker(settings: &Path) -> Result {
     let client = Client::connect(Config::load(settings)?).await?;
-    let served = builds(&client)?.trusting(client.public_key_of(SUBMITTER));
+    let served = builds(&client)?.trust(client.public_key_of(SUBMITTER));
     let worker = served.worker().claim_ttl(CLAIM_TTL);
     worker
         .run_blocking(|name, attempt| build(&name, &attempt).map_err(|error| error.to_string()))

@@ -22,7 +22,7 @@ pub(super) async fn attester(lab: Arc<Lab>, name: &'static str) {
         let queue = program
             .space
             .tasks(CHECKED)
-            .trusting([program.lab.key_of("alice")]);
+            .trust([program.lab.key_of("alice")]);
         workers::work(&program, queue, 2).await;
     };
     lab.run_to_end(name, Faults::SleepsAndCrashes, program)

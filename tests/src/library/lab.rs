@@ -246,7 +246,7 @@ impl Program {
         let queue = space.tasks(ORDINARY);
         let honest = ["alice", "bob"].into_iter().chain(WORKERS);
         if self.lab.plan.is_trusting {
-            queue.trusting(honest.map(|name| self.lab.key_of(name)))
+            queue.trust(honest.map(|name| self.lab.key_of(name)))
         } else {
             queue
         }

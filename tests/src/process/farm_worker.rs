@@ -118,6 +118,7 @@ async fn square(
     let mut was_early = SystemTime::now() < task.not_before;
     let queue: Squares = space.tasks(QUEUE);
     for id in task.after {
+        let id = format!("{}/{id}", attempt.submitter());
         was_early |= queue.task(id).info().await?.state != TaskState::Done;
     }
     Ok(Answer {

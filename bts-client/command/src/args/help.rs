@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory};
 use crate::args::Args;
 
 const GROUPS: [(&str, &str); 7] = [
-    ("Task queues", "tasks verify"),
+    ("Task queues", "tasks verify pem"),
     ("Trying BTS", "up console bench"),
     ("Keys, counters and logs", "key counter log"),
     (

@@ -132,6 +132,10 @@ pub(crate) enum Command {
     /// Check that enough attesters vouch for the output of a checked task. Needs no cluster
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),
+    /// Print the public keys of attesters as PEM, so that tools such as cosign can check a receipt
+    ///
+    /// Example: bts pem attesters.toml paris > paris.pem
+    Pem(verify::Pem),
     /// Save all data of the cluster, as of one instant, in a new file. Or verify such a file
     ///
     /// Only operators may make a backup. Clients keep working. The file gets its name only when it is complete.

@@ -11,6 +11,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
 use serde::de::DeserializeOwned;
 
+use super::wrapper::Wrapping;
 use crate::authors;
 use crate::exit::Failure;
 use crate::value::{seconds, seconds_or_zero};
@@ -53,13 +54,14 @@ pub(crate) enum Command {
     /// fails without a further attempt. With 69, this worker lacks something, and leaves the task to others without using an
     /// attempt. With 75, the next attempt is due after the seconds in the last line of the standard output.
     ///
-    /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, and the
-    /// number of the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is a
+    /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, the key
+    /// of its submitter in BTS_TASK_SUBMITTER, and the number of the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is a
     /// number from 0 to --slots minus 1 that no other running program of this worker has, for example to choose a GPU.
     ///
     /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below $TMPDIR, which has only these files.
     /// So name your own scripts and data by absolute paths. The submitter chooses all files there, which may include a Makefile or a
-    /// Python module. So the worker declines such a task unless its own client or one of --from has pushed it.
+    /// Python module. So the worker declines such a task unless its own client or one of --trust has pushed it. A checked task
+    /// with files also needs --sandbox or --wrap, which keep the worker's key from the program.
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
     /// return to the queue. From the first signal on, no failure counts against them, nor does the death of the worker. To stop a
@@ -82,7 +84,7 @@ pub(crate) enum Command {
     /// The exit code is 1 if a task has failed, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
     /// queue. With --json, each line is {"id", "result"} or {"id", "error", "reason"}.
     ///
-    /// For a checked task, stderr and "verdict" name the attesters that agree, differ, have failed or are silent. A disputed task
+    /// For a checked task, stderr and "verdict" name the attesters that agree, differ, have failed or not answered. A disputed task
     /// counts as failed. Only the client that has pushed a checked task can wait for it.
     Wait(WaitOptions),
     /// Run a program for a task on this machine, as a worker would, to find out why it fails
@@ -125,12 +127,19 @@ pub(crate) enum Command {
         state: Option<TaskState>,
     },
     /// Show the state, attempts, worker, duration and errors of a task, and the answers to a checked one
-    Show {
+    Show { queue: String, id: String },
+    /// Save the output, the log and the files of each attester of a checked task, to compare them
+    ///
+    /// Example: bts tasks answers builds hello answers && diff -r answers/paris answers/kyoto
+    ///
+    /// Each attester gets a directory with stdout, stderr and files/. The exit code is 1 if a signed answer cannot be read. With --json,
+    /// each line is {"attester", "stance", "directory", "error"}.
+    Answers {
         queue: String,
         id: String,
-        /// Print the output of this attester of a checked task instead, for example to compare it with others
-        #[arg(long, value_name = "ATTESTER")]
-        output_of: Option<String>,
+        /// A new or empty directory
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
     },
     /// Cancel tasks, and stop their programs
     Cancel {
@@ -194,6 +203,8 @@ pub(crate) struct MapOptions {
     /// The program and its arguments, after `--`. The input replaces each {}
     #[arg(last = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
+    #[command(flatten)]
+    pub(super) wrapping: Wrapping,
 }
 
 #[derive(Debug, Args)]
@@ -208,7 +219,7 @@ pub(crate) struct WaitOptions {
     /// Save the attesters' signatures of a checked task in this file, for `bts verify`. Implies --checked
     #[arg(long, value_name = "FILE")]
     pub(super) receipt: Option<PathBuf>,
-    /// Refuse ordinary tasks, which any client can push with any id and result
+    /// Refuse ordinary tasks, whose results any client can forge
     #[arg(long)]
     pub(super) checked: bool,
     /// Save these files, which the push has asked for. The input replaces each {}. Repeat the option for several names
@@ -221,14 +232,16 @@ pub(crate) struct WaitOptions {
 #[derive(Debug, Args)]
 pub(crate) struct DebugOptions {
     pub(super) queue: String,
-    /// The id of the task, or the input of one that has failed
+    /// The id of your task, or the input of one that has failed
     pub(super) id: String,
-    /// Accept the files of these clients too
+    /// Let CLIENT/ID name the tasks of these clients. Their inputs and files can often run code here
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
-    pub(super) from: Vec<String>,
+    pub(super) trust: Vec<String>,
     /// The program and its arguments, after `--`, as for `work`. Without it, the command only makes the directory
     #[arg(last = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
+    #[command(flatten)]
+    pub(super) wrapping: Wrapping,
 }
 
 #[derive(Debug, Args)]
@@ -238,11 +251,11 @@ pub(crate) struct WorkOptions {
     #[arg(long, short = 'j', value_name = "NUMBER")]
     pub(super) slots: Option<NonZeroUsize>,
     /// Run only the tasks that these clients, or this one, have pushed, and accept their files. Each is a name, a public key or a
-    /// certificate file. To protect dependencies too, push with --trust
+    /// certificate file. To protect dependencies too, give the option to `push`
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
-    pub(super) from: Vec<String>,
+    pub(super) trust: Vec<String>,
     /// Run the tasks with files of all clients. Each of them can then often run code of its own here
-    #[arg(long, conflicts_with = "from")]
+    #[arg(long, conflicts_with = "trust")]
     pub(super) files_from_anybody: bool,
     /// Exit when all tasks of the queue have finished, except for the runs of other attesters
     #[arg(long)]
@@ -271,12 +284,14 @@ pub(crate) struct WorkOptions {
     /// The program and its arguments, after `--`. The task replaces each {}
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
+    #[command(flatten)]
+    pub(super) wrapping: Wrapping,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PushOptions {
     pub(super) queue: String,
-    /// The id of the task; the input must be one line. While the queue has a task with this id, even a finished one, the push
+    /// The id of the task; the input must be one line. While this client has a task with this id, even a finished one, the push
     /// adds nothing
     #[arg(long)]
     pub(super) id: Option<String>,
@@ -292,7 +307,7 @@ pub(crate) struct PushOptions {
     /// Like --after, for all ids in a file that has one on each line, as `push` prints them
     #[arg(long, value_name = "FILE")]
     pub(super) after_file: Option<PathBuf>,
-    /// Let only these clients, or this one, finish the tasks of --after. All workers then need --from
+    /// Let only these clients, or this one, finish the tasks of --after. All workers then need this option too
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
     /// Tasks end with a NUL byte instead of a line feed, as `find -print0` writes them
@@ -317,7 +332,7 @@ pub(crate) struct FileOptions {
     /// A file or directory that the task must create, and that comes back under the same name. Like --file, but it may have the
     /// wildcards *, ? and [...]: quote them
     #[arg(long = "return", value_name = "PATTERN")]
-    returned: Vec<String>,
+    pub(super) returned: Vec<String>,
 }
 
 #[derive(Debug, Args)]

@@ -2,6 +2,7 @@
 
 use bts_client::tasks::TaskState;
 use bts_client::{Client, Error, Space};
+use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
 
 use super::Queue;
@@ -17,12 +18,19 @@ pub(super) async fn run(
     options: &DebugOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let program = (!options.program.is_empty())
-        .then(|| Program::new(&options.program, client, space, ProgressBar::hidden()));
-    let program = program.transpose()?;
+    let program = (!options.program.is_empty()).then(|| {
+        Program::new(
+            &options.program,
+            &options.wrapping,
+            client,
+            space,
+            ProgressBar::hidden(),
+        )
+    });
+    let program = OptionFuture::from(program).await.transpose()?;
     let queue: Queue = space.tasks(&options.queue);
-    let queue = queue.trusting(authors::resolve_all(client, &options.from)?);
-    let id = &id_of(&queue, &options.id).await?;
+    let queue = queue.trust(authors::resolve_all(client, &options.trust)?);
+    let id = &id_of(client, &queue, options).await?;
     let task = queue.task(id).fetch(".").await?;
     match &task.directory {
         Some(directory) => {
@@ -40,7 +48,7 @@ pub(super) async fn run(
     let Some(program) = program else {
         return Ok(Exit::Done);
     };
-    let status = program.run_here(&task, id).await;
+    let status = program.run_here(&task).await;
     let status =
         status.map_err(|error| Failure::cannot("run", options.program[0].as_ref(), error))?;
     if !status.success() {
@@ -49,16 +57,33 @@ pub(super) async fn run(
     Ok(Exit::found(status.success()))
 }
 
-/// Returns the id of the task that has this id, or else of the latest failed one that has this input.
-async fn id_of(queue: &Queue, text: &str) -> Result<String, Error> {
-    let mut id = text.to_owned();
-    if let Err(Error::TaskGone { .. }) = queue.task(text).info().await {
-        let mut failed = queue.list(TaskState::Failed);
-        while let Some(task) = failed.next().await.transpose()? {
-            if task.input == Some(text.into()) {
-                id = task.id;
+/// Returns the id of the task that the user means. An input names only a task of this client. It comes before `CLIENT/ID`, because a
+/// path looks the same, and the stranger chooses the id.
+async fn id_of(client: &Client, queue: &Queue, options: &DebugOptions) -> Result<String, Failure> {
+    let text = &options.id;
+    let is_own_id = !text.contains('/');
+    let may_be_foreign = !is_own_id && !options.trust.is_empty();
+    if is_own_id && !matches!(queue.task(text).info().await, Err(Error::TaskGone { .. })) {
+        return Ok(text.clone());
+    }
+    let others = TaskState::ALL.into_iter().filter(|_| may_be_foreign);
+    for state in [TaskState::Failed].into_iter().chain(others) {
+        let mut tasks = queue.list(state);
+        let mut latest = None;
+        while let Some(task) = tasks.next().await.transpose()? {
+            if task.submitter == client.public_key() && task.input == Some(text.as_str().into()) {
+                latest = Some(task.id);
             }
         }
+        if let Some(id) = latest {
+            return Ok(id);
+        }
     }
-    Ok(id)
+    if is_own_id || may_be_foreign {
+        return Ok(text.clone());
+    }
+    let why = format!(
+        "no failed task of this client has the input {text:?}; to run CLIENT/ID, accept that client with --trust"
+    );
+    Err(Failure::new(Exit::Usage, why))
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::json::{self, with_counts};
 use super::terminal;
-use super::{Queue, print_drops, print_hint, show};
+use super::{Queue, print_dissents, print_drops, print_hint, show};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::table::table;
@@ -26,7 +26,10 @@ pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failu
     } else {
         output.lines(counts(&queues))?;
     }
-    queues.iter().for_each(|queue| print_drops(queue, output));
+    for queue in &queues {
+        print_drops(queue, output);
+        print_dissents(queue, output);
+    }
     for queue in queues
         .iter()
         .filter(|queue| queue.tasks.unfinished() > 0)
@@ -90,6 +93,7 @@ pub(super) async fn queue(
     }
     output.lines(lines)?;
     print_drops(&info, output);
+    print_dissents(&info, output);
     print_holdups(queue, output).await?;
     Ok(Exit::Done)
 }

@@ -66,9 +66,19 @@ pub(super) async fn run(
     let queue = queue_of(client, space, options)?;
     let (lines, reading) = lines::read(options.null, output);
     let bar = terminal::progress_bar(queue.name(), TEMPLATE);
-    let program = (!options.program.is_empty())
-        .then(|| Program::new(&options.program, client, space, bar.clone()));
-    let program = program.transpose()?;
+    let program = (!options.program.is_empty()).then(|| {
+        Program::new(
+            &options.program,
+            &options.wrapping,
+            client,
+            space,
+            bar.clone(),
+        )
+    });
+    let program = tokio::select! {
+        program = OptionFuture::from(program) => program.transpose()?,
+        () = signals.next() => return Err(interrupted()),
+    };
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
@@ -371,11 +381,12 @@ impl Printer {
             });
         }
         let verdict = self.map.verdict();
-        let silent = verdict
+        let votes = verdict
+            .iter()
             .filter(|_| result.is_ok())
-            .map(|verdict| verdict.names(Stance::Silent));
-        for attester in silent.unwrap_or_default() {
-            *self.silent.entry(attester.into()).or_default() += 1;
+            .flat_map(|verdict| &verdict.votes);
+        for vote in votes.filter(|vote| matches!(vote.stance, Stance::Working | Stance::Silent)) {
+            *self.silent.entry(vote.name.clone()).or_default() += 1;
         }
         let dissents = |vote: &Vote| matches!(vote.stance, Stance::Differed | Stance::Failed);
         if let Some(verdict) =

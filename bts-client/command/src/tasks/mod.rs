@@ -1,7 +1,9 @@
 //! `bts tasks`: task queues from the shell.
 
+mod answers;
 pub(crate) mod args;
 mod debug;
+mod executable;
 mod holdups;
 mod job;
 pub(crate) mod json;
@@ -13,10 +15,12 @@ mod map;
 mod program;
 mod push;
 mod results;
-mod show;
+mod seccomp;
+pub(crate) mod show;
 pub(crate) mod terminal;
 pub(crate) mod verify;
 mod work;
+mod wrapper;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -26,7 +30,6 @@ use bts_client::{Client, Field, Space};
 
 pub(crate) use args::Command;
 
-use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use manage::Intervention;
@@ -70,18 +73,12 @@ pub(crate) async fn run(
             follow,
             checked,
         } => results::list(&reading(queue, *checked), *follow, output).await,
-        Command::Show {
+        Command::Show { queue, id } => show::run(client, &named(queue), id, output).await,
+        Command::Answers {
             queue,
             id,
-            output_of: Some(attester),
-        } => {
-            let attester = authors::resolve(client, attester)?;
-            let result = Ok(named(queue).task(id).output_of(attester).await?);
-            let printed = results::printed(output, ("id", &id.as_str().into()), &result, None);
-            output.write(&printed)?;
-            Ok(Exit::Done)
-        }
-        Command::Show { queue, id, .. } => show::run(client, &named(queue), id, output).await,
+            directory,
+        } => answers::run(&named(queue).task(id), directory, output).await,
         Command::Ls { queue, state } => match (queue, state) {
             (None, _) => list::queues(space, output).await,
             (Some(queue), None) => list::queue(client, space, &named(queue), output).await,
@@ -117,6 +114,16 @@ async fn hint(queue: &Queue) -> Option<String> {
 async fn print_hint(queue: &Queue, output: &Output) {
     if let Some(hint) = hint(queue).await {
         output.message(&hint);
+    }
+}
+
+fn print_dissents(queue: &QueueInfo, output: &Output) {
+    if queue.differed > 0 {
+        output.message(&format!(
+            "queue {:?}: an attester has differed in {}; `bts tasks results` names them",
+            queue.name,
+            terminal::counted(queue.differed, "task"),
+        ));
     }
 }
 

@@ -4,20 +4,23 @@ use std::ffi::OsString;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bts_client::tasks::{Attempt, Fetched, Outcome, Runner, TextTemplate};
+use bts_client::tasks::{Attempt, Fetched, Outcome, Runner, TaskDirectory, TextTemplate};
 use bts_client::{Client, Field, PublicKey, Space};
 use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Take};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Take};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::executable::find;
 use super::field;
+use super::wrapper::{Wrapper, Wrapping};
 use crate::exit::{Exit, Failure};
 use crate::output::for_terminal;
 use crate::output::pipe::{self, Readable};
@@ -43,6 +46,9 @@ pub(super) struct Program {
     name: OsString,
     /// Where the program was found. A task with files must not replace it.
     pub(super) path: PathBuf,
+    wrapper: Option<Arc<Wrapper>>,
+    /// Whether the program may run the files of a checked task.
+    may_attest_files: bool,
     arguments: Vec<OsString>,
     templates: Vec<TextTemplate>,
     /// Whether no argument has a placeholder.
@@ -51,6 +57,14 @@ pub(super) struct Program {
     /// The worker's client key.
     me: PublicKey,
     pub(super) bar: ProgressBar,
+}
+
+/// What a program learns from its environment.
+struct Variables<'a> {
+    id: &'a str,
+    submitter: PublicKey,
+    attempt: u32,
+    slot: usize,
 }
 
 impl Runner<Field, Field> for Program {
@@ -63,15 +77,23 @@ impl Runner<Field, Field> for Program {
 }
 
 impl Program {
-    /// Fails if the program is missing or not executable. `words` must not be empty.
-    pub(super) fn new(
+    /// Fails if the program is missing or not executable, or if its wrapper is unusable. `words` must not be empty.
+    pub(super) async fn new(
         words: &[OsString],
+        wrapping: &Wrapping,
         client: &Client,
         space: &Space,
         bar: ProgressBar,
     ) -> Result<Self, Failure> {
-        let (name, arguments) = (words[0].clone(), words[1..].to_vec());
-        let path = find(Path::new(&name)).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let name = words[0].clone();
+        let arguments = words[1..].to_vec();
+        let wrapper = wrapping
+            .wrapper(name.as_ref(), client.config().key_file())
+            .await?;
+        let path = match find(name.as_ref()) {
+            Err(_) if wrapper.is_some() => name.clone().into(),
+            found => found.map_err(|why| Failure::new(Exit::Usage, why))?,
+        };
         let parse = |argument: &OsString| TextTemplate::parse(argument.as_encoded_bytes());
         let templates = Vec::from_iter(arguments.iter().map(parse));
         Ok(Self {
@@ -79,6 +101,8 @@ impl Program {
             templates,
             name,
             path,
+            may_attest_files: wrapper.is_some() || wrapping.expose_key,
+            wrapper: wrapper.map(Arc::new),
             arguments,
             size_limit: space.size_limit(),
             me: client.public_key(),
@@ -86,8 +110,8 @@ impl Program {
         })
     }
 
-    /// Runs the program for a task with the output and the terminal of this process.
-    pub(super) async fn run_here(&self, task: &Fetched, id: &str) -> io::Result<ExitStatus> {
+    /// Runs the program for a task with the output of this process. Only a program without a wrapper gets its terminal.
+    pub(super) async fn run_here(&self, task: &Fetched) -> io::Result<ExitStatus> {
         let bytes = self.bytes_for(&task.input, task.is_line, task.is_checked);
         let bytes = bytes.map_err(io::Error::other)?;
         let directory = task
@@ -95,16 +119,37 @@ impl Program {
             .as_ref()
             .map(std::path::absolute)
             .transpose()?;
-        let mut command = self.command(&bytes, directory.as_deref(), (id, 1, 0))?;
-        let mut child = command.spawn()?;
+        if task.is_checked && directory.is_some() {
+            self.check_key_is_safe().map_err(io::Error::other)?;
+        }
+        let variables = Variables {
+            id: &task.id,
+            submitter: task.submitter,
+            attempt: 1,
+            slot: 0,
+        };
+        let (mut command, _empty) = self.command(&bytes, directory.as_deref(), &variables)?;
+        let mut placement = Placement::Foreground;
+        if self.wrapper.is_some() {
+            command.stdout(Stdio::piped()).stderr(Stdio::piped());
+            placement = Placement::Isolated;
+        }
+        let mut tree = ProcessTree::start(&mut command, placement)?;
         let pipes = Pipes::default();
+        let child = tree.child();
         let writing = write(child.stdin.take(), &bytes, &pipes);
+        let output = child.stdout.take().map(|pipe| Reader::new(pipe, &pipes));
+        let errors = child.stderr.take().map(|pipe| Reader::new(pipe, &pipes));
         let waiting = async {
-            let status = child.wait().await;
+            let status = tree.child().wait().await;
+            pipes.drain().await;
+            drop(tree);
             pipes.exited.cancel();
             status
         };
-        Ok(tokio::try_join!(writing, waiting)?.1)
+        let output = copy(output, tokio::io::stdout(), io::stdout());
+        let errors = copy(errors, tokio::io::stderr(), io::stderr());
+        Ok(tokio::try_join!(writing, output, errors, waiting)?.3)
     }
 
     /// Returns the output of the program, or else the outcome that says why there is none.
@@ -114,9 +159,12 @@ impl Program {
         attempt: &Attempt,
     ) -> Result<Vec<u8>, Outcome<Field>> {
         self.check_files(attempt).map_err(Outcome::Declined)?;
+        if attempt.is_checked() && attempt.directory().is_some() {
+            self.check_key_is_safe().map_err(Outcome::Declined)?;
+        }
         let task = self.bytes_for(input, attempt.is_line(), attempt.is_checked());
         let task = task.map_err(Outcome::Failed)?;
-        let mut tree = self.start(&task, attempt).map_err(|error| {
+        let (mut tree, _empty) = self.start(&task, attempt).map_err(|error| {
             let message = format!("cannot start {}: {error}", self.name.display());
             match error.kind() {
                 // No worker could pass this task as an argument.
@@ -139,10 +187,7 @@ impl Program {
                     Err(ErrorKind::Interrupted.into())
                 }
             };
-            // A filter such as `tee` may outlive the program.
-            pipes.open.close();
-            let draining = tokio::time::timeout(DRAIN_TIME, pipes.open.wait());
-            if status.as_ref().is_ok_and(ExitStatus::success) && draining.await.is_err() {
+            if status.as_ref().is_ok_and(ExitStatus::success) && !pipes.drain().await {
                 let (id, bar) = (attempt.id(), self.bar.clone());
                 let warning = format!(
                     "bts: task {id}: killing children that outlive the program; its output may be incomplete\n"
@@ -171,6 +216,12 @@ impl Program {
         // All clients can read an error, but only the submitter may read the log of a checked task.
         let errors = if attempt.is_checked() { "" } else { &errors };
         Err(outcome_of(status, &output, errors))
+    }
+
+    /// The files of a checked task often come from a third party, and a program such as `make` executes them.
+    fn check_key_is_safe(&self) -> Result<(), String> {
+        let why = "the task is checked, and its files could read the key that signs receipts: start the command with --sandbox or --wrap, or accept that with --expose-key";
+        self.may_attest_files.then_some(()).ok_or(why.into())
     }
 
     /// Refuses the task of another client if it brings a file in place of one that the command line names here, such as a script.
@@ -209,38 +260,60 @@ impl Program {
         Ok(bytes)
     }
 
+    /// Also returns the directory that it has created for a wrapped task without files. Keep it until the program has ended.
     fn command(
         &self,
         task: &[u8],
         directory: Option<&Path>,
-        (id, attempt, slot): (&str, u32, usize),
-    ) -> io::Result<Command> {
-        let mut command = Command::new(&self.name);
-        if let Some(directory) = directory {
-            command = Command::new(&self.path);
-            command.current_dir(directory).env("PWD", directory);
-        }
+        variables: &Variables<'_>,
+    ) -> io::Result<(Command, Option<TaskDirectory>)> {
+        let mut empty = None;
+        let mut command = match (&self.wrapper, directory) {
+            (Some(wrapper), Some(directory)) => wrapper.command(directory),
+            (Some(wrapper), None) => {
+                wrapper.command(empty.insert(wrapper.empty_directory()?).path())
+            }
+            (None, Some(directory)) => {
+                let mut command = Command::new(&self.path);
+                command.current_dir(directory).env("PWD", directory);
+                command
+            }
+            (None, None) => Command::new(&self.name),
+        };
         for template in &self.templates {
             command.arg(argument_of(template.fill(task))?);
         }
         command
-            .env("BTS_TASK_ID", id)
-            .env("BTS_TASK_ATTEMPT", attempt.to_string())
-            .env("BTS_TASK_SLOT", slot.to_string())
+            .env("BTS_TASK_ID", variables.id)
+            .env("BTS_TASK_SUBMITTER", variables.submitter.to_string())
+            .env("BTS_TASK_ATTEMPT", variables.attempt.to_string())
+            .env("BTS_TASK_SLOT", variables.slot.to_string())
             .stdin(if self.reads_task {
                 Stdio::piped()
             } else {
                 Stdio::null()
             });
-        Ok(command)
+        Ok((command, empty))
     }
 
-    fn start(&self, task: &[u8], attempt: &Attempt) -> io::Result<ProcessTree> {
-        let variables = (attempt.id(), attempt.number(), attempt.slot());
-        let mut command = self.command(task, attempt.directory(), variables)?;
+    fn start(
+        &self,
+        task: &[u8],
+        attempt: &Attempt,
+    ) -> io::Result<(ProcessTree, Option<TaskDirectory>)> {
+        let variables = Variables {
+            id: attempt.id(),
+            submitter: attempt.submitter(),
+            attempt: attempt.number(),
+            slot: attempt.slot(),
+        };
+        let (mut command, empty) = self.command(task, attempt.directory(), &variables)?;
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         // Ctrl-C must reach only the worker, which lets the program finish.
-        ProcessTree::start(&mut command, Placement::Isolated)
+        Ok((
+            ProcessTree::start(&mut command, Placement::Isolated)?,
+            empty,
+        ))
     }
 
     async fn read_output(
@@ -289,12 +362,8 @@ impl Program {
             } else if known > 0 {
                 unprinted.push(b'\n');
             }
-            let end = unprinted
-                .iter()
-                .rposition(|byte| matches!(byte, b'\n' | b'\r'));
-            let all = (unprinted.len() >= CHUNK_BYTES).then_some(unprinted.len());
-            if let Some(length) = end.map(|end| end + 1).or(all) {
-                let lines = unprinted.drain(..length).collect();
+            let lines = take_lines(&mut unprinted, has_more);
+            if !lines.is_empty() {
                 let print = print_after(printing.take(), lines, self.bar.clone());
                 printing = Some(tokio::spawn(print));
             }
@@ -319,6 +388,16 @@ struct Pipes {
     exited: CancellationToken,
     /// Each pipe holds a token until it ends.
     open: TaskTracker,
+}
+
+impl Pipes {
+    /// Waits a moment until all pipes have ended, because a filter such as `tee` may outlive the program. Returns whether they have.
+    async fn drain(&self) -> bool {
+        self.open.close();
+        tokio::time::timeout(DRAIN_TIME, self.open.wait())
+            .await
+            .is_ok()
+    }
 }
 
 /// Reads a pipe of a program. Once the program has exited, reads only the bytes that are in the pipe, because a daemon that the
@@ -373,6 +452,42 @@ async fn write(input: Option<ChildStdin>, task: &[u8], pipes: &Pipes) -> io::Res
         },
         () = pipes.exited.cancelled() => Ok(()),
     }
+}
+
+/// Passes on what a wrapped program writes. `to` and `stream` are the same. A terminal gets whole lines, and no commands.
+async fn copy(
+    from: Option<Reader<impl AsyncRead + Readable + Unpin>>,
+    mut to: impl AsyncWrite + Unpin,
+    stream: impl IsTerminal,
+) -> io::Result<()> {
+    let Some(mut from) = from else {
+        return Ok(());
+    };
+    let mut unprinted = Vec::new();
+    let mut has_more = true;
+    while has_more {
+        has_more = from.read(&mut unprinted).await?;
+        let printable = if stream.is_terminal() {
+            let lines = take_lines(&mut unprinted, has_more);
+            for_terminal(&with_line_feeds(&lines)).into_bytes()
+        } else {
+            std::mem::take(&mut unprinted)
+        };
+        to.write_all(&printable).await?;
+        to.flush().await?;
+    }
+    Ok(())
+}
+
+/// Removes the whole lines from the bytes of a pipe, or else a part of a line that is long or the last one.
+fn take_lines(bytes: &mut Vec<u8>, has_more: bool) -> Vec<u8> {
+    let end = bytes.iter().rposition(|byte| matches!(byte, b'\n' | b'\r'));
+    let length = match end {
+        Some(end) if has_more => end + 1,
+        None if has_more && bytes.len() < CHUNK_BYTES => 0,
+        _ => bytes.len(),
+    };
+    bytes.drain(..length).collect()
 }
 
 async fn print_after(earlier: Option<JoinHandle<()>>, lines: Vec<u8>, bar: ProgressBar) {
@@ -470,44 +585,4 @@ fn argument_of(bytes: Vec<u8>) -> io::Result<OsString> {
     let is_valid = |argument: &OsString| !argument.as_encoded_bytes().contains(&0);
     let why = "the task cannot be an argument, for example because it contains a NUL byte";
     (argument.filter(is_valid)).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, why))
-}
-
-/// Returns the absolute path of a program.
-#[cfg(unix)]
-fn find(name: &Path) -> Result<PathBuf, String> {
-    use rustix::fs::{Access, access};
-
-    let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    let mut files: Vec<_> = if name.as_os_str().as_encoded_bytes().contains(&b'/') {
-        vec![name.into()]
-    } else {
-        std::env::split_paths(&path)
-            .map(|directory| directory.join(name))
-            .collect()
-    };
-    files.retain(|file| file.is_file());
-    if let Some(file) = files
-        .iter()
-        .find(|file| access(*file, Access::EXEC_OK).is_ok())
-    {
-        return std::path::absolute(file).map_err(|error| error.to_string());
-    }
-    Err(match files.first() {
-        Some(file) => format!("{file:?} is not executable: `chmod +x` changes that"),
-        None if name.to_string_lossy().contains(' ') => {
-            format!("there is no program {name:?}: write its arguments as separate words")
-        }
-        None if name.starts_with(".") => {
-            format!(
-                "there is no program {name:?} here: to run one that the tasks bring, give `sh -c './NAME \"$1\"' sh {{}}`"
-            )
-        }
-        None => format!("there is no program {name:?}"),
-    })
-}
-
-/// Other systems have their own rules for finding a program.
-#[cfg(not(unix))]
-fn find(name: &Path) -> Result<PathBuf, String> {
-    Ok(name.canonicalize().unwrap_or(name.into()))
 }

@@ -23,7 +23,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     if !options.trust.is_empty() {
-        queue = queue.trusting(authors::resolve_all(client, &options.trust)?);
+        queue = queue.trust(authors::resolve_all(client, &options.trust)?);
     }
     let queue = if options.null { queue } else { queue.lines() };
     let queue = queue.with_files(options.files.files());

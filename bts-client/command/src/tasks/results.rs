@@ -164,7 +164,7 @@ fn print_outcome(
         (Ok(_), None) => return,
         (Ok(_), Some(verdict)) => format!("task {id}: {verdict}"),
         (Err(_), Some(verdict)) if verdict.is_disputed => format!(
-            "task {id} is disputed: {verdict}\n`bts tasks show` has the errors, and with --output-of the outputs. Honest attesters differ too if the task is not deterministic"
+            "task {id} is disputed: {verdict}\n`bts tasks show` has the errors and names the files that differ, and `bts tasks answers` saves them. Honest attesters differ too if the task is not deterministic"
         ),
         (Err(failed), _) => {
             let error = terminal::failure(failed);

@@ -1,9 +1,10 @@
 //! `bts tasks show`: prints what is known about one task.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_client::Client;
-use bts_client::tasks::{Priority, TaskInfo, TaskState, Verdict};
+use bts_client::tasks::{Priority, TaskInfo, TaskState, Verdict, Vote};
 
 use super::Queue;
 use super::json;
@@ -17,6 +18,8 @@ use crate::value;
 const NAMES_WIDTH: usize = 13;
 /// Number of dependencies that the text names.
 const AFTER_MAX: usize = 5;
+/// Number of files that the text names for each attester.
+const FILES_MAX: usize = 20;
 
 pub(super) async fn run(
     client: &Client,
@@ -44,7 +47,7 @@ pub(super) async fn run(
 }
 
 /// Formats the input of a task with `show`, and adds the number of further inputs of a batch.
-pub(super) fn input(task: &TaskInfo, show: fn(&bts_client::Field) -> String) -> String {
+pub(crate) fn input(task: &TaskInfo, show: fn(&bts_client::Field) -> String) -> String {
     let first = task.input.as_ref().map_or("(a large value)".into(), show);
     match task.inputs {
         0 | 1 => first,
@@ -137,16 +140,18 @@ fn checked_rows(
         .max()
         .unwrap_or(0);
     for vote in &verdict.votes {
-        let hash = vote
-            .sha256
-            .as_ref()
-            .map(|sha256| format!("sha256 {}…", &sha256[..16]));
-        let state = vote.state.map(|state| match state {
-            TaskState::Running => "running".to_owned(),
-            TaskState::Waiting => "waits for a worker of this attester".into(),
-            _ => "starts later".into(),
+        let state = vote.state.and_then(|state| match state {
+            TaskState::Running => None,
+            TaskState::Waiting => Some("waits for a worker of this attester"),
+            _ => Some("starts later"),
         });
-        let details = Vec::from_iter([hash, state, vote.error.clone()].into_iter().flatten());
+        let mut details = hashes(vote, &verdict.votes);
+        details.extend(
+            state
+                .map(String::from)
+                .into_iter()
+                .chain(vote.error.clone()),
+        );
         let text = format!(
             "{:width$}  {}",
             vote.name,
@@ -155,4 +160,45 @@ fn checked_rows(
         rows.push((vote.stance.name(), text.trim_end().into()));
     }
     rows
+}
+
+/// Returns lines like those of `sha256sum`, for the output and the files of an attester. If attesters differ, only for what they
+/// differ in.
+pub(crate) fn hashes<'a>(vote: &'a Vote, all: &'a [Vote]) -> Vec<String> {
+    let Some(own) = parts_of(vote) else {
+        return Vec::new();
+    };
+    let answers: Vec<_> = all.iter().filter_map(parts_of).collect();
+    let differences = |other: &BTreeMap<&'a str, &'a str>| -> BTreeSet<_> {
+        let names = own.keys().chain(other.keys()).copied();
+        names
+            .filter(|name| other.get(name) != own.get(name))
+            .collect()
+    };
+    // Each other answer has its own share, so that none can crowd out the differences from the rest.
+    let mut shares: Vec<_> = answers.iter().map(differences).collect();
+    if shares.iter().all(BTreeSet::is_empty) {
+        shares = vec![own.keys().copied().collect()];
+    }
+    let names: BTreeSet<_> = shares
+        .iter()
+        .flat_map(|share| share.iter().take(FILES_MAX))
+        .collect();
+    let omitted = shares.iter().flatten().collect::<BTreeSet<_>>().len() - names.len();
+    let line = |name: &&&str| format!("{:64}  {name}", own.get(**name).unwrap_or(&"(missing)"));
+    let mut lines: Vec<_> = names.iter().map(line).collect();
+    if omitted > 0 {
+        lines.push(format!("and {omitted} more, which --json prints"));
+    }
+    lines
+}
+
+/// Returns the hashes of the output and of each file, if the attester has delivered.
+fn parts_of(vote: &Vote) -> Option<BTreeMap<&str, &str>> {
+    let output = ("/dev/stdout", vote.sha256.as_deref()?);
+    let files = vote
+        .files
+        .iter()
+        .map(|(name, hash)| (name.as_str(), hash.as_str()));
+    Some(files.chain([output]).collect())
 }

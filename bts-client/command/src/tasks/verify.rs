@@ -1,4 +1,4 @@
-//! `bts verify`: checks the receipt of a checked task, without a cluster.
+//! `bts verify` checks the receipt of a checked task, without a cluster. `bts pem` prints the keys with which other tools do so.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,6 +8,10 @@ use std::path::{Path, PathBuf};
 
 use bts_client::tasks::{Receipt, ReceiptError, Scope, Verified};
 use bts_client::{Field, PublicKey};
+use ed25519_dalek::VerifyingKey;
+use ed25519_dalek::pkcs8::EncodePublicKey;
+use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
+use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -19,6 +23,9 @@ use crate::value;
 
 pub(crate) const EXAMPLE: &str = r#"Example:
   bts verify hello.json --attesters attesters.toml --agree 3 --task hello.tar.gz --output hello.deb --queue builds
+
+For a task with files, --return names those to check, and --file all that it has brought:
+  bts verify hello.json --attesters attesters.toml --task hello --file hello.tar.gz --return hello.deb --queue builds
 
 attesters.toml has a line for each attester, like [policy.names] in the cluster file:
   paris = "PUBLIC KEY IN HEXADECIMAL"
@@ -39,7 +46,7 @@ pub(crate) struct Verify {
     /// The task itself: the line that was pushed, not its id
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     task: OsString,
-    /// The file with the result (- is stdin). With --return, the default is an empty result
+    /// The file with the result (- is stdin). With --return, it is checked only if you give it
     #[arg(long, value_name = "FILE", required_unless_present = "returned")]
     output: Option<PathBuf>,
     #[command(flatten)]
@@ -64,6 +71,15 @@ pub(crate) struct Verify {
     cluster: Option<String>,
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct Pem {
+    /// A file with the names and public keys of the attesters, as for `bts verify`
+    #[arg(value_name = "FILE")]
+    attesters: PathBuf,
+    /// The attester whose key to print [default: all, each below its name]
+    name: Option<String>,
+}
+
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Type {
     Text,
@@ -81,13 +97,14 @@ impl Verify {
         let attesters = read_attesters(&self.attesters)?;
         let task = typed("task", self.task.as_encoded_bytes().into(), self.task_type)?;
         let result = self.output.as_deref().map(read).transpose()?;
-        let result = typed("output", result.unwrap_or_default(), self.output_type)?;
+        let result = result.map(|bytes| typed("output", bytes, self.output_type));
+        let result = result.transpose()?;
         let mut json = Vec::new();
         let file = File::open(&self.receipt).map(|file| file.take(Receipt::BYTES_MAX as u64 + 1));
         let was_read = file.and_then(|mut file| file.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let keys = Vec::from_iter(attesters.values().copied());
-        let verify = |receipt| self.check(&receipt, &keys, &task, &result);
+        let verify = |receipt| self.check(&receipt, &keys, &task, result.as_ref());
         let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
             cluster: self.cluster.clone(),
@@ -98,43 +115,39 @@ impl Verify {
         };
         let verified = verified
             .and_then(|verified| verified.within(&scope))
-            .map_err(|error| match error {
-                ReceiptError::InvalidCheck(_) => Failure::new(Exit::Usage, error),
-                ReceiptError::Mismatch { what: "task", .. } => Failure::new(
-                    Exit::NotFound,
-                    format!("refused: {error}\n--task is the line that was pushed, not the id"),
-                ),
-                ReceiptError::Mismatch { what, .. } if what.ends_with("files") => Failure::new(
-                    Exit::NotFound,
-                    format!("refused: {error}\ngive the same --file and --return as the push, with the same bytes in these files"),
-                ),
-                ReceiptError::Mismatch { what: "output", .. } => Failure::new(
-                    Exit::NotFound,
-                    format!("refused: {error}\n--output is the standard output of the task; name the files that it has returned with --return"),
-                ),
-                ReceiptError::OtherType { what, signed, .. } => Failure::new(
-                    Exit::NotFound,
-                    format!(
-                        "refused: {error}\nif you expect this type, give --{what}-type {signed}"
-                    ),
-                ),
-                _ => Failure::new(Exit::NotFound, format!("refused: {error}")),
-            })?;
+            .map_err(refusal)?;
         let signers = attesters
             .iter()
             .filter(|(_, key)| verified.signers.contains(key));
         let signers = Vec::from_iter(signers.map(|(name, _)| name.as_str()));
+        let unchecked = unchecked(&verified);
         let (id, queue, space) = (verified.id, verified.queue, verified.space);
         let (submitter, cluster) = (verified.submitter, verified.cluster);
-        output.lines(if output.json { vec![
-                json!({ "signers": signers, "id": id, "queue": queue, "space": space, "submitter": submitter, "cluster": cluster })
-                    .to_string(),
-            ] } else { vec![
-                format!("verified: {} of {} attesters vouch for this output: {}", signers.len(), keys.len(), signers.join(", ")),
+        let mut lines = Vec::new();
+        if output.json {
+            let object = json!({
+                "signers": signers, "id": id, "queue": queue, "space": space, "submitter": submitter, "cluster": cluster,
+                "unchecked_inputs": verified.unchecked_inputs, "unchecked_outputs": verified.unchecked_outputs,
+            });
+            lines.push(object.to_string());
+        } else {
+            lines.extend([
+                format!(
+                    "verified: {} of {} attesters vouch for this output: {}",
+                    signers.len(),
+                    keys.len(),
+                    signers.join(", ")
+                ),
                 format!("task       {id}, in the queue {queue:?} of the space {space}"),
                 format!("submitter  {submitter}"),
                 format!("cluster    {cluster}"),
-            ] })?;
+            ]);
+            lines.extend(unchecked);
+        }
+        output.lines(lines)?;
+        if !verified.unchecked_inputs.is_empty() {
+            output.message("the task has brought files, which decide its result: check their hashes above, or give them with --file");
+        }
         if scope.queue.is_none() {
             output.message("the attesters may run other programs for other queues: check the queue above, or give --queue");
         }
@@ -147,21 +160,103 @@ impl Verify {
         receipt: &Receipt,
         keys: &[PublicKey],
         task: &Field,
-        result: &Field,
+        result: Option<&Field>,
     ) -> Result<Verified, ReceiptError> {
-        let files = self.files.files();
         match (self.task_type, task) {
             (Some(Type::String), Field::Text(text)) => {
-                receipt.verify_with_files(keys, self.agree, (text, result), &files)
+                self.check_typed(receipt, keys, text, result)
             }
             (Some(Type::Json), Field::Text(text)) => {
                 let invalid = |_| ReceiptError::InvalidCheck("--task is not JSON".into());
                 let json = RawValue::from_string(text.clone()).map_err(invalid)?;
-                receipt.verify_with_files(keys, self.agree, (&json, result), &files)
+                self.check_typed(receipt, keys, &json, result)
             }
-            _ => receipt.verify_with_files(keys, self.agree, (task, result), &files),
+            _ => self.check_typed(receipt, keys, task, result),
         }
     }
+
+    fn check_typed(
+        &self,
+        receipt: &Receipt,
+        keys: &[PublicKey],
+        task: &impl Serialize,
+        result: Option<&Field>,
+    ) -> Result<Verified, ReceiptError> {
+        let files = self.files.files();
+        match result {
+            Some(result) if self.files.returned.is_empty() => {
+                receipt.verify_with_files(keys, self.agree, (task, result), &files)
+            }
+            Some(result) => receipt
+                .verify_returned(keys, self.agree, task, &files)?
+                .with_output(result),
+            None => receipt.verify_returned(keys, self.agree, task, &files),
+        }
+    }
+}
+
+impl Pem {
+    pub(crate) fn run(&self, output: &Output) -> Result<Exit, Failure> {
+        let mut attesters = read_attesters(&self.attesters)?;
+        if let Some(wanted) = &self.name {
+            attesters.retain(|name, _| name == wanted);
+        }
+        if attesters.is_empty() {
+            return Err(Failure::cannot(
+                "use",
+                &self.attesters,
+                "it has no such attester",
+            ));
+        }
+        for (name, key) in attesters {
+            let key = VerifyingKey::from_bytes(&key.0).ok();
+            let pem = key.and_then(|key| key.to_public_key_pem(LineEnding::LF).ok());
+            let pem = pem.ok_or_else(|| {
+                Failure::cannot(
+                    "use",
+                    &self.attesters,
+                    format!("the key of {name} is invalid"),
+                )
+            })?;
+            if output.json {
+                output.line(&json!({ "name": name, "pem": pem }).to_string())?;
+            } else {
+                let title = self.name.is_none().then_some(name.as_str());
+                output.lines(title.into_iter().chain(pem.lines()))?;
+            }
+        }
+        Ok(Exit::Done)
+    }
+}
+
+/// Returns a line for each file of a receipt that the user has not given.
+fn unchecked(verified: &Verified) -> Vec<String> {
+    let inputs = verified
+        .unchecked_inputs
+        .iter()
+        .map(|file| ("input ", file));
+    let outputs = verified
+        .unchecked_outputs
+        .iter()
+        .map(|file| ("output", file));
+    let line = |(side, (name, hash))| format!("unchecked  {side}  {hash}  {name}");
+    inputs.chain(outputs).map(line).collect()
+}
+
+fn refusal(error: ReceiptError) -> Failure {
+    let advice = match &error {
+        ReceiptError::InvalidCheck(_) => return Failure::new(Exit::Usage, error),
+        ReceiptError::Mismatch { what: "task", .. } => "\n--task is the line that was pushed, not the id".into(),
+        ReceiptError::Mismatch { what: "output", .. } => {
+            "\n--output is the standard output of the task; name the files that it has returned with --return".into()
+        }
+        ReceiptError::OtherFile { given: None, .. } | ReceiptError::OtherFile { signed: None, .. } => {
+            "\ngive --file and --return with the names of the push; --file must name all files that the task has brought".into()
+        }
+        ReceiptError::OtherType { what, signed, .. } => format!("\nif you expect this type, give --{what}-type {signed}"),
+        _ => String::new(),
+    };
+    Failure::new(Exit::NotFound, format!("refused: {error}{advice}"))
 }
 
 /// Returns the value that the option `what` stands for. The receipt must not choose the type, because its sender may be lying.

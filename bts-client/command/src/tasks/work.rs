@@ -48,8 +48,19 @@ pub(super) async fn run(
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     queue = super::with_command(queue, &options.program);
     let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
+    let program = Program::new(
+        &options.program,
+        &options.wrapping,
+        client,
+        space,
+        bar.clone(),
+    );
+    let program = tokio::select! {
+        program = program => program?,
+        () = signals.next() => return Ok(Exit::Done),
+    };
     let runner = Reporting {
-        program: Program::new(&options.program, client, space, bar.clone())?,
+        program,
         output: *output,
         counts: Arc::default(),
     };
@@ -68,8 +79,8 @@ pub(super) async fn run(
         () = signals.next() => return Ok(Exit::Done),
     }
     // Only now does the client know the current names.
-    if !options.from.is_empty() {
-        queue = queue.trusting(authors::resolve_all(client, &options.from)?);
+    if !options.trust.is_empty() {
+        queue = queue.trust(authors::resolve_all(client, &options.trust)?);
     }
     bar.set_message("waiting for tasks");
     let worker = worker(&queue, options);

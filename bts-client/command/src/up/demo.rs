@@ -202,6 +202,6 @@ async fn produce(
 async fn list(queue: &Squares) -> Result<Vec<TaskInfo>, Error> {
     let lists = TaskState::ALL.map(|state| queue.list(state).try_collect::<Vec<_>>());
     let mut tasks = try_join_all(lists).await?.concat();
-    tasks.sort_unstable_by(|one, other| one.id.cmp(&other.id));
+    tasks.sort_unstable_by(|one, other| (one.pushed, &one.id).cmp(&(other.pushed, &other.id)));
     Ok(tasks)
 }

@@ -3,6 +3,7 @@
 Usage: console.py BTS [DIRECTORY]. Saves screenshots in DIRECTORY. Needs playwright, and chromium on PATH.
 """
 
+import hashlib
 import json
 import os
 import re
@@ -112,9 +113,53 @@ def job_of_files_with_failures(page):
 
         subprocess.run([*space, "tasks", "push", "hashes", "--attempts", "2", "--backoff", "3600"], input=b"absent", check=True, stdout=subprocess.DEVNULL)
         expect(page.locator("#failed .task.scheduled")).to_contain_text(re.compile("next in .*No such file"))
+        page.locator("#failed .task.scheduled").press("Enter")
+        expect(page.locator("#task [data-fact=attempts]")).to_have_text("1")
+        expect(page.locator("#task-errors")).to_contain_text("exit code 1")
+        expect(page.locator("#task-logs")).to_contain_text("No such file")
+        picture(page, "failed-task.png")
+        press(page, "#task", "Close")
     finally:
         worker.terminate()
         worker.wait()
+    page.locator("[data-space=default]").click()
+
+
+def task_is_opened_and_a_dissent_is_not_green(page):
+    space = ["--space", "rebuilds"]
+    Path("hello.tar.gz").write_text("sources")
+    push = [BTS, *space, "tasks", "push", "builds", "--id", "hello", "--attesters", "worker-1,worker-2,worker-3"]
+    subprocess.run([*push, "--file", "{}.tar.gz", "--return", "{}.deb", "--return", "README"], input=b"hello", check=True, stdout=subprocess.DEVNULL)
+
+    def attest(name, package):
+        build = f"echo 'compiling {ATTACK}' >&2; echo 'linking hello' >&2; echo {package} > hello.deb; echo text > README"
+        work = ["tasks", "work", "builds", "--trust", "alice", "--expose-key", "--until-empty", "--", "sh", "-c", build]
+        bts("--config", Path(os.environ["BTS_CONFIG"]).with_name(f"{name}.toml"), *space, *work)
+
+    attest("worker-1", "package")
+    attest("worker-2", "package")
+    page.locator("[data-space=rebuilds]").click()
+    expect(page.locator("#checked .task.done")).to_contain_text("worker-3 silent")
+    green = page.locator("#queues .bar .done").evaluate("it => getComputedStyle(it).fill")
+    attest("worker-3", "back door")
+    expect(page.locator("#queues [data-figure=differed]")).to_have_text("attesters differed in 1 task")
+    expect(page.locator("#queues .bar .done")).not_to_have_css("fill", green)
+    picture(page, "differed.png")
+
+    page.locator("[data-checked=hello]").click()
+    expect(page.locator("#task [data-stance]")).to_have_text(["agreed", "agreed", "differed"])
+    expect(page.locator("#task [data-fact=input]")).to_have_text('"hello"')
+    expect(page.locator("#task [data-fact=files]")).to_have_text("hello.tar.gz")
+    expect(page.locator("#task-votes code").last).to_have_text(hashlib.sha256(b"back door\n").hexdigest() + "  hello.deb")
+    expect(page.locator("#task-logs code")).to_contain_text([ATTACK] * 3)
+    picture(page, "task.png")
+    with page.expect_download() as download:
+        page.get_by_text("Download the receipt").click()
+    bts(*space, "tasks", "wait", "builds", "hello", "--receipt", "hello.json")
+    assert Path(download.value.path()).read_text() == Path("hello.json").read_text()
+    bts(*space, "tasks", "rm", "builds", "hello")
+    expect(page.locator("#task-note")).to_have_text("This task has left the queue.")
+    page.keyboard.press("Escape")
     page.locator("[data-space=default]").click()
 
 
@@ -219,6 +264,7 @@ def main():
             for test in [
                 tuples_authors_and_blocked_operations,
                 job_of_files_with_failures,
+                task_is_opened_and_a_dissent_is_not_green,
                 tasks_survive_a_killed_worker,
                 lying_worker_is_outvoted,
                 tasks_wait_without_a_quorum,

@@ -156,7 +156,7 @@ fn admin_changes_are_remembered_by_the_clients_that_saw_them() {
     let change =
         format!("ann admin change --remove replica-0 --add-replica {replica} --add {carol}");
     site.expect(&change, 0, "done");
-    site.expect("ben tasks work q --until-empty --from carol -- cat", 0, "");
+    site.expect("ben tasks work q --until-empty --trust carol -- cat", 0, "");
     site.stop(0);
     site.expect("ann out '(1)' && ben inp '(1)'", 0, "(1)");
     assert!(!site.shell("eve --timeout 1 out '(2)'").status.success());

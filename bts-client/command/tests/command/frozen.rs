@@ -184,8 +184,7 @@ fn check_cluster(site: &mut Site) -> Outcome {
         0,
         "",
     );
-    let work =
-        "eve tasks work jobs --from bob --until-empty -- sh -c '[ ! -e in ] || cat in; echo $0' {}";
+    let work = "eve tasks work jobs --trust bob --until-empty -- sh -c '[ ! -e in ] || cat in; echo $0' {}";
     site.expect(work, 0, "");
     let ids = "running blocked failed cancelled expired waiting";
     let results = "running\nblocked\nfailed\ncancelled\nexpired\n1\n2\n3\nwaiting\n";

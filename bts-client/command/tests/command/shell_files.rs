@@ -9,7 +9,7 @@ use crate::site::Site;
 
 /// `worker NAME QUEUE ...` starts a worker of that client for alice, in a directory of its own. Its tasks run below `tmp`.
 const WORKER: &str = r#"mkdir tmp; export TMPDIR=$PWD/tmp; site=$(dirname $PWD)
-    worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work --from alice "$@") >> worked 2>> log & w=$!; }
+    worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work --trust alice "$@") >> worked 2>> log & w=$!; }
     no_directories() { eventually '[ -z "$(find tmp -mindepth 2)" ]'; }
 "#;
 
@@ -59,7 +59,7 @@ fn shell_files_are_shared_returned_and_compared() {
         echo c | bts tasks map up --job j --file up --file {} --return {}.up 2> errors
         echo changed > c; echo c | code bts tasks map up --job j --file up --file {} --return {}.up 2> errors; grep -c 'with other files' errors
         echo c | push up --file up --file c --return c.up --return empty
-        code bob tasks wait up $(cat ids) --return {}.up 2> errors; grep -c 'another client has written its input' errors
+        code bob tasks wait up alice/$(cat ids) --return {}.up 2> errors; grep -c 'another client has written its input' errors
         bts tasks wait up $(cat ids) --return {}.up; cat c.up; test ! -e empty
         bts tasks wait up $(cat ids) --return empty; cat empty
         echo c | code bts tasks map up --attempts 1 --file up --file c --return other 2>&1 | grep -c 'has not created the file "other"'
@@ -98,8 +98,8 @@ fn shell_submitter_learns_which_option_a_worker_lacks() {
         echo c | bts tasks map q --file in > plain 2> plain.log & plain=$!
         echo d | bts tasks map q --job j --file in > job 2> job.log & job=$!
         bts tasks wait q a > a 2> a.log & a=$!; bts tasks wait q b > b 2> b.log & b=$!
-        for it in plain job a b; do eventually "grep -e '--from alice.*--files-from-anybody' $it.log"; done
-        kill $w; wait $w; start_bob q --files-from-anybody
+        for it in plain job a b; do eventually "grep -e '--trust alice.*--files-from-anybody' $it.log"; done
+        kill $w; wait $w; start_bob q --files-from-anybody --expose-key
         eventually '[ $(cat plain job a b | wc -l) = 4 ]'; wait $plain $job $a $b; cat plain job a b"#;
     with_workers(&site, script, "text\ntext\ntext\ntext\n");
 }
@@ -161,8 +161,8 @@ fn shell_symbolic_links_lead_nowhere() {
 #[test]
 fn shell_receipt_covers_files_and_only_the_submitter_reads_the_log() {
     let site = Site::with_processes(1, "", "");
-    let script = r#"echo source > in; for it in alice bob; do worker $it q -- sh -c 'echo private >&2; rev in > out; echo ok'; done
-        worker eve q -- sh -c 'echo back door > out; echo ok'; worker bob bad -- sh -c 'echo private >&2; exit 3'
+    let script = r#"echo source > in; for it in alice bob; do worker $it q --expose-key -- sh -c 'echo private >&2; rev in > out; echo ok'; done
+        worker eve q --expose-key -- sh -c 'echo back door > out; echo ok'; worker bob bad -- sh -c 'echo private >&2; exit 3'
         echo x | push q --id a --attesters alice,bob,eve --file in --return out
         bts tasks wait q a --return out --receipt receipt > result 2> errors; cat out
         eventually 'bts tasks show q a | grep differed | grep eve'
@@ -170,10 +170,10 @@ fn shell_receipt_covers_files_and_only_the_submitter_reads_the_log() {
         verify() { code bts verify receipt --attesters attesters --task x --output result "$@" 2> errors | tail -1; }
         verify --file in --return out; verify --file in; verify --return out
         echo >> out; verify --file in --return out; rev in > out; echo >> in; verify --file in --return out
-        bts tasks logs q a | sort; code bob tasks logs q a 2> errors
+        bts tasks logs q a | sort; code bob tasks logs q alice/a 2> errors
         echo x | push bad --id b --attesters bob --attempts 1; code bts tasks wait bad b 2> errors; bts tasks logs bad b
         for fields in 6 15; do eve --raw rdp --all "($(yes _ | head -$fields | paste -sd,))"; done | grep -c 'private\|70726976617465' || :"#;
-    let printed = "ecruos\ncode 0\ncode 1\ncode 1\ncode 1\ncode 1\n[alice, attempt 1]\n[bob, attempt 1]\nprivate\nprivate\n\
+    let printed = "ecruos\ncode 0\ncode 1\ncode 0\ncode 1\ncode 1\n[alice, attempt 1]\n[bob, attempt 1]\nprivate\nprivate\n\
                    code 4\ncode 1\n[bob, attempt 1]\nprivate\n0\n";
     with_workers(&site, script, printed);
 }

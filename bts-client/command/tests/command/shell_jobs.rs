@@ -238,11 +238,11 @@ fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
     let script = r#"yes 60000 | head -20 | eve tasks push q --keep-results 604800 > ids
         start work q -j 1 -- head -c {} /dev/zero
         eventually 'bts tasks ls 2>&1 | grep "the tasks of eve wait"'
-        bts tasks wait q $(echo 3 | bob tasks push q) | wc -c
-        for id in $(cat ids); do bts tasks wait q $id | wc -c; bts tasks rm q $id > removed; done | uniq -c | tr -s ' '
+        bts tasks wait q bob/$(echo 3 | bob tasks push q) | wc -c
+        for id in $(cat ids); do bts tasks wait q eve/$id | wc -c; bts tasks rm q eve/$id > removed; done | uniq -c | tr -s ' '
         yes 60000 | head -10 | bob tasks push q > ids
         eventually 'bts tasks results q 2>&1 | grep "have dropped about"'
-        code bts tasks wait q $(head -1 ids) 2>&1 | grep -c 'to make room'"#;
+        code bts tasks wait q bob/$(head -1 ids) 2>&1 | grep -c 'to make room'"#;
     step(&site, script, "3\n 20 60000\n1\n");
 }
 

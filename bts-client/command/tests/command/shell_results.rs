@@ -31,7 +31,7 @@ fn shell_failure_keeps_its_output_and_files_and_runs_again_here() {
         job --results r; cat r/a/files/a.log; (cd r/failed/a; cat stdout stderr files/*; grep exit_code status.json; grep -q 'omitted.*a.pdf' status.json)
         id=$(grep -o 'debug q [^ ]*' log | cut -d ' ' -f 3); echo changed > a
         code bts tasks debug q $id -- ./p {} 2> log; cat bts-task-*/a.log
-        code bob tasks debug q $id 2> log; grep -c -e '--from alice' log; bob tasks debug q a --from alice 2> log; ls -d bts-task-* | wc -l
+        code bob tasks debug q alice/$id 2> log; grep -c -e --trust log; bob tasks debug q alice/$id --trust alice 2> log; ls -d bts-task-* | wc -l
         echo good again > a; job --results r; ls r/failed
         echo a | bts tasks map slow --attempts 1 --time-limit 3 -- sh -c 'echo so far; sleep 100' 2>&1 | grep -c '^    so far'
         seq 300 | bts --json tasks map short --attempts 1 -- sh -c 'echo $0; [ $0 != 250 ]' {} 2> log | grep -o '"output":.*'

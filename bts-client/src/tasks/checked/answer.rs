@@ -8,14 +8,16 @@ use bts_core::ids::{PublicKey, VersionId};
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
+use super::entry::Entry;
+use super::lists::{Lists, StoredList};
 use super::receipt::Statement;
-use super::record::Checked;
 #[cfg(feature = "checked")]
 use crate::encryption;
-use crate::error::Unusable;
-use crate::tasks::record::parcel::Parcel;
+use crate::error::{Error, Unusable};
+use crate::tasks::record::parcel::{Inventory, Parcel};
 use crate::tasks::record::{Fingerprint, Form, Status, batch};
 use crate::tasks::store::{Queue, Stored};
+use crate::tasks::work::Delivery;
 use crate::tuple::Field;
 use crate::value::shortened;
 use encryption::{decrypt_large_with, decrypt_with, encrypt_for, encrypt_large_for};
@@ -33,9 +35,17 @@ pub(super) struct Answer {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Reply {
-    /// The fingerprint of the output, and the attester's signature of the statement.
-    Signed(Fingerprint, Vec<u8>),
+    Signed(Attestation),
     Failed(String),
+}
+
+/// An attester's signature of the statement about an output.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Attestation {
+    pub(super) output: Fingerprint,
+    /// `None` if the output has no files.
+    pub(super) list: Option<StoredList>,
+    pub(super) signature: Vec<u8>,
 }
 
 /// The purpose of a ciphertext.
@@ -64,63 +74,103 @@ impl Secret {
 
 impl Answer {
     /// Returns the answer in the run of one attester of this client's task, unless the run is unfinished.
-    pub(super) fn read(
+    pub(super) async fn read(
         queue: &Queue,
-        task: &Checked,
+        entry: &Entry,
         run: &Stored,
-        attester: &PublicKey,
-    ) -> Option<Self> {
+        attester: PublicKey,
+        lists: &mut Lists,
+    ) -> Result<Option<Self>, Error> {
         let history = &run.task.history;
-        let signed = || {
-            let bytes = BASE64.decode(history.signature.as_bytes()).ok()?;
-            let bytes = Secret::Signature.decrypt(queue, &run.version, &bytes)?;
-            let (output, signature): (_, Vec<u8>) = codec::decode_payload(&bytes).ok()?;
-            let statement = Statement::new(queue, &task.id, queue.me(), task.roster.input, output);
-            let is_valid = statement.is_signed_by(attester, &signature);
-            is_valid.then_some(Reply::Signed(output, signature))
-        };
         let failed = |error: &str| Reply::Failed(shortened(error, ERROR_BYTES));
         let reply = match run.task.status {
-            Status::Done if !queue.admits(*attester) => {
+            Status::Done if !queue.admits(attester) => {
                 failed("the cluster does not admit this attester")
             }
-            Status::Done => {
-                signed().unwrap_or(failed("its answer has no valid signature for this task"))
-            }
+            Status::Done => match Box::pin(verify(queue, entry, run, attester, lists)).await? {
+                Some(attestation) => Reply::Signed(attestation),
+                None => failed("its answer has no valid signature for this task"),
+            },
             _ if run.task.is_finished() => failed(history.errors.last().map_or("", String::as_str)),
-            _ => return None,
+            _ => return Ok(None),
         };
-        let is_late = history.ended.is_none_or(|ended| ended > task.deadline_ms());
-        Some(Self { reply, is_late })
+        let is_late = history
+            .ended
+            .is_none_or(|ended| ended > entry.task.deadline_ms());
+        Ok(Some(Self { reply, is_late }))
     }
 
-    pub(super) fn output(&self) -> Option<Fingerprint> {
-        match self.reply {
-            Reply::Signed(output, _) => Some(output),
+    pub(super) fn attestation(&self) -> Option<&Attestation> {
+        match &self.reply {
+            Reply::Signed(attestation) => Some(attestation),
             Reply::Failed(_) => None,
         }
     }
+
+    pub(super) fn output(&self) -> Option<Fingerprint> {
+        Some(self.attestation()?.output)
+    }
 }
 
-/// Returns the output and the signature that a run stores for this result.
+/// Returns the attestation in a run that is done, if it is valid.
+async fn verify(
+    queue: &Queue,
+    entry: &Entry,
+    run: &Stored,
+    attester: PublicKey,
+    lists: &mut Lists,
+) -> Result<Option<Attestation>, Error> {
+    let decode = || {
+        let bytes = BASE64.decode(run.task.history.signature.as_bytes()).ok()?;
+        let bytes = Secret::Signature.decrypt(queue, &run.version, &bytes)?;
+        codec::decode_payload::<Attestation>(&bytes).ok()
+    };
+    let Some(attestation) = decode() else {
+        return Ok(None);
+    };
+    lists.read_input(queue, entry).await?;
+    lists
+        .read_output(queue, attester, attestation.output, attestation.list)
+        .await?;
+    let statement = Statement::of_own(queue, &entry.task, attestation.output, lists);
+    let is_valid = statement
+        .is_some_and(|statement| statement.is_signed_by(&attester, &attestation.signature));
+    Ok(is_valid.then_some(attestation))
+}
+
+/// Returns what a run stores for this result.
 pub(super) fn write(
     queue: &Queue,
     run: &Stored,
-    input: Fingerprint,
-    result: Field,
-) -> Option<(Field, String)> {
-    let output = Parcel::open(run.task.terms.form, result.clone())
+    input: &Inventory,
+    result: Delivery,
+) -> Option<Delivery> {
+    let output = Parcel::open(run.task.terms.form, result.output.clone())
         .ok()?
-        .fingerprint();
-    let statement = Statement::new(queue, run.task.run_of()?, run.submitter(), input, output);
-    let signed = codec::encode(&(output, statement.sign(&queue.signing_key())));
-    let signed = Secret::Signature.encrypt(&run.version, &signed)?;
-    let Field::Bytes(packed) = batch::pack([Ok(result)]) else {
+        .inventory();
+    let statement = Statement::new(queue, run.task.run_of()?, run.submitter(), input, &output);
+    let mut attestation = Attestation {
+        output: output.fingerprint,
+        list: None,
+        signature: statement.sign(&queue.signing_key()),
+    };
+    let mut files = result.files;
+    if !output.files.is_empty() {
+        let (list, file) = StoredList::of(&output.files)?;
+        attestation.list = Some(list);
+        files.push(file);
+    }
+    let signed = Secret::Signature.encrypt(&run.version, &codec::encode(&attestation))?;
+    let Field::Bytes(packed) = batch::pack([Ok(result.output)]) else {
         return None;
     };
     let info = Secret::OutputKey.info(&run.version);
     let bytes = encrypt_large_for(run.version.origin(), &info, packed)?;
-    Some((Field::Bytes(bytes), BASE64.encode(&signed)))
+    Some(Delivery {
+        output: Field::Bytes(bytes),
+        files,
+        answer: Some(BASE64.encode(&signed)),
+    })
 }
 
 /// Returns the result in a run, if it has this fingerprint.

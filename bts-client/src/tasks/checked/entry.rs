@@ -9,7 +9,7 @@ use bts_core::template::{Origin, Pattern, Template};
 use ed25519_dalek::SigningKey;
 use futures_util::Stream;
 
-use super::record::{CHECKED, Checked, FIELDS, GROUP, PROPOSAL};
+use super::record::{AGREEMENT, Agreement, CHECKED, Checked, FIELDS, GROUP, PROPOSAL};
 use crate::access::{Access, now_ms};
 use crate::error::Error;
 use crate::tasks::record::tuple::{Junk, Position, group_field, propose};
@@ -17,8 +17,13 @@ use crate::tasks::record::{Group, check_queue};
 use crate::tasks::store::{Decided, Queue, Signed, hash_of_access, junk, verify_access};
 use crate::tuple::Field;
 
-/// The positions by which checked tasks are counted: the queue, the state and the group.
-pub(crate) const COUNTED_BY: [u8; 3] = [Position::Queue as u8, Position::State as u8, GROUP as u8];
+/// The positions by which checked tasks are counted: the queue, the state, the group and the agreement.
+pub(crate) const COUNTED_BY: [u8; 4] = [
+    Position::Queue as u8,
+    Position::State as u8,
+    GROUP as u8,
+    AGREEMENT as u8,
+];
 
 /// One version of a checked task, which its submitter has written and signed.
 #[derive(Clone, Debug)]
@@ -53,6 +58,22 @@ pub(crate) fn own_in_group(queue: &Queue, group: &Group) -> Template {
     let mut template = own(queue, []);
     template.patterns[GROUP] = Pattern::Exact(group_field(Some(group)));
     template
+}
+
+/// Narrows a template to the tasks for which a further answer would be news.
+pub(crate) fn only_open(mut template: Template) -> Template {
+    template.patterns[AGREEMENT] = Pattern::Exact(Agreement::Open.into());
+    template
+}
+
+/// Reads the task to which this submitter has given this id.
+pub(crate) async fn with_id(
+    queue: &Queue,
+    submitter: PublicKey,
+    id: &str,
+) -> Result<Option<Entry>, Error> {
+    let template = in_queue(queue, [(Position::Id, id.into())]);
+    find(queue, template.with_origin(Origin::Author(submitter))).await
 }
 
 /// Lists checked tasks. Skips junk.

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `check`, `record` | the terms of a check, and the record of a task, without I/O |
 //! | `entry`, `push` | reads and replaces tasks, and adds them with their runs |
-//! | `runs`, `answer` | what the worker of an attester does |
+//! | `runs`, `answer`, `lists` | what the worker of an attester does |
 //! | `tally`, `verdict`, `receipt` | what the submitter makes of the answers |
 //!
 //! This is the redundant computing of BOINC (Anderson, 2004), with signed results instead of a trusted server.
@@ -23,6 +23,7 @@
 mod answer;
 mod check;
 pub(crate) mod entry;
+mod lists;
 mod push;
 mod receipt;
 mod record;
@@ -35,7 +36,7 @@ pub(crate) use push::{push, retry};
 pub use receipt::Receipt;
 #[cfg(feature = "checked")]
 pub use receipt::{ReceiptError, Scope, Verified};
-pub(crate) use record::{CHECKED, Checked, Conclusion, DISPUTED, FIELDS, PROPOSAL};
+pub(crate) use record::{Agreement, CHECKED, Checked, Conclusion, DISPUTED, FIELDS, PROPOSAL};
 pub(crate) use runs::CheckedRuns;
 pub(crate) use tally::{Tally, settle_all};
 pub use verdict::{Stance, Verdict, Vote};

@@ -1,5 +1,4 @@
-//! Adds a checked task with its runs. It competes for its id only with the checked tasks of its submitter, so that no other client can
-//! occupy the id.
+//! Adds a checked task with its runs. It competes for its id only with the checked tasks of its submitter.
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
@@ -148,8 +147,7 @@ impl Candidate for New<'_> {
     }
 
     async fn find_existing(&self) -> Result<Option<Entry>, Error> {
-        let template = entry::own(self.queue, [(Position::Id, self.task.id.as_str().into())]);
-        entry::find(self.queue, template).await
+        entry::with_id(self.queue, self.queue.me(), &self.task.id).await
     }
 
     async fn accepted(&self, proposal: Entry) -> Result<NewTuple, Error> {

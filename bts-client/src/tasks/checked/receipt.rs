@@ -4,7 +4,6 @@
 //! handshake, or with the first byte of a certificate request. So no signature can pass for another kind.
 
 use std::borrow::Cow;
-
 use std::collections::BTreeMap;
 
 use bts_core::ids::PublicKey;
@@ -12,10 +11,13 @@ use bts_link::{from_hex, hex};
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::check::threshold;
-use crate::tasks::record::names::FileName;
-use crate::tasks::record::parcel::hash_of_list;
+use super::lists::Lists;
+use super::record::Checked;
+use crate::tasks::record::names::{FileName, FilePattern};
+use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FileList, Inventory};
 use crate::tasks::record::{Fingerprint, Kind};
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::Files;
@@ -25,6 +27,8 @@ use crate::value::{Value, to_field};
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
 const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
 const PREDICATE_TYPE: &str = "urn:bts:checked-task:1";
+/// The name of the subject that is the output itself. No file of a task can have it.
+const OUTPUT: &str = "/dev/stdout";
 
 /// The signatures by which attesters vouch for the result of a [checked](crate::tasks::Tasks::checked) task. Anybody who knows their
 /// public keys can verify it, without a cluster. It does not prove that each attester has computed the result itself.
@@ -60,6 +64,11 @@ pub struct Verified {
     pub id: String,
     /// The public key of the submitter, in hexadecimal.
     pub submitter: String,
+    /// The files of the task that the call has not compared, each with its SHA-256 hash in hexadecimal.
+    pub unchecked_inputs: BTreeMap<String, String>,
+    /// The same for the returned files.
+    pub unchecked_outputs: BTreeMap<String, String>,
+    output: (Kind, Digests),
 }
 
 /// Where a receipt must come from. Attesters may serve several queues with different programs, and several submitters. `None` allows
@@ -98,14 +107,30 @@ pub enum ReceiptError {
     /// The signatures are valid, but too few.
     #[error("only {signed} of the attesters have signed the receipt, but {agree} must agree")]
     TooFew { signed: usize, agree: usize },
-    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task, the output or a list of files, with
-    /// SHA-256 hashes.
+    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task or the output, with SHA-256 hashes.
     #[error("the receipt is for another {what}: it has {signed:?}, but you gave {given:?}")]
     Mismatch {
         what: &'static str,
         signed: String,
         given: String,
     },
+    /// A file has other bytes than in the receipt, or only one side has it. `what` is "input file" or "returned file".
+    #[error(
+        "the receipt is for another {what} {name:?}: it has {}, but you gave {}",
+        signed.as_deref().unwrap_or("no such file"),
+        given.as_deref().unwrap_or("no such file")
+    )]
+    OtherFile {
+        what: &'static str,
+        name: String,
+        signed: Option<String>,
+        given: Option<String>,
+    },
+    /// The caller names a directory or a wildcard, but the submitter has asked the attesters only for some of its files.
+    #[error(
+        "the attesters were not asked for all of {pattern:?}, so files may be missing: name the files one by one"
+    )]
+    Partial { pattern: String },
     /// The "task" or the "output" has the right bytes, but another type. The number 7 and the text "7" may have different results.
     #[error("the receipt is for another {what}: its type is {signed}, but you gave {given}")]
     OtherType {
@@ -121,7 +146,8 @@ pub enum ReceiptError {
 pub(super) struct Statement {
     #[serde(rename = "_type")]
     kind: String,
-    subject: [Resource; 1],
+    /// The returned files, and the output unless it is empty beside them.
+    subject: Vec<Resource>,
     predicate_type: String,
     predicate: Predicate,
 }
@@ -132,7 +158,7 @@ struct Resource {
     digest: Digests,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Digests {
     sha256: String,
 }
@@ -148,16 +174,28 @@ struct Predicate {
     input: Digests,
     input_type: Kind,
     output_type: Kind,
-    /// The hashes of the lists of files, in the format of `sha256sum`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    input_files: Option<Digests>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    output_files: Option<Digests>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    input_files: Vec<Resource>,
+    /// The empty directories, which have no digests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    input_directories: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    output_directories: Vec<String>,
+    /// What the submitter has asked for. The task may have made further files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    returns: Vec<FilePattern>,
+}
+
+/// The side of a task that a verifier compares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Input,
+    Output,
 }
 
 impl Receipt {
-    /// No receipt is nearly this long, so a program need not read more of a file.
-    pub const BYTES_MAX: usize = 64 * 1024;
+    /// No receipt is longer, so a program need not read more of a file.
+    pub const BYTES_MAX: usize = 8 << 20;
 
     pub(super) fn new(statement: &Statement, signatures: &[(PublicKey, &[u8])]) -> Self {
         let signed = |(key, signature): &(PublicKey, &[u8])| Signed {
@@ -213,7 +251,7 @@ impl Receipt {
     /// # Errors
     ///
     /// Fails like [`verify`](Self::verify). A file that cannot be read causes [`ReceiptError::InvalidCheck`], and other names or bytes
-    /// cause [`ReceiptError::Mismatch`].
+    /// cause [`ReceiptError::OtherFile`].
     pub fn verify_with_files(
         &self,
         attesters: &[PublicKey],
@@ -221,8 +259,95 @@ impl Receipt {
         (task, output): (&(impl Serialize + ?Sized), &(impl Serialize + ?Sized)),
         files: &Files,
     ) -> Result<Verified, ReceiptError> {
+        let verified = self.compare(attesters, agree, task, files)?;
+        compare_files(Side::Input, &verified.unchecked_inputs, &BTreeMap::new())?;
+        compare_files(Side::Output, &verified.unchecked_outputs, &BTreeMap::new())?;
+        verified.with_output(output)
+    }
+
+    /// Works like [`verify_with_files`](Self::verify_with_files), but needs only some of the returned files, and no output. If `files`
+    /// names any input file, it must name all, because a further one could change the result. [`Verified`] lists what this call has not
+    /// compared. Blocks while it reads the files.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`verify_with_files`](Self::verify_with_files), or with [`ReceiptError::InvalidCheck`] if `files` returns nothing.
+    pub fn verify_returned(
+        &self,
+        attesters: &[PublicKey],
+        agree: Option<usize>,
+        task: &(impl Serialize + ?Sized),
+        files: &Files,
+    ) -> Result<Verified, ReceiptError> {
+        if !files.returns_any() {
+            return Err(ReceiptError::InvalidCheck("name a returned file".into()));
+        }
+        self.compare(attesters, agree, task, files)
+    }
+
+    fn compare(
+        &self,
+        attesters: &[PublicKey],
+        agree: Option<usize>,
+        task: &(impl Serialize + ?Sized),
+        files: &Files,
+    ) -> Result<Verified, ReceiptError> {
         let agree = threshold(attesters, agree).map_err(ReceiptError::InvalidCheck)?;
         let statement = self.statement()?;
+        let signers = self.signers(&statement, attesters, agree)?;
+        let mut subjects = statement.subject;
+        let predicate = statement.predicate;
+        let output = subjects
+            .extract_if(.., |subject| subject.name == OUTPUT)
+            .next();
+        let output = output.map_or(Digests::of(Sha256::digest([]).into()), |subject| {
+            subject.digest
+        });
+        let input = check_value(Side::Input, task, predicate.input_type, &predicate.input)?;
+
+        let invalid = |error: crate::Error| ReceiptError::InvalidCheck(error.to_string());
+        let [sent, returned] = files.hashes(&input).map_err(invalid)?;
+        let mut unchecked_inputs = listed(predicate.input_files, predicate.input_directories);
+        let outputs = listed(subjects, predicate.output_directories);
+        let unreturned_inputs: Vec<_> = unchecked_inputs
+            .keys()
+            .filter(|name| !outputs.contains_key(*name))
+            .filter_map(|name| name.clone().try_into().ok())
+            .collect();
+        if !sent.is_empty() {
+            compare_files(
+                Side::Input,
+                &std::mem::take(&mut unchecked_inputs),
+                &shown(&sent),
+            )?;
+        }
+        let patterns = files.returns(&input).map_err(invalid)?;
+        let is_named = |(name, _): &(String, String)| {
+            let name = name.clone().try_into();
+            name.is_ok_and(|name| patterns.iter().any(|pattern| pattern.covers(&name)))
+        };
+        let (named, unchecked_outputs) = outputs.into_iter().partition(is_named);
+        compare_files(Side::Output, &named, &shown(&returned))?;
+        check_asked_for(&patterns, &predicate.returns, &unreturned_inputs)?;
+        Ok(Verified {
+            signers,
+            cluster: predicate.cluster,
+            space: predicate.space,
+            queue: predicate.queue,
+            id: predicate.id,
+            submitter: predicate.submitter,
+            unchecked_inputs,
+            unchecked_outputs,
+            output: (predicate.output_type, output),
+        })
+    }
+
+    fn signers(
+        &self,
+        statement: &Statement,
+        attesters: &[PublicKey],
+        agree: usize,
+    ) -> Result<Vec<PublicKey>, ReceiptError> {
         let mut signers = Vec::new();
         for Signed { keyid, sig } in &self.signatures {
             let key = from_hex(keyid).map(PublicKey);
@@ -241,24 +366,7 @@ impl Receipt {
             let signed = signers.len();
             return Err(ReceiptError::TooFew { signed, agree });
         }
-        let [subject] = statement.subject;
-        let predicate = statement.predicate;
-        check_value("task", task, predicate.input_type, predicate.input)?;
-        check_value("output", output, predicate.output_type, subject.digest)?;
-        let input = to_field(task, true).map_err(ReceiptError::InvalidCheck)?;
-        let hashes = files.hashes(&input);
-        let [sent, returned] =
-            hashes.map_err(|error| ReceiptError::InvalidCheck(error.to_string()))?;
-        check_files("list of input files", &sent, predicate.input_files)?;
-        check_files("list of returned files", &returned, predicate.output_files)?;
-        Ok(Verified {
-            signers,
-            cluster: predicate.cluster,
-            space: predicate.space,
-            queue: predicate.queue,
-            id: predicate.id,
-            submitter: predicate.submitter,
-        })
+        Ok(signers)
     }
 
     /// Returns the statement, if the payload has exactly the bytes that a worker would sign.
@@ -281,6 +389,17 @@ impl Receipt {
 }
 
 impl Verified {
+    /// Checks the output too, after [`Receipt::verify_returned`].
+    ///
+    /// # Errors
+    ///
+    /// [`ReceiptError::Mismatch`] or [`ReceiptError::OtherType`] if the attesters have signed another output.
+    pub fn with_output(self, output: &(impl Serialize + ?Sized)) -> Result<Self, ReceiptError> {
+        let (kind, digest) = &self.output;
+        check_value(Side::Output, output, *kind, digest)?;
+        Ok(self)
+    }
+
     /// Checks that the receipt comes from this scope.
     ///
     /// # Errors
@@ -312,16 +431,22 @@ impl Statement {
         queue: &Queue,
         id: &str,
         submitter: PublicKey,
-        input: Fingerprint,
-        output: Fingerprint,
+        input: &Inventory,
+        output: &Inventory,
     ) -> Self {
-        let digests = |hash: [u8; 32]| Digests { sha256: hex(&hash) };
+        let (input_files, input_directories) = resources(&input.files);
+        let (mut subject, output_directories) = resources(&output.files);
+        // Otherwise the tools of in-toto would accept an empty file in place of a returned one.
+        let is_empty = output.fingerprint.sha256[..] == Sha256::digest([])[..];
+        if subject.is_empty() || !is_empty {
+            subject.push(Resource {
+                name: OUTPUT.into(),
+                digest: Digests::of(output.fingerprint.sha256),
+            });
+        }
         Self {
             kind: STATEMENT_TYPE.into(),
-            subject: [Resource {
-                name: id.into(),
-                digest: digests(output.sha256),
-            }],
+            subject,
             predicate_type: PREDICATE_TYPE.into(),
             predicate: Predicate {
                 cluster: hex(&queue.entries().shared.config.cluster.id().0),
@@ -329,13 +454,27 @@ impl Statement {
                 queue: queue.name.clone(),
                 id: id.into(),
                 submitter: hex(&submitter.0),
-                input: digests(input.sha256),
-                input_type: input.kind,
-                output_type: output.kind,
-                input_files: input.files.map(digests),
-                output_files: output.files.map(digests),
+                input: Digests::of(input.fingerprint.sha256),
+                input_type: input.fingerprint.kind,
+                output_type: output.fingerprint.kind,
+                input_files,
+                input_directories,
+                output_directories,
+                returns: input.returns.clone(),
             },
         }
+    }
+
+    /// Returns the statement that a task of this client key has this output, unless a list of files is unknown.
+    pub(super) fn of_own(
+        queue: &Queue,
+        task: &Checked,
+        output: Fingerprint,
+        lists: &Lists,
+    ) -> Option<Self> {
+        let input = lists.input.as_ref()?;
+        let output = lists.output(output)?;
+        Some(Self::new(queue, &task.id, queue.me(), input, &output))
     }
 
     pub(super) fn sign(&self, key: &SigningKey) -> Vec<u8> {
@@ -367,26 +506,71 @@ impl Statement {
     }
 }
 
-/// Fails unless a value has the type and the hash that the attesters have signed.
+impl Digests {
+    fn of(sha256: [u8; 32]) -> Self {
+        Self {
+            sha256: hex(&sha256),
+        }
+    }
+}
+
+/// Returns the names of files with their hashes in hexadecimal. That of an empty directory ends with `/`.
+pub(super) fn shown(files: &FileList) -> BTreeMap<String, String> {
+    let (files, directories) = resources(files);
+    listed(files, directories)
+}
+
+/// Returns the regular files of a list, and its empty directories.
+fn resources(list: &FileList) -> (Vec<Resource>, Vec<String>) {
+    let mut files = Vec::new();
+    let mut directories = Vec::new();
+    for (name, hash) in list {
+        let name = name.as_str().into();
+        match *hash {
+            EMPTY_DIRECTORY => directories.push(name),
+            hash => files.push(Resource {
+                name,
+                digest: Digests::of(hash),
+            }),
+        }
+    }
+    (files, directories)
+}
+
+fn listed(files: Vec<Resource>, directories: Vec<String>) -> BTreeMap<String, String> {
+    let files = files
+        .into_iter()
+        .map(|file| (file.name, file.digest.sha256));
+    let directories = directories
+        .into_iter()
+        .map(|name| (name + "/", hex(&EMPTY_DIRECTORY)));
+    files.chain(directories).collect()
+}
+
+/// Fails unless a value has the type and the hash that the attesters have signed. Returns it as it is stored.
 fn check_value(
-    what: &'static str,
+    side: Side,
     value: &(impl Serialize + ?Sized),
     kind: Kind,
-    digest: Digests,
-) -> Result<(), ReceiptError> {
+    digest: &Digests,
+) -> Result<Field, ReceiptError> {
+    let what = match side {
+        Side::Input => "task",
+        Side::Output => "output",
+    };
     let invalid = |why| ReceiptError::InvalidCheck(format!("invalid {what}: {why}"));
     let stored = to_field(value, true).map_err(invalid)?;
     let given = Fingerprint::of(&stored);
     if hex(&given.sha256) != digest.sha256 {
         return Err(ReceiptError::Mismatch {
             what,
-            signed: digest.sha256,
+            signed: digest.sha256.clone(),
             given: hex(&given.sha256),
         });
     }
     let is_same = match typed_side(&stored, kind) {
         // A reader in another language gets an output in this form. But a worker may tell the two forms of a task apart.
-        Some(typed) => what == "output" || !typed.needs_its_type(),
+        Some(typed) => side == Side::Output || !typed.needs_its_type(),
         None => given.kind == kind,
     };
     if !is_same {
@@ -396,7 +580,7 @@ fn check_value(
             given: given.kind.name(),
         });
     }
-    Ok(())
+    Ok(stored)
 }
 
 /// If a stored value and the same bytes with the `signed` type are a typed value and its untyped form, returns the typed one.
@@ -413,25 +597,46 @@ fn typed_side(stored: &Field, signed: Kind) -> Option<Value<'_>> {
     }
 }
 
-/// Fails unless these are the files whose list the attesters have signed.
-fn check_files(
-    what: &'static str,
-    files: &BTreeMap<FileName, [u8; 32]>,
-    signed: Option<Digests>,
+/// Fails if the submitter could have left out files that a pattern of the verifier covers.
+fn check_asked_for(
+    given: &[FilePattern],
+    signed: &[FilePattern],
+    unreturned_inputs: &[FileName],
 ) -> Result<(), ReceiptError> {
-    let given = hash_of_list(files.iter().map(|(name, hash)| (name, *hash)));
-    let hashes = [
-        signed.map(|digests| digests.sha256),
-        given.map(|hash| hex(&hash)),
-    ];
-    match hashes.map(|hash| hash.unwrap_or("no files".into())) {
-        [signed, given] if signed != given => Err(ReceiptError::Mismatch {
-            what,
-            signed,
-            given,
+    let is_asked_for = |pattern: &&FilePattern| {
+        // Wildcards skip untouched inputs.
+        let needs_inputs =
+            !pattern.has_wildcard() && unreturned_inputs.iter().any(|name| pattern.covers(name));
+        let mut including = signed.iter().filter(|outer| outer.includes(pattern));
+        including.any(|outer| !needs_inputs || !outer.has_wildcard())
+    };
+    match given.iter().find(|pattern| !is_asked_for(pattern)) {
+        Some(pattern) => Err(ReceiptError::Partial {
+            pattern: pattern.as_str().into(),
         }),
-        _ => Ok(()),
+        None => Ok(()),
     }
+}
+
+/// Fails unless both lists have the same files.
+fn compare_files(
+    side: Side,
+    signed: &BTreeMap<String, String>,
+    given: &BTreeMap<String, String>,
+) -> Result<(), ReceiptError> {
+    let mut names = given.keys().chain(signed.keys());
+    let Some(name) = names.find(|name| signed.get(*name) != given.get(*name)) else {
+        return Ok(());
+    };
+    Err(ReceiptError::OtherFile {
+        what: match side {
+            Side::Input => "input file",
+            Side::Output => "returned file",
+        },
+        name: name.clone(),
+        signed: signed.get(name).cloned(),
+        given: given.get(name).cloned(),
+    })
 }
 
 fn malformed(why: impl ToString) -> ReceiptError {

@@ -24,8 +24,9 @@ pub(crate) const FIELDS: usize = 11;
 pub(super) const GROUP: usize = 6;
 const INPUT: usize = 7;
 const TERMS: usize = 8;
+/// The roster with the signature.
 const ROSTER: usize = 9;
-const SIGNATURE: usize = 10;
+pub(super) const AGREEMENT: usize = 10;
 /// The error of a disputed task. All clients can read it, so it names nobody.
 pub(crate) const DISPUTED: &str = "disputed";
 
@@ -60,6 +61,8 @@ pub(crate) struct Round {
     /// The recorded answers, encrypted by the submitter for itself, and their number.
     pub(super) answers: Vec<u8>,
     pub(super) answered: u64,
+    /// Whether the task has ended, and an attester has [differed](super::Stance::Differed).
+    pub(super) has_dissent: bool,
     pub(crate) conclusion: Conclusion,
     /// When it has ended, or when a job has last used its result. In Unix milliseconds.
     pub(crate) ended: Option<u64>,
@@ -76,6 +79,21 @@ pub(crate) enum Conclusion {
     Cancelled,
 }
 
+/// What the answers to a task show so far. Replicas find and count tasks by this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Agreement {
+    /// The task has not ended, or a further answer may still differ.
+    Open,
+    Closed,
+    Differed,
+}
+
+impl From<Agreement> for Field {
+    fn from(agreement: Agreement) -> Self {
+        ["open", "closed", "differed"][agreement as usize].into()
+    }
+}
+
 impl Checked {
     pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Junk> {
         if tuple.arity() != FIELDS {
@@ -88,12 +106,14 @@ impl Checked {
             Field::Text(text) => Ok(text),
             _ => Err(Junk::Malformed),
         };
+        let signed = codec::decode_payload(bytes_of(&tuple.0[ROSTER]));
+        let (roster, signature) = signed.or(Err(Junk::Malformed))?;
         let task = Self {
             id: text(Position::Id as usize)?.clone(),
             input: tuple.0[INPUT].clone(),
             terms: serde_json::from_str(text(TERMS)?).or(Err(Junk::Malformed))?,
-            roster: codec::decode_payload(bytes_of(&tuple.0[ROSTER])).or(Err(Junk::Malformed))?,
-            signature: text(SIGNATURE)?.clone(),
+            roster,
+            signature,
         };
         let roster = &task.roster;
         let is_well_formed = check_id(&task.id).is_ok()
@@ -120,8 +140,8 @@ impl Checked {
             group_field(self.terms.group.as_ref()),
             self.input.clone(),
             json(&self.terms).into(),
-            Field::Bytes(codec::encode(&self.roster)),
-            self.signature.as_str().into(),
+            Field::Bytes(codec::encode(&(&self.roster, &self.signature))),
+            self.agreement().into(),
         ]);
         let end = round.ended.unwrap_or(self.deadline_ms());
         let gone = end.saturating_add(self.terms.limits.stay_ms());
@@ -143,6 +163,17 @@ impl Checked {
             Conclusion::Agreed => TaskState::Done,
             Conclusion::Disputed => TaskState::Failed,
             Conclusion::Cancelled => TaskState::Cancelled,
+        }
+    }
+
+    fn agreement(&self) -> Agreement {
+        let round = &self.roster.round;
+        let is_complete = round.answered == self.roster.attesters.len() as u64;
+        match round.conclusion {
+            Conclusion::Waiting | Conclusion::Running => Agreement::Open,
+            _ if round.has_dissent => Agreement::Differed,
+            Conclusion::Agreed | Conclusion::Disputed if !is_complete => Agreement::Open,
+            Conclusion::Agreed | Conclusion::Disputed | Conclusion::Cancelled => Agreement::Closed,
         }
     }
 

@@ -6,10 +6,9 @@ use futures_util::future::BoxFuture;
 use super::record::Conclusion;
 use super::{answer, entry};
 use crate::error::Error;
-use crate::tasks::record::Fingerprint;
+use crate::tasks::record::parcel::Inventory;
 use crate::tasks::store::{Queue, Stored};
-use crate::tasks::work::{Runs, Wanted};
-use crate::tuple::Field;
+use crate::tasks::work::{Delivery, Runs, Wanted};
 
 #[derive(Debug)]
 pub(crate) struct CheckedRuns;
@@ -27,9 +26,9 @@ impl Runs for CheckedRuns {
         &self,
         queue: &Queue,
         run: &Stored,
-        input: Fingerprint,
-        result: Field,
-    ) -> Option<(Field, String)> {
+        input: &Inventory,
+        result: Delivery,
+    ) -> Option<Delivery> {
         answer::write(queue, run, input, result)
     }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::answer::{self, Answer, Secret};
 use super::entry::{self, Entry};
+use super::lists::Lists;
 use super::record::{Checked, Conclusion};
 use crate::access::now_ms;
 use crate::calls;
@@ -38,6 +39,8 @@ pub(crate) struct Tally {
     /// The runs whose answers had not been recorded.
     pub(super) runs: Vec<Option<Stored>>,
     pub(super) answers: Vec<Option<Answer>>,
+    /// The lists of files that this client has read so far.
+    pub(super) lists: Lists,
 }
 
 impl Tally {
@@ -116,18 +119,30 @@ impl Tally {
         Err(Unusable::Defect(why))
     }
 
+    /// Reads the lists of all files, so that the verdict has them, and a receipt.
+    pub(crate) async fn read_lists(&mut self, queue: &Queue) -> Result<(), Error> {
+        for (attester, answer) in self.entry.task.roster.attesters.iter().zip(&self.answers) {
+            if let Some(signed) = answer.as_ref().and_then(Answer::attestation) {
+                self.lists.read_input(queue, &self.entry).await?;
+                self.lists
+                    .read_output(queue, *attester, signed.output, signed.list)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the output of one attester.
     pub(crate) async fn output_of(
         &self,
         queue: &Queue,
         attester: PublicKey,
-    ) -> Result<Field, Unusable> {
+    ) -> Result<Parcel, Unusable> {
         let attesters = &self.entry.task.roster.attesters;
-        let Some(seat) = attesters.iter().position(|key| *key == attester) else {
-            return Err(Unusable::Defect("it is no attester of this task".into()));
-        };
-        let output = self.output_at(queue, seat).await?;
-        Ok(output.value)
+        match attesters.iter().position(|key| *key == attester) {
+            Some(seat) => self.output_at(queue, seat).await,
+            None => Err(Unusable::Defect("it is no attester of this task".into())),
+        }
     }
 
     /// Returns the name of the runs' log, and each attester with the entry of its run.
@@ -169,9 +184,11 @@ impl Tally {
             _ => Ok(None),
         };
         let runs = try_join_all(answers.iter().enumerate().map(read)).await?;
+        let mut lists = Lists::default();
         for (seat, run) in runs.iter().enumerate() {
             if let Some(run) = run.as_ref().filter(|_| is_own) {
-                answers[seat] = Answer::read(queue, task, run, &task.roster.attesters[seat]);
+                let attester = task.roster.attesters[seat];
+                answers[seat] = Answer::read(queue, &entry, run, attester, &mut lists).await?;
             }
         }
         Ok(Self {
@@ -179,6 +196,7 @@ impl Tally {
             is_own,
             runs,
             answers,
+            lists,
         })
     }
 
@@ -194,7 +212,14 @@ impl Tally {
         let mut next = task.decided(conclusion, now);
         next.roster.round.answers = answers.expect("this client has a valid key");
         next.roster.round.answered = answered;
+        next.roster.round.has_dissent = self.has_dissent(&next);
         Some(next)
+    }
+
+    fn has_dissent(&self, task: &Checked) -> bool {
+        let mut outputs = self.answers.iter().flatten().filter_map(Answer::output);
+        let first = outputs.next();
+        task.state().is_finished() && outputs.any(|output| Some(output) != first)
     }
 
     fn conclusion(&self, now: u64) -> Conclusion {
@@ -264,15 +289,10 @@ pub(super) fn leader<'a>(
     )
 }
 
-/// Settles the undecided tasks of this client key in a queue. One count shows which of them have news. Returns whether any had.
+/// Settles the [open](entry::only_open) tasks of this client key in a queue. One count shows which of them have news. Returns whether any had.
 pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
-    let undecided = entry::own(queue, [(Position::Phase, Phase::Open.into())]);
-    if queue
-        .entries()
-        .find(undecided.clone(), false)
-        .await?
-        .is_none()
-    {
+    let open = entry::only_open(entry::own(queue, []));
+    if queue.entries().find(open.clone(), false).await?.is_none() {
         return Ok(false);
     }
     let runs = queue.tasks([(Position::Kind, RUN.into())]);
@@ -293,11 +313,10 @@ pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
         // An attester can remove a run whose answer is recorded, so any difference counts.
         let differs =
             |answered: &u64| *answered != round.answered || round.conclusion == Conclusion::Waiting;
-        ready(
-            finished.get(&round.run_id).is_some_and(differs) || now_ms() > entry.task.deadline_ms(),
-        )
+        let is_overdue = !entry.task.state().is_finished() && now_ms() > entry.task.deadline_ms();
+        ready(finished.get(&round.run_id).is_some_and(differs) || is_overdue)
     };
-    let settling = entry::list(queue, undecided)
+    let settling = entry::list(queue, open)
         .try_filter(has_news)
         .map_ok(|entry| Tally::settle(queue, entry))
         .try_buffer_unordered(CONCURRENT)

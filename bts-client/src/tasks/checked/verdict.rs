@@ -1,5 +1,6 @@
 //! What the attesters of a checked task have answered, as callers see it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bts_core::ids::PublicKey;
@@ -7,7 +8,7 @@ use bts_link::hex;
 use serde::{Serialize, Serializer};
 
 use super::answer::{Answer, Reply};
-use super::receipt::{Receipt, Statement};
+use super::receipt::{Receipt, Statement, shown};
 use super::record::Conclusion;
 use super::tally::{Tally, leader};
 use crate::tasks::record::TaskState;
@@ -25,7 +26,8 @@ pub struct Verdict {
     pub is_disputed: bool,
     /// One for each attester.
     pub votes: Vec<Vote>,
-    /// The signatures of all attesters that agree, if the task has succeeded and this client is its submitter.
+    /// The signatures of all attesters that agree, if the task has succeeded and this client is its submitter. A listing
+    /// has none for a task with files.
     pub receipt: Option<Receipt>,
 }
 
@@ -40,11 +42,13 @@ pub struct Vote {
     pub name: String,
     /// How its answer relates to the others.
     pub stance: Stance,
-    /// The state of its run, if it is silent. `None` then means that the attester has removed its run.
+    /// The state of its run, if it is working or silent. `None` then means that the attester has removed its run.
     pub state: Option<TaskState>,
-    /// The SHA-256 hash of its result, in hexadecimal. With returned files, it covers these too. Only the submitter sees it.
+    /// The SHA-256 hash of its result, in hexadecimal. Only the submitter sees it.
     pub sha256: Option<String>,
-    /// Why it has failed. If it is silent, why its latest attempt has failed, or why a worker has declined the task.
+    /// The same for each file that it has returned, except in listings. An empty directory ends with `/`, and has zeros.
+    pub files: BTreeMap<String, String>,
+    /// Why it has failed. If it has not answered, why its latest attempt has failed, or why a worker has declined the task.
     pub error: Option<String>,
 }
 
@@ -61,22 +65,27 @@ pub enum Stance {
     Answered,
     /// It has used up its attempts, or its answer is invalid.
     Failed,
-    /// It has not answered yet.
+    /// One of its workers runs the task.
+    Working,
+    /// It has not answered, and none of its workers has the task.
     Silent,
 }
 
 impl Stance {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Agreed,
         Self::Differed,
         Self::Answered,
         Self::Failed,
+        Self::Working,
         Self::Silent,
     ];
 
     /// Returns the name in lower case.
     pub fn name(self) -> &'static str {
-        ["agreed", "differed", "answered", "failed", "silent"][self as usize]
+        [
+            "agreed", "differed", "answered", "failed", "working", "silent",
+        ][self as usize]
     }
 }
 
@@ -112,8 +121,8 @@ impl Tally {
             let run = self.runs[seat].as_ref().map(|run| &run.task);
             let (stance, error) = match (answer.map(|answer| &answer.reply), run) {
                 (Some(Reply::Signed(..)), _) if !is_compared => (Stance::Answered, None),
-                (Some(Reply::Signed(output, signature)), _) if Some(*output) == agreed => {
-                    signatures.push((*key, signature.as_slice()));
+                (Some(Reply::Signed(signed)), _) if Some(signed.output) == agreed => {
+                    signatures.push((*key, signed.signature.as_slice()));
                     (Stance::Agreed, None)
                 }
                 (Some(Reply::Signed(..)), _) => (Stance::Differed, None),
@@ -121,32 +130,36 @@ impl Tally {
                 (None, Some(run)) => match (run.state(), run.history.errors.last()) {
                     (TaskState::Done, _) => (Stance::Answered, None),
                     (state, error) if state.is_finished() => (Stance::Failed, error),
+                    (TaskState::Running, error) => (Stance::Working, error),
                     (_, error) => (Stance::Silent, error.or(Some(&run.history.report))),
                 },
                 (None, None) => (Stance::Silent, None),
             };
+            let output = answer.and_then(Answer::output);
+            let inventory = output.and_then(|output| self.lists.output(output));
             votes.push(Vote {
                 key: *key,
                 name: queue.name_of(*key),
                 stance,
                 state: run
-                    .filter(|_| stance == Stance::Silent)
+                    .filter(|_| matches!(stance, Stance::Working | Stance::Silent))
                     .map(|run| run.state()),
-                sha256: answer
-                    .and_then(Answer::output)
-                    .map(|output| hex(&output.hash())),
+                sha256: output.map(|output| hex(&output.sha256)),
+                files: inventory
+                    .map(|output| shown(&output.files))
+                    .unwrap_or_default(),
                 error: error.filter(|error| !error.is_empty()).cloned(),
             });
         }
-        let statement =
-            |result| Statement::new(queue, &task.id, queue.me(), task.roster.input, result);
         let result = agreed.filter(|_| conclusion == Conclusion::Agreed);
+        let statement =
+            result.and_then(|output| Statement::of_own(queue, task, output, &self.lists));
         Verdict {
             agree: task.roster.agree,
             deadline: task.deadline_ms() / 1000,
             is_disputed: conclusion == Conclusion::Disputed,
             votes,
-            receipt: result.map(|output| Receipt::new(&statement(output), &signatures)),
+            receipt: statement.map(|statement| Receipt::new(&statement, &signatures)),
         }
     }
 }

@@ -223,6 +223,7 @@ impl<R> Job<R> {
         };
         let mut map = Map::start(&queue, scope, news, drive).map_err(Error::after_write)?;
         map.plan = Some(self.planned.summary);
+        map.id_prefix = queue.qualify(self.survey.submitter, "");
         Ok(map)
     }
 

@@ -18,9 +18,9 @@ use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState};
 use crate::tasks::settings::Tasks;
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Queue, is_interrupted, is_temporary};
+use crate::tasks::submit;
 use crate::tasks::submit::parts::{Holdings, Part};
 use crate::tasks::submit::unique::Pushed;
-use crate::tasks::submit::{self, Rivals};
 use crate::tuple::Field;
 
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
@@ -195,7 +195,7 @@ async fn write(
             submit::write_ephemeral(queue, task, files).await?,
         ));
     }
-    match submit::push_unique(queue, task, files, Rivals::Only(queue.me())).await? {
+    match submit::push_unique(queue, task, files).await? {
         Pushed::New(entry) => Ok(Target::Ordinary(entry)),
         Pushed::Existing(older) if older.task.terms.recipe == task.terms.recipe => {
             Ok(Target::Ordinary(older.version))

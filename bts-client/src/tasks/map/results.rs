@@ -52,6 +52,8 @@ pub struct Map<R> {
     index: u64,
     verdict: Option<Verdict>,
     task_id: Option<String>,
+    /// What precedes the ids of the tasks: `CLIENT/` in the job of another client.
+    pub(super) id_prefix: String,
     pub(super) plan: Option<JobPlan>,
     news: Arc<News>,
     queue: Queue,
@@ -129,6 +131,7 @@ impl<R> Map<R> {
             index: 0,
             verdict: None,
             task_id: None,
+            id_prefix: String::new(),
             plan: None,
             news,
             queue: queue.clone(),
@@ -256,7 +259,7 @@ impl<R: DeserializeOwned> Map<R> {
 
     fn convert(&mut self, output: Output) -> Result<R, Failed> {
         self.index = output.position;
-        self.task_id = output.task;
+        self.task_id = output.task.map(|id| format!("{}{id}", self.id_prefix));
         self.verdict = output.ended.verdict;
         from_field(&output.ended.result?).map_err(Failed::unreadable)
     }

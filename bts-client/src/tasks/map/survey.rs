@@ -54,7 +54,7 @@ struct Listed {
 impl Survey {
     pub(super) fn new(mut tasks: Tasks<Field, Field>, name: &str) -> Result<Self, Error> {
         let invalid = Error::invalid("job");
-        let (submitter, name) = tasks.queue.job_named(name)?;
+        let (submitter, name) = tasks.queue.resolve("job", name)?;
         let some_id = format!("{name}:{}", "00".repeat(ID_HASH_BYTES));
         check_id(name).and(check_id(&some_id)).map_err(&invalid)?;
         if tasks.heartbeat.is_some() || tasks.terms.limits.keep_ms == Some(0) {
@@ -196,10 +196,7 @@ impl Survey {
         let queue = &self.tasks.queue.without_timeout();
         let known = BTreeSet::from_iter(listed.iter().map(|task| &task.older.queued.id));
         let unlisted = Vec::from_iter(ids.iter().filter(|id| !known.contains(id)));
-        let find = |index: usize| {
-            let belongs = |task: &Stored| task.submitter() == self.submitter;
-            queue.find_among(queue.with_id(unlisted[index]), belongs)
-        };
+        let find = |index: usize| queue.find(self.submitter, unlisted[index]);
         let found = stream::iter(0..unlisted.len())
             .map(find)
             .buffered(CONCURRENT);

@@ -47,22 +47,17 @@ impl Fingerprint {
                 Field::Bool(_) => Kind::Bool,
             },
         };
-        let field = &*value.into_untyped();
-        let sha256 = match field {
-            Field::Text(_) | Field::Bytes(_) => Sha256::digest(bytes_of(field)),
-            _ => Sha256::digest(show_tuple(&Tuple(vec![field.clone()])).trim_matches(['(', ')'])),
+        let sha256 = match &*value.into_untyped() {
+            field @ (Field::Text(_) | Field::Bytes(_)) => Sha256::digest(bytes_of(field)),
+            field => {
+                Sha256::digest(show_tuple(&Tuple(vec![field.clone()])).trim_matches(['(', ')']))
+            }
         };
         Self {
             kind,
             sha256: sha256.into(),
             files: None,
         }
-    }
-
-    /// Returns one hash for the value and its files.
-    pub(crate) fn hash(self) -> [u8; 32] {
-        let with_files = |files| Sha256::digest([self.sha256, files].concat()).into();
-        self.files.map_or(self.sha256, with_files)
     }
 }
 

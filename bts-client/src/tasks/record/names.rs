@@ -153,6 +153,18 @@ impl FilePattern {
         directories.iter().map_while(PatternPart::literal).collect()
     }
 
+    /// Returns true only if this pattern covers each name that the other one does.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let mut parts = other.parts.iter().map(PatternPart::literal);
+        let matches = |part: &PatternPart| {
+            parts
+                .next()
+                .flatten()
+                .is_some_and(|name| part.matches(name))
+        };
+        self.text == other.text || self.parts.iter().all(matches)
+    }
+
     pub(crate) fn covers(&self, name: &FileName) -> bool {
         let mut names = name.0.split('/');
         let matches = |part: &PatternPart| names.next().is_some_and(|name| part.matches(name));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bts_core::codec;
 use bts_core::file::Root;
 use bts_core::ids::PublicKey;
+use bts_link::{from_hex, hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -33,6 +34,18 @@ pub(crate) struct Manifest {
     /// The client that has uploaded the files.
     pub(crate) author: PublicKey,
     pub(crate) files: BTreeMap<FileName, Packed>,
+    /// What the task must return. An output has none.
+    pub(crate) returns: Vec<FilePattern>,
+}
+
+/// The SHA-256 hash of each file of a parcel.
+pub(crate) type FileList = BTreeMap<FileName, [u8; 32]>;
+
+/// All that attesters sign of an input or an output.
+#[derive(Clone, Debug)]
+pub(crate) struct Inventory {
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) files: FileList,
     /// What the task must return. An output has none.
     pub(crate) returns: Vec<FilePattern>,
 }
@@ -73,10 +86,23 @@ impl Parcel {
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {
-        let files = self.manifest.iter().flat_map(|manifest| &manifest.files);
-        Fingerprint {
-            files: hash_of_list(files.map(|(name, file)| (name, file.sha256))),
+        self.inventory().fingerprint
+    }
+
+    pub(crate) fn inventory(&self) -> Inventory {
+        let packed = self.manifest.iter().flat_map(|manifest| &manifest.files);
+        let files = packed
+            .map(|(name, file)| (name.clone(), file.sha256))
+            .collect();
+        let fingerprint = Fingerprint {
+            files: hash_of_list(&files),
             ..Fingerprint::of(&self.value)
+        };
+        let returns = self.manifest.iter().flat_map(|manifest| &manifest.returns);
+        Inventory {
+            fingerprint,
+            files,
+            returns: returns.cloned().collect(),
         }
     }
 }
@@ -133,13 +159,29 @@ pub(crate) fn check_size(bytes: u64, limit: u64) -> Result<(), String> {
     }
 }
 
-/// Returns the hash of the lines that `sha256sum` prints for these files, unless there are none. They must be sorted by name.
-pub(crate) fn hash_of_list<'a>(
-    files: impl Iterator<Item = (&'a FileName, [u8; 32])>,
-) -> Option<[u8; 32]> {
-    let lines = files.map(|(name, hash)| format!("{}  {}\n", bts_link::hex(&hash), name.as_str()));
-    let list = String::from_iter(lines);
-    (!list.is_empty()).then(|| Sha256::digest(list).into())
+/// Returns the lines that `sha256sum` prints for these files, without its escapes.
+pub(crate) fn lines_of_list(files: &FileList) -> String {
+    let line = |(name, hash): (&FileName, &[u8; 32])| format!("{}  {}\n", hex(hash), name.as_str());
+    files.iter().map(line).collect()
+}
+
+/// Reverses [`lines_of_list`].
+pub(crate) fn parse_list(lines: &[u8]) -> Option<FileList> {
+    let parse = |line: &str| {
+        let (hash, name) = line.split_once("  ")?;
+        Some((name.to_owned().try_into().ok()?, from_hex(hash)?))
+    };
+    let files: FileList = str::from_utf8(lines)
+        .ok()?
+        .lines()
+        .map(parse)
+        .collect::<Option<_>>()?;
+    (files.len() <= FILES_MAX).then_some(files)
+}
+
+/// Returns the hash of the [lines](lines_of_list) for these files, unless there are none.
+pub(crate) fn hash_of_list(files: &FileList) -> Option<[u8; 32]> {
+    (!files.is_empty()).then(|| Sha256::digest(lines_of_list(files)).into())
 }
 
 #[cfg(test)]

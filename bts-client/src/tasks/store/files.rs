@@ -252,6 +252,10 @@ impl Files {
         Ok(files)
     }
 
+    pub(crate) fn returns_any(&self) -> bool {
+        !self.returned.is_empty()
+    }
+
     pub(super) fn has_fixed_returns(&self) -> bool {
         self.returned.iter().all(TextTemplate::is_fixed)
     }

@@ -49,6 +49,7 @@ pub(crate) struct Dependencies {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Awaited {
+    pub(crate) submitter: PublicKey,
     pub(crate) id: String,
     pub(crate) digest: Digest,
     pub(crate) latch: VersionId,
@@ -98,7 +99,12 @@ impl Queue {
         });
         let (latch, _) = self.entries().write(NewTuple { tuple, attributes }).await?;
         let id = dependency.task.id.clone();
-        Ok(Awaited { id, digest, latch })
+        Ok(Awaited {
+            submitter: dependency.submitter(),
+            id,
+            digest,
+            latch,
+        })
     }
 
     pub(crate) async fn remove_latch(&self, awaited: &Awaited) -> Result<(), Error> {

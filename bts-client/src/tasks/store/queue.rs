@@ -148,18 +148,31 @@ impl Queue {
         name.unwrap_or_else(|| key.to_string())
     }
 
-    /// Returns the client key and the name of the job that the user means by `NAME` or `CLIENT/NAME`.
-    pub(crate) fn job_named<'a>(&self, text: &'a str) -> Result<(PublicKey, &'a str), Error> {
+    /// Returns the submitter and the name of the job or task that the user means. `NAME` is one of this client key, and
+    /// `CLIENT/NAME` one of that client. `what` names the text in errors.
+    pub(crate) fn resolve<'a>(
+        &self,
+        what: &'static str,
+        text: &'a str,
+    ) -> Result<(PublicKey, &'a str), Error> {
         let Some((client, name)) = text.split_once('/') else {
             return Ok((self.me(), text));
         };
-        let key = self.entries().shared.public_key_of(client);
-        let unknown =
-            || format!("{client:?} in {text:?} is neither the name nor the public key of a client");
-        Ok((
-            key.ok_or_else(unknown).map_err(Error::invalid("job"))?,
-            name,
-        ))
+        match self.entries().shared.public_key_of(client) {
+            Some(key) => Ok((key, name)),
+            None => Err(Error::invalid(what)(format!(
+                "{client:?} in {text:?} is neither the name nor the public key of a client"
+            ))),
+        }
+    }
+
+    /// Reverses [`resolve`](Self::resolve).
+    pub(crate) fn qualify(&self, submitter: PublicKey, name: &str) -> String {
+        if submitter == self.me() {
+            name.into()
+        } else {
+            format!("{}/{name}", self.name_of(submitter))
+        }
     }
 
     /// Returns a new task with a new id.
@@ -201,34 +214,24 @@ impl Queue {
         self.tasks([(Position::Id, id.into())])
     }
 
-    /// Reads a task by its id.
-    pub(crate) async fn find(&self, id: &str) -> Result<Option<Stored>, Error> {
-        self.find_among(self.with_id(id), |_| true).await
+    /// Reads the task to which this submitter has given this id.
+    pub(crate) async fn find(
+        &self,
+        submitter: PublicKey,
+        id: &str,
+    ) -> Result<Option<Stored>, Error> {
+        let template = self.with_id(id).with_origin(Origin::Creator(submitter));
+        self.find_among(template, |_| true).await
     }
 
-    /// Reads a matching task that the caller wants. One of this client key comes first, because any client can use any id.
+    /// Reads a matching task that the caller wants.
     pub(crate) async fn find_among(
         &self,
         template: Template,
         is_wanted: impl Fn(&Stored) -> bool,
     ) -> Result<Option<Stored>, Error> {
-        let entries = self.entries();
         let verify = |found: &FoundVersion| self.verify(found);
-        let Some(first) = entries.find(template.clone(), false).await? else {
-            return Ok(None);
-        };
-        let mut first = verify(&first).ok().filter(&is_wanted);
-        if let Some(own) = first.take_if(|stored| stored.submitter() == self.me()) {
-            return Ok(Some(own));
-        }
-        let own = template.clone().with_origin(Origin::Creator(self.me()));
-        match Box::pin(junk::find(entries, own, verify, &is_wanted))
-            .await?
-            .or(first)
-        {
-            None => Box::pin(junk::find(entries, template, verify, &is_wanted)).await,
-            found => Ok(found),
-        }
+        Box::pin(junk::find(self.entries(), template, verify, is_wanted)).await
     }
 
     /// Reads the current version of a task or a run. An entry that holds something else now counts as gone.

@@ -99,6 +99,7 @@ async fn worker_removes_only_the_latches_of_the_submitter() -> Tested {
     let latch = victim.ok_or("a tuple")?.id;
     let mut task = eve.new_task(false.into(), Terms::default());
     let awaited = Awaited {
+        submitter: eve.me(),
         id: "a".into(),
         digest: eve.digest_of(&latch, &task),
         latch,
@@ -127,7 +128,11 @@ async fn task_with_the_same_id_and_terms_has_another_log() -> Tested {
         worker.run(async |input, attempt| (attempt.log(&input), input).1)
     };
     let genuine = tasks.push("genuine".to_owned()).await?;
-    let mut imitation = eve.find(genuine.id()).await?.ok_or("a task")?.task;
+    let mut imitation = eve
+        .find(alice.entries.shared.public_key(), genuine.id())
+        .await?
+        .ok_or("a task")?
+        .task;
     run_all().await?;
     imitation.input = "imitated".into();
     submit(&eve, imitation).await?;

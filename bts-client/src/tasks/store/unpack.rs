@@ -167,8 +167,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Writes the files that a task brings into the new directory of this handle.
-    pub(crate) async fn unpack_input(&self, input: Parcel) -> Result<(), Unusable> {
+    /// Writes all files of a parcel into the new directory of this handle.
+    pub(crate) async fn unpack_all(&self, input: Parcel) -> Result<(), Unusable> {
         let names = input.manifest.iter().flat_map(|list| list.files.keys());
         let wanted = Wanted {
             patterns: names.cloned().map(FilePattern::from).collect(),

@@ -130,7 +130,7 @@ async fn when_gone(queue: &Queue, awaited: &Awaited) -> Result<Marked, Error> {
     match progress {
         Progress::Done => Ok(Marked::Done),
         _ => Err(Error::TaskGone {
-            id: awaited.id.clone(),
+            id: queue.qualify(awaited.submitter, &awaited.id),
             queue: queue.name.clone(),
             hint: None,
         }),

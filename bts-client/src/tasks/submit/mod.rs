@@ -17,5 +17,5 @@ pub(crate) mod unique;
 pub(crate) use dependencies::{Prerequisites, await_all};
 pub(crate) use follow::{Reported, follow};
 pub(crate) use heartbeat::Heartbeat;
-pub(crate) use push::{Comparison, Rivals, compare, push_unique, write, write_ephemeral};
+pub(crate) use push::{Comparison, compare, push_unique, write, write_ephemeral};
 pub(crate) use read::{change, result_of, until_ended};

@@ -1,9 +1,9 @@
 //! Writes new tasks.
 
 use bts_core::content::NewTuple;
-use bts_core::ids::{PublicKey, VersionId};
+use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
-use bts_core::template::Template;
+use bts_core::template::{Origin, Template};
 
 use super::unique::{Candidate, Pushed, push_once};
 use crate::access::now_ms;
@@ -16,28 +16,6 @@ use crate::tasks::record::{Form, Task};
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Queue, Stored, is_temporary};
 use crate::value::is_same_value;
-
-/// The submitters whose tasks keep a new one from its id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rivals {
-    All,
-    Only(PublicKey),
-}
-
-impl Rivals {
-    fn include(self, task: &Stored) -> bool {
-        match self {
-            Self::All => true,
-            Self::Only(submitter) => task.submitter() == submitter,
-        }
-    }
-
-    /// Returns the task that has this id.
-    async fn find_existing(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
-        let is_rival = |task: &Stored| self.include(task);
-        queue.find_among(queue.with_id(id), is_rival).await
-    }
-}
 
 /// Adds a task that has a new id, and returns a version of its entry.
 pub(crate) async fn write(
@@ -60,28 +38,19 @@ pub(crate) async fn write_ephemeral(
             Err(error) if is_temporary(&error) => {}
             written => return written,
         }
-        if let Some(written) = Rivals::Only(queue.me())
-            .find_existing(queue, &task.id)
-            .await?
-        {
+        if let Some(written) = queue.find(queue.me(), &task.id).await? {
             return Ok(written.version);
         }
     }
 }
 
-/// Adds a task unless one of these rivals has its id.
+/// Adds a task unless this client key has one with its id.
 pub(crate) async fn push_unique(
     queue: &Queue,
     task: &Task,
     files: &[Scanned],
-    rivals: Rivals,
 ) -> Result<Pushed<Stored>, Error> {
-    let new = Ordinary {
-        queue,
-        task,
-        files,
-        rivals,
-    };
+    let new = Ordinary { queue, task, files };
     Box::pin(push_once(queue.entries(), &new)).await
 }
 
@@ -145,7 +114,6 @@ struct Ordinary<'a> {
     queue: &'a Queue,
     task: &'a Task,
     files: &'a [Scanned],
-    rivals: Rivals,
 }
 
 impl Candidate for Ordinary<'_> {
@@ -153,7 +121,8 @@ impl Candidate for Ordinary<'_> {
 
     fn proposals(&self) -> Template {
         let id = (Position::Id, self.task.id.as_str().into());
-        self.queue.tasks([(Position::Kind, PROPOSAL.into()), id])
+        let all = self.queue.tasks([(Position::Kind, PROPOSAL.into()), id]);
+        all.with_origin(Origin::Creator(self.queue.me()))
     }
 
     fn entry_of(task: &Stored) -> &VersionId {
@@ -162,8 +131,7 @@ impl Candidate for Ordinary<'_> {
 
     fn parse(&self, proposal: &FoundVersion) -> Option<Stored> {
         let stored = self.queue.verify(proposal).ok()?;
-        let is_rival = self.rivals.include(&stored);
-        (is_rival && stored.task.run_of().is_none()).then_some(stored)
+        stored.task.run_of().is_none().then_some(stored)
     }
 
     async fn propose(&self) -> Result<VersionId, Error> {
@@ -171,7 +139,7 @@ impl Candidate for Ordinary<'_> {
     }
 
     async fn find_existing(&self) -> Result<Option<Stored>, Error> {
-        self.rivals.find_existing(self.queue, &self.task.id).await
+        self.queue.find(self.queue.me(), &self.task.id).await
     }
 
     async fn accepted(&self, proposal: Stored) -> Result<NewTuple, Error> {
@@ -181,6 +149,7 @@ impl Candidate for Ordinary<'_> {
             size: 0,
             now: now_ms(),
         });
+        // Another client may have changed the parts that are not signed.
         Ok(if proposal.author == Some(self.queue.me()) {
             content
         } else {

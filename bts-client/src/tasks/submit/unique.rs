@@ -1,9 +1,9 @@
-//! Adds an entry unless another one has its id.
+//! Adds an entry unless its client key has another one with its id.
 //!
-//! The submitter writes a *proposal*, which workers ignore. Any submitter may turn a proposal into a task, after three steps: it lists
+//! A process writes a *proposal*, which workers ignore. Each process of the key may turn a proposal into a task, after three steps: it lists
 //! the proposals with this id, removes all others, and finds that no task has the id. Of two proposals, one existed before the listing
 //! for the other began. Either this listing shows it, and it is gone after the second step, or it was gone before the listing ended.
-//! If it had become a task, the third step finds that task. All submitters favour the same proposal, so they do not obstruct each
+//! If it had become a task, the third step finds that task. All processes favour the same proposal, so they do not obstruct each
 //! other.
 
 use std::future::ready;
@@ -26,7 +26,7 @@ pub(crate) trait Candidate {
     /// Returns the template for all proposals with this id.
     fn proposals(&self) -> Template;
     fn entry_of(task: &Self::Task) -> &VersionId;
-    /// Returns a proposal, unless it is junk, or does not compete with this one.
+    /// Returns a proposal, unless it is junk.
     fn parse(&self, proposal: &FoundVersion) -> Option<Self::Task>;
     /// Writes a proposal.
     async fn propose(&self) -> Result<VersionId, Error>;

@@ -20,8 +20,10 @@ use super::workspace::Workspaces;
 use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
+use crate::tasks::record::parcel::Inventory;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Form, Group, Limits};
+use crate::tasks::store::files::Scanned;
 use crate::tasks::store::presence::{Contact, WorkerInfo};
 use crate::tasks::store::{Command, Queue, Stored};
 use crate::tuple::Field;
@@ -67,17 +69,25 @@ pub(crate) trait Runs: Debug + Send + Sync {
         run: &'a Stored,
     ) -> BoxFuture<'a, Result<Wanted, Error>>;
 
-    /// Returns the output and the signature that a run stores for this result, or `None` if that is impossible.
+    /// Returns what a run stores for this result, or `None` if that is impossible.
     fn answer(
         &self,
         queue: &Queue,
         run: &Stored,
-        input: Fingerprint,
-        result: Field,
-    ) -> Option<(Field, String)>;
+        input: &Inventory,
+        result: Delivery,
+    ) -> Option<Delivery>;
 
     /// Encrypts a page of a run's log for its submitter.
     fn encrypt_page(&self, run: &Stored, bytes: &[u8]) -> Option<Vec<u8>>;
+}
+
+/// The result of an attempt, as the task is to store it.
+pub(crate) struct Delivery {
+    pub(crate) output: Field,
+    pub(crate) files: Vec<Scanned>,
+    /// The signature of a run.
+    pub(crate) answer: Option<String>,
 }
 
 /// Whether a worker is to execute a run.

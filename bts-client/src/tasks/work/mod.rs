@@ -37,10 +37,11 @@ mod worker;
 mod workspace;
 
 pub use attempt::{Attempt, TestAttempt};
-pub(crate) use context::{Runs, Scope, Setup, Wanted};
+pub(crate) use context::{Delivery, Runs, Scope, Setup, Wanted};
 pub use manual::Claim;
 pub use outcome::{Outcome, TaskOutput};
 pub use runner::Runner;
 pub use scheduler::Worked;
 pub use stopper::Stopper;
 pub use worker::{Worker, default_slots};
+pub use workspace::{TaskDirectories, TaskDirectory};

@@ -105,7 +105,7 @@ impl<T, R> Worker<T, R> {
 
     /// Lets the worker run the tasks with [files](crate::tasks::Tasks::with_files) of all clients. A client that fills the directory of
     /// a task can often run code there, for example by a `Makefile` or a Python module. So by default, a worker declines such a task
-    /// unless its own client key or a [trusted](crate::tasks::Tasks::trusting) client has submitted it.
+    /// unless its own client key or a [trusted](crate::tasks::Tasks::trust) client has submitted it.
     #[must_use]
     pub fn files_from_anybody(mut self) -> Self {
         self.settings_mut().files_from_anybody = true;

@@ -11,7 +11,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
 use crate::error::Error;
@@ -43,28 +42,38 @@ type Cached = ((Reference, [u8; 32]), Arc<OnceCell<Arc<Mutex<File>>>>);
 /// What the directories of one worker share.
 #[derive(Debug, Default)]
 pub(super) struct Workspaces {
-    root: Arc<Mutex<Option<Arc<Root>>>>,
+    directories: TaskDirectories,
     /// The latest file is last.
     cached: Mutex<VecDeque<Cached>>,
+}
+
+/// Creates the directories of attempts. They disappear even if the process is killed.
+#[derive(Clone, Debug, Default)]
+pub struct TaskDirectories(Arc<Mutex<Option<Arc<Root>>>>);
+
+/// The directory of one attempt. Dropping it removes the directory.
+#[derive(Debug)]
+pub struct TaskDirectory {
+    path: PathBuf,
+    root: Arc<Root>,
 }
 
 /// The directory that contains those of the tasks. Only the worker's user can enter it.
 #[derive(Debug)]
 struct Root {
-    directory: TempDir,
+    path: PathBuf,
     /// Removes the directory if the worker dies. `None` on a system without a shell.
     guard: Option<Child>,
 }
 
-/// The directory of one attempt. Dropping it removes the directory.
+/// The directory of an attempt with the files of its task.
 #[derive(Debug)]
 pub(super) struct Workspace {
-    pub(super) path: PathBuf,
+    pub(super) directory: TaskDirectory,
     /// The directory itself, whatever the task has done to its path.
     #[cfg(unix)]
     opened: File,
     pub(super) manifest: Manifest,
-    root: Arc<Root>,
 }
 
 /// The files that a failed attempt has made.
@@ -93,12 +102,13 @@ impl Workspaces {
         &self,
         queue: &Queue,
         manifest: Manifest,
+        is_checked: bool,
     ) -> Result<Arc<Workspace>, Error> {
         manifest
             .check_size(queue.space.size_limit())
             .map_err(Error::file("accept", Path::new("the task")))?;
-        let root = Arc::clone(&self.root);
-        let create = move || Workspace::create(&root, manifest).map(Arc::new);
+        let directories = self.directories.clone();
+        let create = move || Workspace::create(&directories, manifest, is_checked).map(Arc::new);
         let created = queue.entries().shared.blocking(create).await?;
         let workspace =
             created.map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
@@ -120,7 +130,7 @@ impl Workspaces {
         let client = &queue.entries().shared;
         let manifest = &workspace.manifest;
         let packed = manifest.files[&name];
-        let path = workspace.path.join(name.as_path());
+        let path = workspace.directory.path.join(name.as_path());
         let failed = Error::file("write", &path);
         let fetch = async |local| {
             let fetching = queue.fetch((&name, manifest, &packed), (local, &path));
@@ -200,54 +210,78 @@ impl Root {
             builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
             std::os::unix::process::CommandExt::process_group(&mut guard, 0);
         }
-        let directory = builder.prefix("bts-worker-").tempdir()?;
-        guard.args(["-c", GUARD]).env("ROOT", directory.path());
+        let path = builder.prefix("bts-worker-").tempdir()?.keep();
+        guard.args(["-c", GUARD]).env("ROOT", &path);
         guard
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let guard = guard.spawn().ok();
-        Ok(Self { directory, guard })
+        Ok(Self { path, guard })
     }
 }
 
 impl Drop for Root {
     fn drop(&mut self) {
+        remove(&self.path);
         if let Some(mut guard) = self.guard.take() {
             let _ = std::thread::Builder::new().spawn(move || guard.wait());
         }
     }
 }
 
-/// These functions block.
-impl Workspace {
-    fn create(root: &Mutex<Option<Arc<Root>>>, manifest: Manifest) -> io::Result<Self> {
-        let mut known = lock(root);
+impl TaskDirectories {
+    /// Creates an empty directory. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory for temporary files cannot be written.
+    pub fn create(&self) -> io::Result<TaskDirectory> {
+        let mut known = lock(&self.0);
         // Some systems delete old temporary directories.
-        known.take_if(|known| !known.directory.path().is_dir());
+        known.take_if(|known| !known.path.is_dir());
         let root = match &*known {
             Some(root) => Arc::clone(root),
             None => Arc::clone(known.insert(Arc::new(Root::create()?))),
         };
-        let path = root
-            .directory
-            .path()
-            .join(format!("{:016x}", host::random::<u64>()));
+        let name = format!("{:016x}", host::random::<u64>());
+        let path = root.path.join(name);
         fs::create_dir(&path)?;
-        create_parents(&path, &manifest);
+        Ok(TaskDirectory { path, root })
+    }
+}
+
+impl TaskDirectory {
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+/// These functions block.
+impl Workspace {
+    fn create(
+        directories: &TaskDirectories,
+        manifest: Manifest,
+        is_checked: bool,
+    ) -> io::Result<Self> {
+        let directory = directories.create()?;
+        // The program of a checked task must see nothing but the inputs in its receipt.
+        if !is_checked {
+            create_parents(&directory.path, &manifest);
+        }
         Ok(Self {
             #[cfg(unix)]
-            opened: File::open(&path)?,
-            path,
+            opened: File::open(&directory.path)?,
+            directory,
             manifest,
-            root,
         })
     }
 
     /// Creates a file of the manifest: as a copy of `cached`, or else empty.
     fn create_file(&self, name: &FileName, cached: Option<&Mutex<File>>) -> io::Result<File> {
-        let path = self.path.join(name.as_path());
-        fs::create_dir_all(path.parent().unwrap_or(&self.path))?;
+        let path = self.directory.path.join(name.as_path());
+        fs::create_dir_all(path.parent().unwrap_or(&self.directory.path))?;
         let mut file = File::create_new(path)?;
         if let Some(cached) = cached {
             let mut cached = lock(cached);
@@ -320,7 +354,7 @@ impl Workspace {
             let has_room = remains.files.len() < FILES_MAX;
             if has_room && let Some(file) = copy(&name) {
                 remains.files.insert(name, file);
-            } else if !self.path.join(name.as_path()).is_dir() {
+            } else if !self.directory.path.join(name.as_path()).is_dir() {
                 remains.omitted.push(name);
             }
         }
@@ -328,7 +362,7 @@ impl Workspace {
     }
 
     fn select(&self, pattern: &FilePattern) -> io::Result<BTreeSet<FileName>> {
-        let mut names = select(&self.path, pattern, Follow::None)?;
+        let mut names = select(&self.directory.path, pattern, Follow::None)?;
         names.retain(|name| !pattern.has_wildcard() || !self.is_untouched(name));
         Ok(names)
     }
@@ -372,8 +406,11 @@ impl Directory for Workspace {
 
     #[cfg(not(unix))]
     fn open(&self, name: &Path) -> io::Result<File> {
-        let path = self.path.join(name);
-        if path.canonicalize()?.starts_with(self.path.canonicalize()?) {
+        let path = self.directory.path.join(name);
+        if path
+            .canonicalize()?
+            .starts_with(self.directory.path.canonicalize()?)
+        {
             File::open(path)
         } else {
             Err(io::ErrorKind::PermissionDenied.into())
@@ -381,7 +418,7 @@ impl Directory for Workspace {
     }
 }
 
-impl Drop for Workspace {
+impl Drop for TaskDirectory {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.path);
         let root = Arc::clone(&self.root);
@@ -393,21 +430,37 @@ impl Drop for Workspace {
     }
 }
 
-/// Tasks may leave directories that even their owner cannot change.
 fn remove(path: &Path) {
-    if fs::remove_dir_all(path).is_ok()
-        || !path
-            .symlink_metadata()
-            .is_ok_and(|metadata| metadata.is_dir())
+    if path
+        .symlink_metadata()
+        .is_ok_and(|metadata| metadata.is_dir())
     {
-        return;
+        let entries = fs::read_dir(path).into_iter().flatten();
+        entries
+            .map_while(Result::ok)
+            .for_each(|entry| drop(fs::remove_file(entry.path())));
     }
-    let _ = Command::new("chmod")
-        .args(["-R", "u+rwx"])
-        .arg(path)
-        .stderr(Stdio::null())
-        .status();
-    if let Err(error) = fs::remove_dir_all(path) {
+    if let Err(error) = fs::remove_dir(path).or_else(|_| remove_tree(path)) {
         tracing::warn!(%error, "cannot remove the directory {} of a task", path.display());
     }
+}
+
+/// A task may leave directories that even their owner cannot change, or nest them so deeply that [`fs::remove_dir_all`] would overflow
+/// the stack of the worker.
+#[cfg(unix)]
+fn remove_tree(path: &Path) -> io::Result<()> {
+    let script = r#"rm -rf "$0" || { chmod -R u+rwx "$0"; rm -rf "$0"; }"#;
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", script]).arg(path);
+    let status = command
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .status()?;
+    let failure = || io::Error::other(format!("rm has ended with {status}"));
+    status.success().then_some(()).ok_or_else(failure)
+}
+
+#[cfg(not(unix))]
+fn remove_tree(path: &Path) -> io::Result<()> {
+    fs::remove_dir_all(path)
 }

@@ -81,9 +81,11 @@ async fn junk_neither_occupies_an_id_nor_hides_a_task() -> Tested {
     ));
     assert!(tasks.push_with("good".to_owned(), id("a")).await?.is_new());
     let of_bob: Texts = bob.tasks("q");
-    assert!(!of_bob.push_with("late".to_owned(), id("a")).await?.is_new());
-    assert_eq!(echo_all(&tasks).await?, 1);
-    assert_eq!(of_bob.task("a").wait().await?, "good");
+    assert!(!tasks.push_with("late".to_owned(), id("a")).await?.is_new());
+    assert!(of_bob.push_with("his".to_owned(), id("a")).await?.is_new());
+    assert_eq!(echo_all(&tasks).await?, 2);
+    assert_eq!(of_bob.task("alice/a").wait().await?, "good");
+    assert_eq!(of_bob.task("a").wait().await?, "his");
     Ok(())
 }
 
@@ -220,10 +222,10 @@ async fn worker_accepts_files_only_from_the_clients_that_it_names() -> Tested {
     let task = tasks.push("a".to_owned()).await?;
     let names_option = async || {
         let report = task.info().await.expect("a task").report;
-        report.contains("`--from alice`")
+        report.contains("`--trust alice`")
     };
     runs_nothing(&of_bob, until(names_option)).await;
-    let trusting = of_bob.clone().trusting([client.public_key()]);
+    let trusting = of_bob.clone().trust([client.public_key()]);
     for worker in [
         tasks.worker(),
         trusting.worker(),

@@ -15,7 +15,7 @@ type Queue = Tasks<u32, u32>;
 
 /// Returns a queue in which alice trusts only herself, and the space of bob.
 async fn start(space: &str) -> (Queue, Space) {
-    let queue = connect(space).await.1.tasks("q").trusting([]);
+    let queue = connect(space).await.1.tasks("q").trust([]);
     (queue, connect_as("bob", space).await.1)
 }
 
@@ -80,7 +80,7 @@ async fn delay_survives_a_swap_and_a_retry() -> Outcome {
     let due = task.info().await?.due;
     change(&bob, "a", as_waiting).await?;
     runs_nothing(&queue, until_info(&task, |info| info.due == due)).await;
-    let foreign = bob.tasks::<u32, u32>("q").task("a");
+    let foreign = bob.tasks::<u32, u32>("q").task("alice/a");
     assert!(foreign.cancel().await? && foreign.retry().await?);
     assert_eq!(task.info().await?.due, due);
     Ok(())

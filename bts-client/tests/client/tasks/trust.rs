@@ -39,7 +39,7 @@ async fn until_declined(tasks: &Tasks<Field, Field>, id: &str, reason: &str) {
 #[tokio::test]
 async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested {
     let ((_, space), (_, bob)) = (connect("signed").await, connect_as("bob", "signed").await);
-    let [tasks, other] = ["q", "other"].map(|name| space.tasks::<Field, Field>(name).trusting([]));
+    let [tasks, other] = ["q", "other"].map(|name| space.tasks::<Field, Field>(name).trust([]));
     let id = |id: &str| Push::default().id(id);
     for (position, text) in [(INPUT, "evil"), (ID, "b"), (QUEUE, "other")] {
         let task = tasks.push(Field::from("work")).await?;
@@ -53,11 +53,11 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested 
     let plain = bob.tasks::<&str, Field>("q");
     for (of_bob, reason) in [
         (plain.clone(), "has not named this client"),
-        (plain.trusting([]), "has not named this client"),
+        (plain.trust([]), "has not named this client"),
     ] {
         until_declined(
             &tasks,
-            of_bob.push("evil").await.expect("a task").id(),
+            &format!("bob/{}", of_bob.push("evil").await.expect("a task").id()),
             reason,
         )
         .await;
@@ -73,12 +73,12 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
     let ((alice, space), (client, bob)) =
         (connect("results").await, connect_as("bob", "results").await);
     let (wary, friendly) = (
-        space.tasks::<Field, Field>("q").trusting([]),
+        space.tasks::<Field, Field>("q").trust([]),
         space
             .tasks::<Field, Field>("q")
-            .trusting([client.public_key()]),
+            .trust([client.public_key()]),
     );
-    let of_bob = bob.tasks("q").trusting([alice.public_key()]);
+    let of_bob = bob.tasks("q").trust([alice.public_key()]);
     echo(&of_bob);
     let ids = friendly
         .push_all([1, 2, 3].map(Field::from))
@@ -120,7 +120,7 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
     }
     let foreign = of_bob.push(Field::from(4)).await.expect("a task");
     assert!(
-        refusal(&wary, foreign.id())
+        refusal(&wary, &format!("bob/{}", foreign.id()))
             .await
             .starts_with("the task is signed by")
     );
@@ -134,7 +134,7 @@ async fn task_cannot_be_replayed_after_its_heartbeat_has_ended() {
         connect("replayed").await,
         connect_as("bob", "replayed").await,
     );
-    let tasks = space.tasks::<Field, Field>("q").trusting([]);
+    let tasks = space.tasks::<Field, Field>("q").trust([]);
     let ephemeral = tasks.ephemeral().await.expect("a lease");
     let id = ephemeral
         .push(Field::from(1))
@@ -185,7 +185,7 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
 #[tokio::test]
 async fn copies_of_a_lease_do_not_hide_it() {
     let ((_, space), (_, bob)) = (connect("decoys").await, connect_as("bob", "decoys").await);
-    let tasks = space.tasks::<Field, Field>("q").trusting([]);
+    let tasks = space.tasks::<Field, Field>("q").trust([]);
     let ephemeral = tasks.ephemeral().await.expect("a lease");
     let lease = bob.rd(template!["task heartbeat", _].template()).await;
     bob.out_all(vec![lease.expect("a lease"); 30])
@@ -199,10 +199,10 @@ async fn copies_of_a_lease_do_not_hide_it() {
 #[tokio::test]
 async fn ephemeral_task_fails_when_all_workers_have_declined_it() {
     let ((_, space), (_, bob)) = (connect("refused").await, connect_as("bob", "refused").await);
-    echo(&bob.tasks("q").trusting([]));
+    echo(&bob.tasks("q").trust([]));
     let ephemeral = space
         .tasks::<u8, u8>("q")
-        .trusting([])
+        .trust([])
         .ephemeral()
         .await
         .expect("a lease");

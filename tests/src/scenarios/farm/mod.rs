@@ -28,7 +28,7 @@ const REPLICAS: u32 = 7;
 const FAULTS: usize = 2;
 const DIES: u16 = 0;
 const LIES: u16 = 6;
-/// The first clients push tasks. Each further one is a worker.
+/// They share the key of the first client, and thus their ids. Each further client is a worker.
 const PRODUCERS: usize = 2;
 
 /// The outcomes of each task, by its number.
@@ -64,7 +64,7 @@ impl Scenario for Farm {
     type Round = Round;
 
     async fn deployment(&mut self) -> Deployment {
-        Deployment::new(REPLICAS, FAULTS, PRODUCERS + self.workers)
+        Deployment::new(REPLICAS, FAULTS, 1 + self.workers)
     }
 
     fn faulty(&self) -> Vec<(u16, Behavior)> {
@@ -73,8 +73,8 @@ impl Scenario for Farm {
 
     /// Pauses the first worker while it has task 0, and then starts the others.
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Round> {
-        let settings = |name| settings_path(cluster.deployment().path(), name);
-        let (space, rival) = (space(&settings("c0")).await?, space(&settings("c1")).await?);
+        let settings = settings_path(cluster.deployment().path(), "c0");
+        let (space, rival) = (space(&settings).await?, space(&settings).await?);
         let queues = [space.tasks(QUEUE), rival.tasks(QUEUE)];
         producer::push(&queues, 0..1).await?;
         let mut workers = vec![self.start_worker(cluster, 0)?];
@@ -156,7 +156,7 @@ impl Scenario for Farm {
 
 impl Farm {
     fn start_worker(&self, cluster: &Cluster, number: usize) -> Result<Process> {
-        let client = format!("c{}", PRODUCERS + number);
+        let client = format!("c{}", 1 + number);
         let claim_ttl = Duration::from_secs(self.claim_ttl);
         let mut command = farm_worker::command(cluster.program(), claim_ttl);
         command.envs((number == 0).then_some((HESITATES, "")));

@@ -154,7 +154,7 @@ fn intersect(one: &Policy, other: &Policy) -> Result<Policy, Conflict> {
         let rights = intersect_space(one.of(name), other.of(name), &clients);
         (name.clone(), rights)
     });
-    // Options such as `--from` trust names, so a name stays only if both policies give it the same key.
+    // Options such as `--trust` trust names, so a name stays only if both policies give it the same key.
     let mut names = one.names.clone();
     names.retain(|name, key| other.names.get(name) == Some(key));
     // A policy without authorities accepts all certificates.

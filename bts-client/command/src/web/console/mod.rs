@@ -7,6 +7,7 @@ mod overview;
 mod queues;
 mod space;
 mod spaces;
+mod task;
 mod text;
 
 use std::convert::Infallible;
@@ -19,7 +20,8 @@ use axum::middleware::{self, Next};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
-use bts_client::{Client, Space};
+use bts_client::tasks::Handle;
+use bts_client::{Client, Error, Field, Space};
 use futures_util::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::Value;
@@ -135,6 +137,8 @@ impl Console {
             .route("/", get(page))
             .route("/events", get(events))
             .route("/queues", get(queues))
+            .route("/task", get(task))
+            .route("/receipt.json", get(receipt))
             .route("/retry", post(retry))
             .route("/evidence.txt", get(evidence))
             .route("/press", post(press))
@@ -152,6 +156,12 @@ impl Site {
     fn space(&self, given: &Parameters) -> Result<Space, Refusal> {
         let space = self.client.space(&given.space);
         space.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
+    }
+
+    fn task(&self, given: &Parameters) -> Result<Handle<Field>, Refusal> {
+        let space = self.space(given)?.with_timeout(queues::TIMEOUT);
+        let queue = space.tasks::<Field, Field>(&given.queue);
+        Ok(queue.task(given.id.clone().unwrap_or_default()))
     }
 }
 
@@ -222,11 +232,38 @@ async fn queues(
     Query(given): Query<Parameters>,
 ) -> Result<impl IntoResponse, Refusal> {
     let read = queues::read(&site.client, &site.space(&given)?, &given.queue).await;
-    let read = read.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    Ok((
-        [(header::CONTENT_TYPE, "application/json")],
-        read.to_string(),
-    ))
+    as_json(read)
+}
+
+async fn task(
+    State(site): State<Arc<Site>>,
+    Query(given): Query<Parameters>,
+) -> Result<impl IntoResponse, Refusal> {
+    as_json(task::read(&site.client, &site.task(&given)?).await)
+}
+
+async fn receipt(
+    State(site): State<Arc<Site>>,
+    Query(given): Query<Parameters>,
+) -> Result<impl IntoResponse, Refusal> {
+    let task = site.task(&given)?.info().await.map_err(refusal)?;
+    let receipt = task.verdict.and_then(|verdict| verdict.receipt);
+    let receipt = receipt.ok_or((StatusCode::NOT_FOUND, "The task has no receipt.".into()))?;
+    let download = HeaderValue::from_static("attachment; filename=receipt.json");
+    Ok(([(header::CONTENT_DISPOSITION, download)], receipt.to_json()))
+}
+
+fn as_json(read: Result<Value, Error>) -> Result<impl IntoResponse + use<>, Refusal> {
+    let text = read.map_err(refusal)?.to_string();
+    Ok(([(header::CONTENT_TYPE, "application/json")], text))
+}
+
+fn refusal(error: Error) -> Refusal {
+    let status = match error {
+        Error::TaskGone { .. } => StatusCode::NOT_FOUND,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, error.to_string())
 }
 
 async fn retry(

@@ -14,7 +14,7 @@ use crate::authors::short_name;
 use crate::tasks::json::with_counts;
 use crate::value;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The page gets at most this many queues, workers, failed tasks, and tasks in each other state.
 const QUEUES_MAX: usize = 100;
 const WORKERS_MAX: usize = 1000;
@@ -83,7 +83,10 @@ pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Res
 
 fn show_queue(queue: &QueueInfo) -> Value {
     let label = shorten(&queue.name);
-    let mut shown = with_counts(json!({ "name": queue.name, "label": label }), queue);
+    let mut shown = with_counts(
+        json!({ "name": queue.name, "label": label, "differed": queue.differed }),
+        queue,
+    );
     // Any client can invent any number of jobs.
     shown["jobs"].take();
     shown
@@ -108,7 +111,7 @@ fn agreeing_with(tasks: &[TaskInfo], mut queue: Value) -> Value {
     queue
 }
 
-fn show_task(client: &Client, task: &TaskInfo) -> Value {
+pub(super) fn show_task(client: &Client, task: &TaskInfo) -> Value {
     let left = |due: SystemTime| due.duration_since(SystemTime::now()).unwrap_or_default();
     json!({
         "id": task.id,

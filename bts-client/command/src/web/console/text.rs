@@ -15,7 +15,12 @@ pub(super) fn shorten(text: &str) -> String {
 
 /// Returns a text with its line breaks.
 pub(super) fn shorten_lines(text: &str) -> String {
-    let text = without_middle(text.trim_end(), LINES_CHARS_MAX).replace('\t', "    ");
+    escape_lines(&without_middle(text.trim_end(), LINES_CHARS_MAX))
+}
+
+/// Returns a whole text with its line breaks.
+pub(super) fn escape_lines(text: &str) -> String {
+    let text = text.replace('\t', "    ");
     text.lines().map(escape).collect::<Vec<_>>().join("\n")
 }
 

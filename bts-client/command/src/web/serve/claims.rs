@@ -58,7 +58,7 @@ struct CallerClaim {
 struct Work {
     #[serde(default)]
     worker: String,
-    from: Option<Vec<String>>,
+    trust: Option<Vec<String>>,
     lease: Option<Seconds>,
     timeout: Option<Seconds>,
 }
@@ -102,10 +102,10 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let work: Work = parse(&body)?;
     let (claims, mut queue) = (&server.claims, server.queue(&names, None)?);
-    if let Some(clients) = &work.from {
-        queue = queue.trusting(server.keys_of(clients)?);
+    if let Some(clients) = &work.trust {
+        queue = queue.trust(server.keys_of(clients)?);
     }
-    let worker = claims.worker(&queue, (names, work.worker, work.from));
+    let worker = claims.worker(&queue, (names, work.worker, work.trust));
     let _waiting = claims.waiting.token();
     let claim = tokio::select! {
         biased;

@@ -318,7 +318,7 @@ components:
     space: { name: space, in: path, required: true, schema: { type: string, minLength: 1 } }
     key: { name: key, in: path, required: true, schema: { type: string, minLength: 1 } }
     queue: { name: queue, in: path, required: true, schema: { type: string, minLength: 1 } }
-    id: { name: id, in: path, required: true, schema: { type: string, minLength: 1 } }
+    id: { name: id, in: path, required: true, description: 'A task of this client, or `CLIENT%2FID` for that of another one.', schema: { type: string, minLength: 1 } }
     claim: { name: claim, in: path, required: true, schema: { type: string, minLength: 1 } }
   requestBodies:
     Out:
@@ -396,7 +396,7 @@ components:
               priority: { $ref: '#/components/schemas/Priority' }
               delay: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds until the task may start.' }
               after: { type: array, items: { type: string }, description: Ids of tasks of the same queue that must be done first. }
-              trust: { type: [array, 'null'], items: { type: string }, description: 'Only these clients, or this one, may finish the tasks of `after`. All workers then need `from`.' }
+              trust: { type: [array, 'null'], items: { type: string }, description: 'Only these clients, or this one, may finish the tasks of `after`. All workers then need `trust`.' }
               attempts: { $ref: '#/components/schemas/Attempts' }
               backoff: { $ref: '#/components/schemas/Backoff' }
               time_limit: { $ref: '#/components/schemas/TimeLimit' }
@@ -465,7 +465,7 @@ components:
             additionalProperties: false
             properties:
               worker: { type: string, description: 'Any text that differs between workers. The queue can then tell a broken worker from the others.' }
-              from: { type: [array, 'null'], items: { type: string }, description: 'Claim only the tasks that these clients, or this one, have pushed. Each is a name or a public key.' }
+              trust: { type: [array, 'null'], items: { type: string }, description: 'Claim only the tasks that these clients, or this one, have pushed. Each is a name or a public key.' }
               lease: { $ref: '#/components/schemas/Lease' }
               timeout: { $ref: '#/components/schemas/Timeout' }
     Renew:
@@ -892,9 +892,10 @@ components:
             properties:
               key: { type: string }
               name: { type: string }
-              stance: { enum: [agreed, differed, answered, failed, silent] }
-              state: { anyOf: [{ $ref: '#/components/schemas/State' }, { type: 'null' }], description: 'The state of the run of a silent attester.' }
+              stance: { enum: [agreed, differed, answered, failed, working, silent] }
+              state: { anyOf: [{ $ref: '#/components/schemas/State' }, { type: 'null' }], description: 'The state of the run of an attester that has not answered.' }
               sha256: { type: [string, 'null'] }
+              files: { type: object, additionalProperties: { type: string }, description: 'The SHA-256 hash of each returned file.' }
               error: { type: [string, 'null'] }
     Attempts:
       description: How often the task may fail. The default is 3.

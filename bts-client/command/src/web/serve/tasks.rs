@@ -169,7 +169,7 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
     );
     let mut queue = server.checked(queue, push.attesters, push.agree, push.deadline)?;
     if let Some(clients) = &push.trust {
-        queue = queue.trusting(server.keys_of(clients)?);
+        queue = queue.trust(server.keys_of(clients)?);
     }
     let mut options = tasks::Push::default()
         .priority(push.priority)

@@ -21,7 +21,7 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
         "1 task finished",
     );
     site.expect(
-        "ann tasks work q --until-empty --from alice -- factor",
+        "ann tasks work q --until-empty --trust alice -- factor",
         0,
         "",
     );
@@ -37,15 +37,15 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
         0,
         "agreed: ann, bob; differed: eve",
     );
-    site.expect(
-        "alice tasks show q a | tr -s ' '",
-        0,
-        "differed eve sha256 ",
-    );
+    site.expect(r#"alice tasks show q a | tr -s ' ' | grep -x "differed eve $(echo prime | sha256sum | cut -c-64) /dev/stdout""#, 0, "");
     site.expect("alice --json tasks results q", 0, r#""stance":"differed""#);
-    site.expect("eve tasks show q a | grep -c ^answered", 0, "3");
-    site.expect("alice tasks show q a --output-of eve", 0, "prime\n");
-    site.expect("eve tasks wait q a", 4, "only its submitter alice");
+    site.expect("eve tasks show q alice/a | grep -c ^answered", 0, "3");
+    site.expect(
+        "alice tasks answers q a answers && cat answers/eve/stdout",
+        0,
+        "prime\n",
+    );
+    site.expect("eve tasks wait q alice/a", 4, "only its submitter alice");
 
     site.expect(
         r#"grep -E '^"?(ann|bob|eve)"? =' cluster.toml > attesters.toml"#,
@@ -78,7 +78,7 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
 #[test]
 fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
     let site = Site::with_processes(1, "", "");
-    let ordinary = "echo 4 | alice tasks push q --id b && bob tasks work q --until-empty --from alice -- factor";
+    let ordinary = "echo 4 | alice tasks push q --id b && bob tasks work q --until-empty --trust alice -- factor";
     site.expect(ordinary, 0, "1 task finished");
     site.expect(
         "alice tasks wait q b --receipt b.json",

@@ -12,9 +12,9 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     let alice = site.client("alice").await;
     let eve = site.client("eve").await;
     let queue = alice.space("default")?.tasks::<u8, u8>("q");
-    let queue = queue.trusting([eve.public_key()]);
+    let queue = queue.trust([eve.public_key()]);
     let of_eve = eve.space("default")?.tasks::<u8, u8>("q");
-    let of_eve = of_eve.trusting([alice.public_key()]);
+    let of_eve = of_eve.trust([alice.public_key()]);
     let answered = queue.push(1).await?;
     let claim = of_eve.worker().claim().await?;
     claim.finish(tasks::Outcome::Done(1)).await?;
@@ -31,9 +31,9 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     site.expect("ann admin change --remove eve", 0, "done");
 
     let worker = queue.worker();
-    for id in ["plain", "checked"] {
+    for id in ["plain", "checked"].map(|id| format!("{}/{id}", eve.public_key())) {
         let declined = async {
-            while !format!("{:?}", queue.task(id).info().await).contains("does not admit") {
+            while !format!("{:?}", queue.task(&id).info().await).contains("does not admit") {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
@@ -60,7 +60,7 @@ async fn only_workers_that_the_submitter_names_finish_a_dependency() -> Outcome 
             .space("default")?
             .tasks::<String, u8>("q");
         let claim = queue
-            .trusting([alice])
+            .trust([alice])
             .worker()
             .claim_ttl(Duration::MAX)
             .claim()
@@ -68,7 +68,7 @@ async fn only_workers_that_the_submitter_names_finish_a_dependency() -> Outcome 
         let push = "echo deploy | alice tasks push q --id b --after a --trust ann,bob";
         site.expect(push, 0, "");
         claim.finish(tasks::Outcome::Done(1)).await?;
-        site.expect("bob tasks work q --until-empty --from alice -- cat", 0, "");
+        site.expect("bob tasks work q --until-empty --trust alice -- cat", 0, "");
         site.expect("alice tasks wait q b", code, text);
         site.expect("alice tasks rm q a b", 0, "");
     }

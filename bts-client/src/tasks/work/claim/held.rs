@@ -19,10 +19,10 @@ use crate::tasks::record::{
     Activity, Event, Failure, FailureKind, FailureReason, Parent, Renewal, Step, Success, Task,
     batch, step,
 };
-use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
 use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
 use crate::tasks::work::context::Context;
+use crate::tasks::work::context::Delivery;
 use crate::tasks::work::scheduler::Worked;
 use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
@@ -55,14 +55,6 @@ pub(super) enum State {
     Removed,
     /// Another client has ended the claim, or the outcome of this worker's last step is unknown. With the task, if it exists.
     Lost(Option<Task>),
-}
-
-/// The result of an attempt, as the task is to store it.
-struct Delivery {
-    output: Field,
-    files: Vec<Scanned>,
-    /// The signature of a run.
-    answer: Option<String>,
 }
 
 impl Held {
@@ -290,7 +282,8 @@ impl Held {
         };
         if let Some(workspace) = means.workspace {
             let size_limit = queue.space.size_limit();
-            let collect = move || workspace.collect(size_limit, means.fingerprint.is_some());
+            let is_checked = means.input.is_some();
+            let collect = move || workspace.collect(size_limit, is_checked);
             let files = queue.entries().shared.blocking(collect).await?;
             let files = files.map_err(Unusable::Defect)?;
             delivery.output = queue
@@ -298,18 +291,17 @@ impl Held {
                 .with_value(delivery.output);
             delivery.files = files.into_values().collect();
         }
-        if let Some(input) = means.fingerprint {
-            let runs = self.worker.setup.runs;
-            let Some((encrypted, signature)) =
-                runs.answer(queue, &self.claimed, input, delivery.output)
-            else {
-                let why = "the result cannot be encrypted for the submitter";
-                return Err(Unusable::Defect(why.into()));
-            };
-            delivery.output = encrypted;
-            delivery.answer = Some(signature);
-        }
-        Ok(delivery)
+        let Some(input) = &means.input else {
+            return Ok(delivery);
+        };
+        let answer = self
+            .worker
+            .setup
+            .runs
+            .answer(queue, &self.claimed, input, delivery);
+        answer.ok_or(Unusable::Defect(
+            "the result cannot be encrypted for the submitter".into(),
+        ))
     }
 
     /// Applies an event, if this worker still has the claim. An expired claim counts while no other worker has claimed the task, so

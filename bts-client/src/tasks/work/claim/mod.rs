@@ -218,7 +218,7 @@ impl ClaimDriver {
                 .means
                 .workspace
                 .as_ref()
-                .map(|workspace| (workspace.path.clone(), workspace.files())),
+                .map(|workspace| (workspace.directory.path().to_owned(), workspace.files())),
         });
         // A crash counts against some tasks only from now on. A worker that has slept may have lost the claim.
         if won.is_suspect || held.is_doubtful || held.age() > 2 * held.renewal_interval() {

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use crate::access::now_ms;
 use crate::error::{Error, Unusable};
 use crate::large::reference::Reference;
-use crate::tasks::record::parcel::{Manifest, Packed, Parcel};
+use crate::tasks::record::parcel::{Inventory, Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
 use crate::tasks::store::Stored;
 use crate::tasks::store::latch::Progress;
@@ -32,8 +32,8 @@ pub(super) struct Ready {
 /// What the worker needs to record the outcome of an attempt.
 #[derive(Debug)]
 pub(super) struct Means {
-    /// The fingerprint of the input, which the run of a checked task signs with its result.
-    pub(super) fingerprint: Option<Fingerprint>,
+    /// What the run of a checked task signs with its result.
+    pub(super) input: Option<Inventory>,
     pub(super) workspace: Option<Arc<Workspace>>,
 }
 
@@ -91,7 +91,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
             "it is no input of this worker's job".into(),
         ));
     }
-    let fingerprint = task.run_of().map(|_| input.fingerprint());
+    let inventory = task.run_of().map(|_| input.inventory());
     let workspace = match input.manifest {
         Some(manifest) => Some(Box::pin(workspace_for(worker, claimed, manifest)).await?),
         None => None,
@@ -109,7 +109,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         inputs: inputs_of(worker, claimed, input.value).await?,
         own_files,
         means: Means {
-            fingerprint,
+            input: inventory,
             workspace,
         },
     })
@@ -123,7 +123,7 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "it has files, which could run in place of the worker's own code: start the worker with `--from {}`, or with `--files-from-anybody`",
+        "it has files, which could run in place of the worker's own code: start the worker with `--trust {}`, or with `--files-from-anybody`",
         queue.name_of(submitter)
     ))
 }
@@ -180,10 +180,14 @@ async fn workspace_for(
     let has_attributes = |file: &Packed| file.is_executable || file.modified_ns.is_some();
     let has_hidden_choice = manifest.files.values().any(has_attributes)
         || (manifest.files.is_empty() && manifest.returns.is_empty());
-    if claimed.task.run_of().is_some() && has_hidden_choice {
+    let is_checked = claimed.task.run_of().is_some();
+    if is_checked && has_hidden_choice {
         return Err(Obstacle::Declined("its list of files is malformed".into()));
     }
-    Ok(worker.workspaces.create(worker.queue(), manifest).await?)
+    Ok(worker
+        .workspaces
+        .create(worker.queue(), manifest, is_checked)
+        .await?)
 }
 
 /// Returns whether the entry with which a task ends still wants it to run.

@@ -223,7 +223,7 @@ async fn attester_cannot_let_another_one_execute_its_run() -> Outcome {
     alice.submit("a", &[&paris, &kyoto]).await?;
     kyoto.runs_of("a").await;
     kyoto.space.swap(runs(), as_waiting).await?;
-    let worker = paris.queue.trusting([alice.key]).worker().until_empty();
+    let worker = paris.queue.trust([alice.key]).worker().until_empty();
     assert_eq!(worker.run(|input, _| async { input }).await?.finished, 1);
     Ok(())
 }
@@ -238,7 +238,7 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
         .out(with(as_ordinary(run), vec![(ID, text("copy"))]))
         .await?;
     let own = eve.checked_by(&[&paris, &oslo]).push(text("input")).await?;
-    let worker = paris.queue.clone().trusting([alice.key]).worker();
+    let worker = paris.queue.clone().trust([alice.key]).worker();
     let stopper = worker.stopper();
     let working = tokio::spawn(worker.run(|input, _| async { input }));
     assert_eq!(task.wait().await?, text("input"));
@@ -259,7 +259,7 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
     eve.space
         .swap(and(checked_tasks(), ID, own.id()), garbled)
         .await?;
-    let worker = oslo.queue.clone().trusting([eve.key]).worker();
+    let worker = oslo.queue.clone().trust([eve.key]).worker();
     let stopper = worker.stopper();
     let working = tokio::spawn(worker.run(async |_, _| text("secret")));
     until(async || eve.runs_of(own.id()).await.len() == 1).await;
@@ -315,7 +315,7 @@ async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
 async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -> Outcome {
     let [alice, paris, oslo, ..] = parties("unsigned-run").await;
     for (id, attester, queue) in [
-        ("a", &paris, paris.queue.clone().trusting([alice.key])),
+        ("a", &paris, paris.queue.clone().trust([alice.key])),
         ("b", &oslo, oslo.queue.clone()),
     ] {
         alice.submit(id, &[attester]).await?;

@@ -128,7 +128,7 @@ async fn majority_wins_and_late_answers_are_recorded() -> Outcome {
 }
 
 async fn check_sees_only_who_has_answered(attester: &Party) -> Outcome {
-    let foreign = attester.queue.task("a");
+    let foreign = attester.queue.task("alice/a");
     let seen = verdict(&foreign).await;
     assert!(
         seen.receipt.is_none()

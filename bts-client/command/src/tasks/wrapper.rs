@@ -1,0 +1,325 @@
+//! Keeps the key of a worker from the programs of its tasks.
+//!
+//! A *wrapper* is a prefix of the program's command line, which the worker's owner chooses. BTS has no sandbox of its own: `--sandbox`
+//! is a wrapper with bubblewrap. A worker believes no wrapper before a *probe* has run through it, and has failed to read the key.
+
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use bts_client::tasks::{TaskDirectories, TaskDirectory};
+use clap::Args;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+use super::executable::find;
+use super::seccomp::Filter;
+use crate::exit::{Exit, Failure};
+
+/// The directory of the task replaces this text in the words of a wrapper.
+const PLACEHOLDER: &str = "{dir}";
+/// The path of this directory in the sandbox. It is the same for all attempts, so that builds can be reproducible.
+const TASK_DIRECTORY: &str = "/task";
+/// What the sandbox shows of the host. The rest of `/etc` may have keys, also those of BTS.
+const SYSTEM: &str = "/usr /bin /sbin /lib /lib32 /lib64 /libx32 /etc/alternatives /etc/ld.so.cache /etc/ld.so.conf \
+    /etc/ld.so.conf.d /etc/passwd /etc/group /etc/nsswitch.conf /etc/os-release /etc/fonts";
+/// What programs need besides to use the network.
+const NETWORK: &str = "/etc/hosts /etc/resolv.conf /etc/services /etc/protocols /etc/ssl/certs /etc/pki/tls/certs \
+    /etc/pki/ca-trust";
+/// `--die-with-parent` would kill a program that cleans up after SIGTERM, and with `--new-session` no signal to the process group would
+/// arrive. So the terminal is masked instead, in which a program could otherwise type commands.
+const ISOLATION: &str = "--unshare-ipc --unshare-pid --unshare-uts --unshare-cgroup-try --cap-drop ALL --seccomp 9 \
+    --hostname sandbox --proc /proc --remount-ro /proc --dev /dev --dev-bind /dev/null /dev/tty --tmpfs /tmp --setenv HOME /tmp";
+/// Opens the filter for `--seccomp`.
+const WITH_FILTER: &str = r#"exec "$@" 9<"$0""#;
+/// Even without capabilities, root owns the host's devices. So the programs of a worker that is root get a user id that Debian and
+/// systemd give to nobody. That of the user `nobody` would let its daemons change the files of a task.
+const WITHOUT_ROOT: &str = r#"chown -hR 65530:65530 . && chown 65530 /tmp /dev/shm || exit
+    for pipe in /proc/$$/fd/[012]; do [ ! -p $pipe ] || chown 65530 $pipe; done
+    exec setpriv --reuid 65530 --regid 65530 --clear-groups -- "$@""#;
+const CAPABILITIES_OF_ROOT: &str = "--cap-add CAP_CHOWN --cap-add CAP_SETUID --cap-add CAP_SETGID";
+
+/// Gets the program, and paths of the key. It copies a line from its input to a file, and prints what it has found.
+const PROBE: &str = r#"read -r line && echo "$line" >probe || exit
+    program=$(command -v "$1") && [ -x "$program" ] || [ "$program" = "$1" -a "${1#*/}" = "$1" ] || echo no-program
+    shift
+    for key; do { read -r line <"$key"; } 2>/dev/null && echo has-key; done
+    for device in /dev/tty /dev/tty[0-9]* /dev/pts/[0-9]*; do [ $# != 0 ] && { [ -t 3 ]; } 2>/dev/null 3<$device && echo has-terminal; done
+    echo end; exit 42"#;
+const PROBE_EXIT_CODE: i32 = 42;
+/// A wrapper may have to start a container.
+const PROBE_TIME: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Keeping the key from the program")]
+pub(super) struct Wrapping {
+    /// Run the program in a sandbox of bubblewrap. It sees the system's directories, itself and the task's directory, but not the key,
+    /// the home directory, the environment or the network
+    #[arg(long, requires = "program")]
+    sandbox: bool,
+    /// Let the sandbox read this file or directory too, such as reference data. Repeat the option for several
+    #[arg(long, value_name = "PATH", requires = "sandbox")]
+    sandbox_read: Vec<PathBuf>,
+    /// Let the sandbox use the network
+    #[arg(long, requires = "sandbox")]
+    sandbox_network: bool,
+    /// Put these words before the program, to run it in a container. The task's directory replaces {dir}. Use absolute paths, and quote
+    /// as in the shell. Example: 'apptainer exec --containall --bind {dir}:/task --pwd /task /srv/build.sif'
+    #[arg(
+        long,
+        value_name = "WORDS",
+        requires = "program",
+        conflicts_with = "sandbox"
+    )]
+    wrap: Option<String>,
+    /// Run checked tasks with files although their programs can read the key, and could thus sign any receipt
+    #[arg(long, requires = "program", conflicts_with = "sandbox")]
+    pub(super) expose_key: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Wrapper {
+    /// The first one is an absolute path, because a task must not replace it.
+    words: Vec<OsString>,
+    /// What follows the words.
+    program: PathBuf,
+    /// The value of `PATH`.
+    search_path: OsString,
+    directories: TaskDirectories,
+    /// The words name its file.
+    _filter: Option<Filter>,
+}
+
+impl Wrapping {
+    /// Returns the wrapper for the program with this name, if the owner has chosen one. Fails unless it works, and hides the key.
+    pub(super) async fn wrapper(
+        &self,
+        name: &Path,
+        key: Option<&Path>,
+    ) -> Result<Option<Wrapper>, Failure> {
+        let unusable = |why| Failure::new(Exit::Usage, why);
+        let wrapper = match &self.wrap {
+            Some(words) => Wrapper::custom(words, name),
+            None if self.sandbox => self.bubblewrap(name),
+            None => return Ok(None),
+        };
+        let wrapper = wrapper.map_err(unusable)?;
+        // Whoever has started this process may have left it open files, which no wrapper would hide.
+        #[cfg(unix)]
+        close_fds::set_fds_cloexec_threadsafe(3, &[]);
+        let probed = wrapper.probe(key.filter(|_| !self.expose_key)).await;
+        probed.map_err(|problem| unusable(self.explain(problem, name, key)))?;
+        Ok(Some(wrapper))
+    }
+
+    fn bubblewrap(&self, name: &Path) -> Result<Wrapper, String> {
+        let program = find(name)?;
+        let missing =
+            "--sandbox needs bubblewrap: install it, or see `Sandboxes` in docs/operations.md";
+        let bubblewrap = find("bwrap".as_ref()).or(Err(missing))?;
+        let filter = Filter::new()
+            .map_err(|error| format!("--sandbox does not work on this host: {error}"))?;
+        let mut words = Vec::from(["/bin/sh", "-c", WITH_FILTER].map(OsString::from));
+        words.extend([filter.path.clone().into(), bubblewrap.into()]);
+        words.extend(ISOLATION.split_whitespace().map(OsString::from));
+        let mut shown: Vec<_> = SYSTEM.split_whitespace().map(PathBuf::from).collect();
+        if self.sandbox_network {
+            shown.extend(NETWORK.split_whitespace().map(PathBuf::from));
+        } else {
+            words.push("--unshare-net".into());
+        }
+        shown.retain(|path| path.exists());
+        for path in &self.sandbox_read {
+            let absolute = path.metadata().and_then(|_| std::path::absolute(path));
+            shown.push(absolute.map_err(|error| format!("--sandbox-read {path:?}: {error}"))?);
+        }
+        let is_shown = |path: &Path| shown.iter().any(|outer| path.starts_with(outer));
+        let unshown_program = (!is_shown(&program)).then_some(&program);
+        for path in shown.iter().chain(unshown_program) {
+            // Only their owner could enter the directories that `--ro-bind` creates.
+            words.extend(["--dir".into(), path.parent().unwrap_or(path).into()]);
+            words.extend(["--ro-bind".into(), path.into(), path.into()]);
+        }
+        words.extend(
+            [
+                "--bind",
+                PLACEHOLDER,
+                TASK_DIRECTORY,
+                "--chdir",
+                TASK_DIRECTORY,
+            ]
+            .map(OsString::from),
+        );
+        if is_root() {
+            words.extend(CAPABILITIES_OF_ROOT.split_whitespace().map(OsString::from));
+            words.extend(["--", "/bin/sh", "-c", WITHOUT_ROOT, "sandbox"].map(OsString::from));
+        } else {
+            words.push("--".into());
+        }
+        Ok(Wrapper {
+            words,
+            program,
+            search_path: search_path(is_shown),
+            directories: TaskDirectories::default(),
+            _filter: Some(filter),
+        })
+    }
+
+    fn explain(&self, problem: Problem, name: &Path, key: Option<&Path>) -> String {
+        let key = key.unwrap_or("".as_ref());
+        let (what, remedy) = match (problem, self.sandbox) {
+            (Problem::ShowsKey, true) => (
+                format!("the sandbox can read the key {key:?}"),
+                "move the key out of the system's directories and those of --sandbox-read",
+            ),
+            (Problem::ShowsKey, false) => (
+                format!("the wrapper can read the key {key:?}"),
+                "hide the key and the worker's process from it, or use --sandbox",
+            ),
+            (Problem::ShowsTerminal, _) => (
+                "the wrapper can open a terminal, in which a task could type commands".into(),
+                "give it a /dev of its own, and start the command as a service or with `setsid -w`",
+            ),
+            (Problem::NoProgram, true) => (
+                format!("the sandbox cannot run {name:?}"),
+                "if it is a link, add its target with --sandbox-read; if you are root, let all users run it",
+            ),
+            (Problem::NoProgram, false) => (
+                format!("the wrapper cannot run {name:?}"),
+                "name the program by its path within the wrapper",
+            ),
+            (Problem::Broken(why), true) if is_root() => (
+                format!("the sandbox does not work: {why}"),
+                "run the command as an ordinary user, or see `Sandboxes` in docs/operations.md",
+            ),
+            (Problem::Broken(why), true) => (
+                format!("the sandbox does not work: {why}"),
+                "if this host forbids user namespaces, see `Sandboxes` in docs/operations.md",
+            ),
+            (Problem::Broken(why), false) => (
+                format!("the wrapper does not work: {why}"),
+                "it must run /bin/sh in the task's directory, and pass on the input, the output and the exit code",
+            ),
+        };
+        format!("{what}\nno task was claimed; {remedy}")
+    }
+}
+
+/// What a probe has found.
+enum Problem {
+    ShowsKey,
+    ShowsTerminal,
+    NoProgram,
+    Broken(String),
+}
+
+impl Wrapper {
+    /// Returns the command that runs the program in this directory. The caller adds the arguments.
+    pub(super) fn command(&self, directory: &Path) -> Command {
+        self.command_for(&self.program, directory)
+    }
+
+    /// Returns a directory for a task without files. That of the worker may have its key.
+    pub(super) fn empty_directory(&self) -> io::Result<TaskDirectory> {
+        self.directories.create()
+    }
+
+    fn custom(text: &str, name: &Path) -> Result<Self, String> {
+        let words = shlex::split(text).filter(|words| !words.is_empty());
+        let words = words.ok_or("--wrap needs a command, with closed quotes")?;
+        let mut words: Vec<_> = words.into_iter().map(OsString::from).collect();
+        let first = find(words[0].as_ref()).map_err(|why| format!("--wrap: {why}"))?;
+        words[0] = first.into();
+        // A container has programs of its own. Only a relative path surely means this host.
+        let is_on_host = name.is_relative() && name.components().count() > 1;
+        Ok(Self {
+            words,
+            program: if is_on_host { find(name)? } else { name.into() },
+            search_path: search_path(Path::is_absolute),
+            directories: TaskDirectories::default(),
+            _filter: None,
+        })
+    }
+
+    fn command_for(&self, program: &Path, directory: &Path) -> Command {
+        let mut command = Command::new(&self.words[0]);
+        command.args(self.words[1..].iter().map(|word| filled(word, directory)));
+        command.arg(program).current_dir(directory);
+        command.env_clear().env("PATH", &self.search_path);
+        command
+    }
+
+    async fn probe(&self, key: Option<&Path>) -> Result<(), Problem> {
+        let broken = |error: io::Error| Problem::Broken(error.to_string());
+        let directory = self.empty_directory().map_err(broken)?;
+        let mut command = self.command_for("/bin/sh".as_ref(), directory.path());
+        command.args(["-c", PROBE, "probe"]).arg(&self.program);
+        command.args(key.map(ways_to).unwrap_or_default());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().map_err(broken)?;
+        // The exit code tells more about a wrapper that has closed its input.
+        let _ = child
+            .stdin
+            .take()
+            .expect("it is a pipe")
+            .write_all(b"input\n")
+            .await;
+        let ended = tokio::time::timeout(PROBE_TIME, child.wait_with_output()).await;
+        let ended = ended.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
+        let ended = ended.map_err(broken)?;
+        let found = String::from_utf8_lossy(&ended.stdout);
+        let errors = String::from_utf8_lossy(&ended.stderr);
+        let has_written =
+            std::fs::read(directory.path().join("probe")).is_ok_and(|line| line == b"input\n");
+        match &*found {
+            _ if found.contains("has-key") => Err(Problem::ShowsKey),
+            _ if found.contains("has-terminal") => Err(Problem::ShowsTerminal),
+            _ if found.contains("no-program") => Err(Problem::NoProgram),
+            "end\n" if has_written && ended.status.code() == Some(PROBE_EXIT_CODE) => Ok(()),
+            _ if errors.trim().is_empty() => Err(Problem::Broken(format!(
+                "a trial has ended with {}",
+                ended.status
+            ))),
+            _ => Err(Problem::Broken(errors.trim().into())),
+        }
+    }
+}
+
+fn is_root() -> bool {
+    #[cfg(unix)]
+    return rustix::process::geteuid().is_root();
+    #[cfg(not(unix))]
+    false
+}
+
+/// Returns the paths by which a program could reach a file of this process. The one through `/proc` passes by each mount that hides it.
+fn ways_to(file: &Path) -> Vec<OsString> {
+    let real = file.canonicalize().unwrap_or(file.into());
+    let mut through_worker = OsString::from(format!("/proc/{}/root", std::process::id()));
+    through_worker.push(&real);
+    vec![file.into(), real.into(), through_worker]
+}
+
+/// Returns the directories of `PATH` that qualify.
+fn search_path(qualifies: impl Fn(&Path) -> bool) -> OsString {
+    let own = std::env::var_os("PATH").unwrap_or_default();
+    let kept = std::env::split_paths(&own).filter(|directory| qualifies(directory));
+    let joined = std::env::join_paths(kept).ok();
+    // An empty one would stand for the directory of the task.
+    joined
+        .filter(|path| !path.is_empty())
+        .unwrap_or("/usr/bin:/bin".into())
+}
+
+fn filled(word: &OsStr, directory: &Path) -> OsString {
+    match word.to_str() {
+        Some(text) => {
+            let parts: Vec<_> = text.split(PLACEHOLDER).map(OsStr::new).collect();
+            parts.join(directory.as_os_str())
+        }
+        None => word.into(),
+    }
+}

@@ -1,0 +1,96 @@
+//! Saves what each attester of a checked task has delivered. See [`Handle::save_answers`](super::Handle::save_answers).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bts_core::ids::PublicKey;
+use futures_util::TryStreamExt;
+
+use super::checked::{Stance, Tally, Vote};
+use super::directories::{Names, bytes_in, text_of_log};
+use super::logs::{self, LogPart};
+use super::store::Queue;
+use super::store::files::Files;
+use crate::error::{Error, Unusable};
+
+/// The directory with the answer of one attester.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct SavedAnswer {
+    /// The attester and its stance.
+    pub vote: Vote,
+    /// It has `stderr` with the log. If the attester has delivered, it also has `stdout`, and the returned files in `files/`.
+    pub directory: PathBuf,
+    /// Why the directory lacks a part of what the attester has signed.
+    pub error: Option<String>,
+}
+
+pub(super) async fn save(
+    queue: &Queue,
+    tally: Tally,
+    root: &Path,
+) -> Result<Vec<SavedAnswer>, Error> {
+    let created = root.to_owned();
+    queue.on_disk(move |_| create_empty(&created)).await?;
+    let log = logs::read(queue.clone(), tally.clone().into(), false).await?;
+    let log: Vec<LogPart> = log.try_collect().await?;
+    let mut names = Names::default();
+    let mut saved = Vec::new();
+    for vote in tally.verdict(queue).votes {
+        let directory = root.join(names.next(&vote.name.as_str().into()));
+        let own = log.iter().filter(|part| part.worker == vote.key);
+        let text = text_of_log(queue, own.cloned().collect());
+        write(queue, &directory, "stderr", text).await?;
+        let mut error = None;
+        if matches!(
+            vote.stance,
+            Stance::Agreed | Stance::Differed | Stance::Answered
+        ) && let Err(unusable) = save_output(queue, &tally, vote.key, &directory).await
+        {
+            error = Some(match unusable {
+                // One attester must not hide the answers of the others, for example by a name that this disk refuses.
+                Unusable::Failed(error @ Error::File { .. }) => error.to_string(),
+                other => other.into_defect()?,
+            });
+        }
+        saved.push(SavedAnswer {
+            vote,
+            directory,
+            error,
+        });
+    }
+    Ok(saved)
+}
+
+async fn save_output(
+    queue: &Queue,
+    tally: &Tally,
+    attester: PublicKey,
+    directory: &Path,
+) -> Result<(), Unusable> {
+    let output = tally.output_of(queue, attester).await?;
+    write(queue, directory, "stdout", bytes_in(&output.value)).await?;
+    let saving = queue.with_files(Files::all_in(directory.join("files")));
+    saving.unpack_all(output).await
+}
+
+async fn write(queue: &Queue, directory: &Path, name: &str, bytes: Vec<u8>) -> Result<(), Error> {
+    let directory = directory.to_owned();
+    let path = directory.join(name);
+    let write = move |_: &Files| {
+        let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes));
+        written.map_err(Error::file("write", &path))
+    };
+    queue.on_disk(write).await
+}
+
+/// Older files would look like answers.
+fn create_empty(path: &Path) -> Result<(), Error> {
+    let created = fs::create_dir_all(path).and_then(|()| fs::read_dir(path));
+    match created.map_err(Error::file("create", path))?.next() {
+        None => Ok(()),
+        Some(_) => Err(Error::file("use", path)(
+            "it is not empty: name a new directory",
+        )),
+    }
+}
