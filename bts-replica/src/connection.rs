@@ -22,7 +22,7 @@ use crate::precheck::Prechecker;
 use crate::session_registry::{HandshakeGuard, SessionGuard};
 use crate::shared::{Arrival, Connection, PositionsRequest, Shared};
 
-/// Maximum length of a Hello. A real one has about 130 bytes.
+/// Maximum length of a Hello. That of a replica grows with the runs in its log.
 pub(crate) const HELLO_BYTES_MAX: usize = 2048;
 /// How long a connection may take to send its Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);

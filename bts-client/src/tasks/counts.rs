@@ -104,7 +104,7 @@ impl Space {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) queues: BTreeMap<String, QueueInfo>,
-    /// Whether any client seems to have an undecided checked task.
+    /// Whether any client seems to have an [open](entry::only_open) checked task.
     has_open: bool,
 }
 

@@ -66,8 +66,15 @@ async fn id_of(client: &Client, queue: &Queue, options: &DebugOptions) -> Result
     if is_own_id && !matches!(queue.task(text).info().await, Err(Error::TaskGone { .. })) {
         return Ok(text.clone());
     }
-    let others = TaskState::ALL.into_iter().filter(|_| may_be_foreign);
-    for state in [TaskState::Failed].into_iter().chain(others) {
+    let mut states = vec![TaskState::Failed];
+    if may_be_foreign {
+        states.extend(
+            TaskState::ALL
+                .into_iter()
+                .filter(|state| *state != TaskState::Failed),
+        );
+    }
+    for state in states {
         let mut tasks = queue.list(state);
         let mut latest = None;
         while let Some(task) = tasks.next().await.transpose()? {

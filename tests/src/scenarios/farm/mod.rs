@@ -74,7 +74,8 @@ impl Scenario for Farm {
     /// Pauses the first worker while it has task 0, and then starts the others.
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Round> {
         let settings = settings_path(cluster.deployment().path(), "c0");
-        let (space, rival) = (space(&settings).await?, space(&settings).await?);
+        let rival = space(&settings).await?;
+        let space = space(&settings).await?;
         let queues = [space.tasks(QUEUE), rival.tasks(QUEUE)];
         producer::push(&queues, 0..1).await?;
         let mut workers = vec![self.start_worker(cluster, 0)?];
