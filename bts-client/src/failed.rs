@@ -14,7 +14,7 @@ pub struct Failed {
     pub reason: FailureReason,
     /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
     pub errors: Vec<String>,
-    /// What the last attempt has [left](crate::tasks::Attempt::keep_output). With [`FailureReason::FileExists`], the whole result.
+    /// What the last attempt has [left](crate::tasks::Attempt::keep_output). With a [local](FailureReason::is_local) reason, the whole result.
     pub output: Option<Box<Field>>,
 }
 
@@ -43,8 +43,10 @@ pub enum FailureReason {
     Invalid,
     /// A client has removed it while a `map` waited for it.
     Removed,
-    /// It is done, but a file of the user, or of another task, has the name of a returned one. The returned file was saved beside it.
+    /// A file or directory of the user has the name of an output. No output of the task has changed.
     FileExists,
+    /// It is done, but its outputs cannot be written on this machine.
+    NotSaved,
 }
 
 impl Failed {
@@ -57,13 +59,6 @@ impl Failed {
             reason,
             errors,
             output: None,
-        }
-    }
-
-    pub(crate) fn file_exists(why: String, result: Field) -> Self {
-        Self {
-            output: Some(Box::new(result)),
-            ..Self::new(FailureReason::FileExists, why)
         }
     }
 
@@ -95,6 +90,17 @@ impl FailureReason {
             Self::Invalid => "invalid",
             Self::Removed => "removed",
             Self::FileExists => "file_exists",
+            Self::NotSaved => "not_saved",
         }
+    }
+
+    /// Returns whether an attempt has run and failed.
+    pub fn is_of_attempt(self) -> bool {
+        matches!(self, Self::Attempts | Self::TimeLimit | Self::GaveUp)
+    }
+
+    /// Returns whether the cause lies on the reader's disk, and not with the task.
+    pub fn is_local(self) -> bool {
+        matches!(self, Self::FileExists | Self::NotSaved)
     }
 }

@@ -22,11 +22,18 @@ impl ScratchDirectory {
         builder.prefix(prefix);
         #[cfg(unix)]
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-        let directory = builder.tempdir_in(parent)?;
-        Ok(Self {
-            _lock: try_lock(directory.path()),
-            directory,
-        })
+        loop {
+            let directory = builder.tempdir_in(parent)?;
+            let opened = File::open(directory.path()).ok();
+            let lock = opened.filter(|opened| opened.lock().is_ok());
+            // Until now, another process could take it for abandoned.
+            if directory.path().exists() {
+                return Ok(Self {
+                    directory,
+                    _lock: lock,
+                });
+            }
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -45,12 +52,12 @@ fn try_lock(directory: &Path) -> Option<File> {
     opened.try_lock().ok().map(|()| opened)
 }
 
-/// A process locks its directory before it writes there. So a directory with files but without a lock is abandoned.
-fn remove_abandoned(parent: &Path, prefix: &str) {
+/// Removes the directories with this prefix that no process has locked.
+pub(crate) fn remove_abandoned(parent: &Path, prefix: &str) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let path = entry.path();
         if entry.file_name().to_string_lossy().starts_with(prefix)
-            && fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some())
+            && entry.file_type().is_ok_and(|kind| kind.is_dir())
             && let Some(_lock) = try_lock(&path)
             && let Err(error) = fs::remove_dir_all(&path)
             && error.kind() != io::ErrorKind::NotFound

@@ -15,6 +15,8 @@ pub(crate) struct Transfers {
     pub(crate) links: Mutex<Option<(u64, Vec<FileLink>)>>,
     /// The quota for files, and the uptime at which the replicas have said so.
     pub(crate) quota: Mutex<Option<(u64, Duration)>>,
+    /// The uptime at which an upload has last found no room.
+    pub(crate) lacked_room_at: Mutex<Option<Duration>>,
 }
 
 /// Is told how many bytes of a file have been transferred, and how many it has.

@@ -20,6 +20,8 @@ pub(crate) enum Exit {
     NoQuorum,
     Failed,
     Interrupted,
+    /// The reader of stdout has left before all results had arrived.
+    ClosedPipe,
     /// The exit code of a program that `bts` has run.
     Program(u8),
 }
@@ -54,6 +56,7 @@ impl From<Exit> for ExitCode {
             Exit::NoQuorum => 5,
             Exit::Failed => 6,
             Exit::Interrupted => 130,
+            Exit::ClosedPipe => 141,
             Exit::Program(code) => code,
         })
     }

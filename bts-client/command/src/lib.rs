@@ -176,8 +176,10 @@ async fn connect_and_execute(
 }
 
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
-    let space = client.space(args.space())?;
-    let space = space.with_size_limit(args.size_limit);
+    let mut space = client.space(args.space())?;
+    if let Some(limit) = args.size_limit {
+        space = space.with_size_limit(limit);
+    }
     let space = if args.raw { space.raw() } else { space };
     match &args.command {
         Command::Tuples(command) => on_tuples(args, client, &space, command, output).await,
@@ -187,7 +189,10 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Evidence(options) => {
             evidence::save(client, options, args.status_timeout(), output).await
         }
-        Command::Tasks(command) => tasks::run(client, &space, command, output).await,
+        Command::Tasks(command) => {
+            let suggester = tasks::Suggester::new(args.prefix());
+            tasks::run(client, &space, command, &suggester, output).await
+        }
         Command::Key(command) => keys::key(client, &space, command, output).await,
         Command::Counter(command) => keys::counter(&space, command, output).await,
         Command::Log(command) => keys::log(client, &space, command, output).await,
@@ -217,7 +222,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Spaces => lists::spaces(client, output).await,
         Command::Locks => lists::locks(client, &space, output).await,
         Command::Console(options) => console::run(client, *options, output).await,
-        Command::Serve(command) => command.run(client, args.size_limit, output).await,
+        Command::Serve(command) => command.run(client, space.size_limit(), output).await,
         Command::DemoWorker(options) => up::demo::work(&space, *options).await,
         Command::Admin(_)
         | Command::Invite

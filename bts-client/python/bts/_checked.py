@@ -12,8 +12,12 @@ FilePath = str | os.PathLike[str]
 
 def file_names(files: Iterable[FilePath], returns: Iterable[FilePath], directory: FilePath) -> tuple[list[str], list[str], str]:
     """Convert the files of tasks for the native module. A later change of the current directory does not affect them."""
-    sent, returned = ([os.fspath(it) for it in ([names] if isinstance(names, (str, os.PathLike)) else names)] for names in (files, returns))
-    return sent, returned, os.path.abspath(directory)
+    return paths(files), paths(returns), os.path.abspath(directory)
+
+
+def paths(names: Iterable[FilePath]) -> list[str]:
+    """Convert one path, or several."""
+    return [os.fspath(it) for it in ([names] if isinstance(names, (str, os.PathLike)) else names)]
 
 
 def verify(

@@ -111,7 +111,7 @@ class Progress(NamedTuple):
 
 
 class JobPlan(NamedTuple):
-    """What a run of a job does with its inputs. Each input counts in one field."""
+    """What a run of a job does with its inputs. Each input counts in one of the fields up to `skipped`."""
 
     done: int
     """Their results are reused."""
@@ -126,9 +126,15 @@ class JobPlan(NamedTuple):
     forced: int
     """With the four before, these are the inputs that run, by their reasons."""
     skipped: int
-    """They have no result, and do not run: they were cancelled or disputed, or only another host or client can push them."""
+    """They have no result, and do not run: they were cancelled or disputed, or only another client can push them."""
     unused: int
-    """The results of inputs that this run lacks. They stay, and so do their files."""
+    """The inputs that the job has and this run lacks. Their tasks stay as they are."""
+    removed: int
+    """The tasks that the run removes when it starts: those without a result that are out of date, and those of `prune`."""
+    replaced: int
+    """The older results that it removes once their inputs have succeeded again."""
+    notes: list[str]
+    """What else you must know, above all the changes that the job cannot notice. `Queue.map` logs these as warnings."""
 
 
 def plan_of(native: str) -> JobPlan:

@@ -14,6 +14,7 @@ A client connects when you await or enter it. A stream starts when you await, en
 from __future__ import annotations
 
 import asyncio  # asyncio only
+import logging
 import os
 import time
 from collections import deque
@@ -23,7 +24,7 @@ from typing import Any, BinaryIO, Literal, TypeVar, cast
 
 from . import _calls, _native
 from ._calls import wait_async
-from ._checked import FilePath, file_names
+from ._checked import FilePath, file_names, paths
 from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Verdict, Versioned, Worked, WorkerInfo, queue_info, verdict_of
 from ._values import JobPlan, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items, plan_of
 from ._workers import Stopper, Supervisor, Threads
@@ -310,7 +311,9 @@ class Space:
         agree: int | None = None,
         deadline: float | None = None,
         files: Iterable[FilePath] = (),
+        depends: Iterable[FilePath] = (),
         returns: Iterable[FilePath] = (),
+        returns_optional: Iterable[FilePath] = (),
         directory: FilePath = ".",
         results: FilePath | None = None,
         overwrite: bool = False,
@@ -332,12 +335,15 @@ class Space:
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
         files: the files and directories that each task brings into its `Attempt.directory`. Each is a relative path, in which the task
             replaces ``{}``, or a part of it replaces ``{.}``, ``{/}``, ``{//}`` or ``{/.}``, as in GNU parallel.
-        returns: those that each task must create there, perhaps with wildcards. Reading the result saves them under the same names. A
-            push or a map first reads all its inputs.
+        depends: files and directories that count for a job, but do not travel, because the workers have them. They may be absolute.
+        returns: the outputs that each task must create in its directory. Reading the result replaces each of them whole. They must not
+            overlap each other, `files`, `depends` or `program`.
+        returns_optional: outputs that a task need not create. Reading such a result removes the one that was saved earlier.
         directory: where these names begin on this machine.
-        results: give each task a directory in this one instead, like ``bts tasks map --results``.
-        overwrite: let returned files replace any file. Otherwise they replace only those that BTS has saved or their task has brought,
-            and that are unchanged since. Beside any other file they are saved as ``NAME.bts-new``, and the result raises `TaskError`.
+        results: give each task a directory in this one instead, like ``bts tasks map --results``. Then `returns` may have any names,
+            also with wildcards.
+        overwrite: let an output replace anything but a directory that BTS has not saved. Otherwise it replaces only what BTS has saved
+            under its name, and what is unchanged since. Its task then fails with the reason "file_exists".
         command: names the code of the workers, for example by a version. A job reuses only the results of this code, and only workers
             with the same setting run its tasks.
         program: a file whose bytes count as a part of `command`.
@@ -352,7 +358,8 @@ class Space:
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
         if attesters is not None or agree or deadline:
             native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)
-        return Queue(native.with_command(command, program).with_files(file_names(files, returns, directory), results, overwrite))
+        native = native.with_files(file_names(files, returns, directory), paths(returns_optional), paths(depends), results, overwrite)
+        return Queue(native.with_command(command, program))
 
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name.
@@ -596,7 +603,7 @@ class Queue:
         """Add many tasks like `push`, and return their handles. An id can name only one task.
 
         Raises:
-            MalformedError: there are several tasks for one `id`, or two tasks would return the same file.
+            MalformedError: there are several tasks for one `id`, or an output overlaps another name.
             bts.Error: as for `push`. Some of the tasks may be in the queue.
         """
         batch = items(tasks, is_ordered=False)
@@ -604,47 +611,51 @@ class Queue:
         pushed = await wait_async(self._native.push_all(batch, id, delay, priority, dependencies))
         return [Handle(self, it) for it in pushed]
 
-    def map(self, inputs: Iterable[Field], *, job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> Map:
+    def map(
+        self, inputs: Iterable[Field], *, job: str | None = None, keep_done: bool = False, force: bool = False, prune: bool = False, return_exceptions: bool = False
+    ) -> Map:
         """Run a task for each input, and iterate over the results in the order of the inputs.
 
         job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
-            A later call with this name runs only the inputs that are new, have failed, or have other files or another `command`.
-            Without that setting, it cannot notice that the workers' function has changed. Results stay for a week after their latest
-            use, unless `keep_results` says otherwise.
+            A later call with this name reuses each result whose input, `command`, `program`, `files` and `depends` are unchanged. It
+            sees nothing else, such as the workers' function or the environment, and logs a warning that says so. Results stay for a week
+            after their latest use, unless `keep_results` says otherwise.
         keep_done: reuse all results of the job, whatever has changed.
         force: run all inputs of the job again.
+        prune: remove the tasks and results of the inputs that this run lacks.
 
         Raises:
-            ValueError: `keep_done` or `force` is set without a `job`, or both are set.
-            MalformedError: the name of the queue or job is invalid, or two tasks would return the same file.
+            ValueError: `keep_done`, `force` or `prune` is set without a `job`, or the first two are both set.
+            MalformedError: the name of the queue or job is invalid, or an output of the job overlaps another name.
             TaskError: from the map, for an input that has failed. You can read on. With `return_exceptions`, the map yields the error.
             bts.Error: see `Map`.
         """
         inputs = _iterator(inputs)
-        if job is None and (keep_done or force):
-            raise ValueError("keep_done and force need a job")
-        plan = None if job is None else lambda: self._native.plan_job(job, list(inputs), keep_done, force)
+        if job is None and (keep_done or force or prune):
+            raise ValueError("keep_done, force and prune need a job")
+        plan = None if job is None else lambda: self._native.plan_job(job, list(inputs), keep_done, force, prune)
         return Map(self, inputs, plan, return_exceptions)._begin()
 
-    async def plan(self, inputs: Iterable[Field], *, job: str, keep_done: bool = False, force: bool = False) -> JobPlan:
-        """Return how many inputs `map` would reuse and run. Change nothing.
+    async def plan(self, inputs: Iterable[Field], *, job: str, keep_done: bool = False, force: bool = False, prune: bool = False) -> JobPlan:
+        """Return what `map` would reuse, run and remove. Change nothing.
 
         Raises:
             ValueError: both `keep_done` and `force` are set.
             MalformedError: the name of the job is invalid, or this queue cannot run it, for example because the queue is `ephemeral`.
             bts.Error: as for any read.
         """
-        return plan_of((await wait_async(self._native.plan_job(job, list(_iterator(inputs)), keep_done, force))).plan)
+        return plan_of((await wait_async(self._native.plan_job(job, list(_iterator(inputs)), keep_done, force, prune))).plan)
 
     def collect(self, job: str, *, return_exceptions: bool = False) -> Map:
-        """Iterate over the results of the latest run of this client's job, or of ``CLIENT/NAME``, without its inputs. Change nothing.
+        """Iterate over the results of the latest run of this client's job, or of ``CLIENT/NAME``, without its inputs. Push nothing.
 
         Raises:
-            MalformedError: there is no such job, or its latest run was interrupted before it had pushed all its inputs.
+            MalformedError: there is no such job, or its latest run was interrupted before it had pushed all its inputs. After the
+                last result: the job has inputs that its latest run has lacked.
             TaskError: as for `map`.
             bts.Error: see `Map`.
         """
-        return Map(self, iter(()), lambda: self._native.plan_job(job, None, False, False), return_exceptions)._begin()
+        return Map(self, iter(()), lambda: self._native.plan_job(job, None, False, False, False), return_exceptions)._begin()
 
     async def remove_job(self, job: str) -> int:
         """Remove the tasks and results of this client's job, or of ``CLIENT/NAME``, and return their number. Workers stop the running tasks.
@@ -943,6 +954,8 @@ class Map(AsyncIterator[Any]):
         if self._queue:
             job = await wait_async(self._plan_job()) if self._plan_job else None
             self.plan = job and plan_of(job.plan)
+            for note in self.plan.notes if self.plan else ():
+                logging.getLogger("bts").warning("%s", note)
             self._native = await wait_async(job.start() if job else self._queue.map())
             self._queue = None
         return self

@@ -100,12 +100,12 @@ class TaskError(Error):
     """A task has failed permanently, or was cancelled. The message ends with its latest error, which is usually a traceback."""
 
     reason: str = "attempts"
-    """One of "attempts", "time_limit", "gave_up", "lost_claims", "dependency", "declined", "disputed", "cancelled", "invalid", "removed"
-    and "file_exists"."""
+    """One of "attempts", "time_limit", "gave_up", "lost_claims", "dependency", "declined", "disputed", "cancelled", "invalid", "removed",
+    "file_exists" and "not_saved"."""
     errors: Sequence[str] = ()
     """The errors of the last ten attempts, the latest last. Long ones lack their middle."""
     output: object = None
-    """The end of the standard output of a program that has failed. With "file_exists", the whole result of the task."""
+    """The end of the standard output of a program that has failed. With "file_exists" and "not_saved", the whole result, if the task has run."""
 
 
 class TaskGoneError(Error, LookupError):

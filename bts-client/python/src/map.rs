@@ -51,9 +51,11 @@ impl Map {
 
 impl Job {
     pub(crate) fn new(runtime: Runtime, job: tasks::Job<Field>) -> Self {
+        let mut plan = serde_json::json!(job.plan());
+        plan["notes"] = job.notes().into();
         Self {
             runtime,
-            plan: serde_json::json!(job.plan()).to_string(),
+            plan: plan.to_string(),
             job: Some(job).into(),
         }
     }

@@ -94,8 +94,21 @@ impl Queue {
         })
     }
 
-    fn with_files(&self, names: FileNames, results: Option<PathBuf>, overwrite: bool) -> Self {
+    fn with_files(
+        &self,
+        names: FileNames,
+        optional: Vec<String>,
+        declared: Vec<String>,
+        results: Option<PathBuf>,
+        overwrite: bool,
+    ) -> Self {
         let mut files = files_of(names);
+        for name in &optional {
+            files = files.returning_optional(name);
+        }
+        for path in &declared {
+            files = files.depending_on(path);
+        }
         if let Some(directory) = results {
             files = files.results(directory);
         }
@@ -146,6 +159,7 @@ impl Queue {
         inputs: Option<Vec<Value>>,
         keep_done: bool,
         force: bool,
+        prune: bool,
     ) -> PyResult<Call> {
         let reuse = match (keep_done, force) {
             (false, false) => Reuse::UpToDate,
@@ -159,7 +173,7 @@ impl Queue {
                 Some(inputs) => queue.tasks.plan_job(&name, inputs, reuse).await?,
                 None => queue.tasks.collect_job(&name).await?,
             };
-            Job::new(queue.client.runtime, job)
+            Job::new(queue.client.runtime, if prune { job.prune() } else { job })
         }))
     }
 

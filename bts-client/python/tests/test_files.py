@@ -54,18 +54,20 @@ def test_returned_file_replaces_no_file_of_the_user(client, tmp_path, monkeypatc
     space = client.space("kept")
     queue = space.queue("q", returns="{}", directory=tmp_path)
     with pytest.raises(bts.MalformedError, match="would both return"):
-        list(queue.map(["b", "./b"]))
+        queue.push_all(["b", "./b"])
+    with pytest.raises(bts.MalformedError, match="would let workers choose names"):
+        space.queue("q", returns="*").push("a")
     task = queue.push("a")
     assert queue.work(write, until_empty=True, files_from_anybody=True).finished == 1
-    with pytest.raises(bts.TaskError, match="a.bts-new") as raised:
+    with pytest.raises(bts.TaskError, match="BTS has not saved it") as raised:
         task.result()
     assert (raised.value.reason, raised.value.output) == ("file_exists", "said")
-    assert [(tmp_path / name).read_text() for name in ("a", "a.bts-new")] == ["mine", "returned"]
+    assert (tmp_path / "a").read_text() == "mine"
     assert space.queue("q", returns="{}", directory=tmp_path, overwrite=True).task(task.id).result() == "said"
     assert (tmp_path / "a").read_text() == "returned"
 
 
-def test_job_is_planned_repeated_and_collected_with_its_directories(client, tmp_path):
+def test_job_is_planned_repeated_and_collected_with_its_directories(client, tmp_path, monkeypatch):
     def run(version, **options):
         def write(name):
             (bts.current_attempt().directory / "out" / "same").write_text(name)
@@ -77,6 +79,7 @@ def test_job_is_planned_repeated_and_collected_with_its_directories(client, tmp_
         assert results.plan == plan
         return queue.work(write, until_empty=True).finished, list(results)
 
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     space = client.space("repeated")
     assert run("1") == (2, ["a1", "b1"])
     assert run("2", keep_done=True) == (0, ["a1", "b1"])
@@ -85,3 +88,27 @@ def test_job_is_planned_repeated_and_collected_with_its_directories(client, tmp_
     assert [path.read_text() for path in sorted(tmp_path.glob("*/b/files/out/same"))] == ["b", "b"]
     with pytest.raises(bts.MalformedError, match="has no job"):
         space.queue("q").collect("day")
+
+
+def test_job_compares_declared_files_and_says_what_it_cannot_notice(client, tmp_path, monkeypatch, caplog):
+    def read(path):
+        if text := (tmp_path / path).read_text():
+            (bts.current_attempt().directory / "note").write_text(text)
+        return text
+
+    def run(**options):
+        caplog.clear()
+        queue = client.space("declared").queue("q", returns_optional="note", directory=tmp_path, **options)
+        results = queue.map(["scan"], job="night")
+        return queue.work(read, until_empty=True).finished, list(results), (tmp_path / "note").exists()
+
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    (tmp_path / "scan").write_text("old")
+    assert run() == (1, ["old"], True)
+    assert "add --depends {}" in caplog.text
+    assert run(depends="{}") == (1, ["old"], True)
+    assert run(depends="{}") == (0, ["old"], True)
+    assert "other files or the environment" in caplog.text and "add --depends" not in caplog.text
+    (tmp_path / "scan").write_text("")
+    assert run(depends="{}") == (1, [""], False)
+    assert client.space("declared").queue("q").plan(["other"], job="night", prune=True).removed == 1

@@ -26,6 +26,7 @@ use crate::entries::{Entries, placeholder};
 use crate::error::{Error, Unusable};
 use crate::host;
 use crate::lease::Lease;
+use crate::mutex::lock;
 use crate::tuple::{Field, Tuple, TupleError};
 use reference::{Reference, bytes_of, is_reference, referenced_bytes};
 use source::{Bytes, FileKey, Source};
@@ -133,6 +134,7 @@ pub(crate) async fn upload_source(
         let left = entries.timeout.duration().map_or(Duration::MAX, left);
         match uploaded {
             Err(error @ Error::NoRoomForFile(_)) if waited < ROOM_WAIT && left > 3 * ROOM_PAUSE => {
+                *lock(&entries.shared.transfers.lacked_room_at) = Some(uptime());
                 let period = uptime().as_secs() / ROOM_WAIT.as_secs();
                 if waited >= ROOM_PAUSE && entries.is_news("no room for a file", period) {
                     tracing::warn!("{error}; waiting for room");
@@ -149,6 +151,13 @@ pub(crate) async fn upload_source(
         entries.shared.sleep(pause).await;
         waited += pause;
     }
+}
+
+/// Returns whether an upload of this client waits for room.
+#[cfg(feature = "tasks")]
+pub(crate) fn waits_for_room(entries: &Entries) -> bool {
+    let latest = *lock(&entries.shared.transfers.lacked_room_at);
+    latest.is_some_and(|latest| uptime() < latest + 3 * ROOM_PAUSE)
 }
 
 async fn try_upload(
@@ -326,6 +335,11 @@ impl Drop for Unfinished {
 }
 
 impl Upload {
+    #[cfg(feature = "tasks")]
+    pub(crate) fn root(&self) -> Root {
+        self.anchor.root
+    }
+
     /// Lets the file go together with its parent. This suits files that nobody reads after the removal.
     pub(crate) fn ending_with_parent(mut self) -> Self {
         self.anchor.space.lease_ttl = Some(Duration::ZERO);

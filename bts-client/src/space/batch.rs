@@ -152,7 +152,7 @@ impl<M: Mode> Space<M> {
             match taking.next().await {
                 Some(Ok(Some(tuple))) => {
                     size += tuple.large_bytes();
-                    wanted = if size > self.size_limit { 0 } else { wanted };
+                    wanted = if size > self.size_limit() { 0 } else { wanted };
                     taken.push(tuple);
                     calls::note_progress();
                 }
@@ -196,7 +196,7 @@ impl<M: Mode> Space<M> {
                     Err(error) => return Err(error),
                 };
                 size += large_bytes(&next.tuple);
-                if size > self.size_limit {
+                if size > self.size_limit() {
                     let reason =
                         "the large tuples together exceed the size limit: read them as a stream"
                             .into();

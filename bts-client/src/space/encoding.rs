@@ -202,7 +202,7 @@ impl<M: Mode> Space<M> {
             .into_iter()
             .chain(uploads)
             .collect();
-        let limit = (self.size_limit, self.streamed);
+        let limit = (self.size_limit(), self.streamed);
         let attempt = |suspect: &Suspect| match &self.encoding {
             Encoding::Raw | Encoding::Plain => (*suspect, limit, None),
             #[cfg(feature = "seal")]
@@ -295,7 +295,7 @@ impl<M: Mode> Space<M> {
 
     /// Replaces the references among these fields by their values.
     pub(crate) async fn download(&self, fields: &mut [Field]) -> Result<(), Unusable<Defect>> {
-        large::download(&self.entries, fields, self.size_limit).await
+        large::download(&self.entries, fields, self.size_limit()).await
     }
 
     /// Returns the reference in the field of a decoded tuple that this handle reads as a stream, if there is one.

@@ -76,7 +76,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 #[derive(Clone, Debug)]
 pub struct Space<M: Mode = Plain> {
     pub(crate) entries: Entries,
-    size_limit: u64,
+    /// `None` unless the program has set it.
+    pub(crate) chosen_size_limit: Option<u64>,
     /// The position of a field whose reference the handle does not replace by its value.
     streamed: Option<usize>,
     encoding: Encoding,
@@ -131,7 +132,7 @@ impl Client {
         };
         Ok(Space {
             entries,
-            size_limit: SIZE_LIMIT,
+            chosen_size_limit: None,
             streamed: None,
             encoding: Encoding::Plain,
             mode: PhantomData,
@@ -230,10 +231,12 @@ impl<M: Mode> Space<M> {
 
     /// Returns the same space with a limit on the size of the large values in one tuple. The limit also applies to all large tuples
     /// of one `rd_all` together. The default is 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
+    ///
+    /// The files of a task go to the disk, so they have no default limit but the quota.
     #[must_use]
     pub fn with_size_limit(&self, bytes: u64) -> Self {
         Self {
-            size_limit: bytes,
+            chosen_size_limit: Some(bytes),
             ..self.clone()
         }
     }
@@ -241,7 +244,7 @@ impl<M: Mode> Space<M> {
     /// Returns the limit that [`with_size_limit`](Self::with_size_limit) sets.
     #[doc(hidden)]
     pub fn size_limit(&self) -> u64 {
-        self.size_limit
+        self.chosen_size_limit.unwrap_or(SIZE_LIMIT)
     }
 
     /// Returns a handle that sees the tuples as replicas store them: sealed, and with references instead of large values. A large
@@ -253,7 +256,7 @@ impl<M: Mode> Space<M> {
     fn with_encoding<N: Mode>(&self, encoding: Encoding) -> Space<N> {
         Space {
             entries: self.entries.even_if_sealed(),
-            size_limit: self.size_limit,
+            chosen_size_limit: self.chosen_size_limit,
             streamed: None,
             encoding,
             mode: PhantomData,

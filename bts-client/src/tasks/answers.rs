@@ -7,10 +7,11 @@ use bts_core::ids::PublicKey;
 use futures_util::TryStreamExt;
 
 use super::checked::{Stance, Tally, Vote};
-use super::directories::{Names, bytes_in, text_of_log};
+use super::directories::{Names, text_of_log};
 use super::logs::{self, LogPart};
 use super::store::Queue;
 use super::store::files::Files;
+use super::store::unpack::bytes_in;
 use crate::error::{Error, Unusable};
 
 /// The directory with the answer of one attester.
@@ -70,8 +71,13 @@ async fn save_output(
 ) -> Result<(), Unusable> {
     let output = tally.output_of(queue, attester).await?;
     write(queue, directory, "stdout", bytes_in(&output.value)).await?;
-    let saving = queue.with_files(Files::all_in(directory.join("files")));
-    saving.unpack_all(output).await
+    let Some(manifest) = output.manifest.filter(|list| !list.files.is_empty()) else {
+        return Ok(());
+    };
+    let files = directory.join("files");
+    let created = files.clone();
+    queue.on_disk(move |_| create_empty(&created)).await?;
+    queue.unpack_all(&manifest, &files).await
 }
 
 async fn write(queue: &Queue, directory: &Path, name: &str, bytes: Vec<u8>) -> Result<(), Error> {

@@ -1,12 +1,7 @@
 //! Saves each result in a directory of its own. See [`Files::results`].
-//!
-//! A directory is filled elsewhere, and then renamed. It has a hidden list of its files with their hashes, as `sha256sum` prints it. By
-//! this list, [`decide`] knows whether the user has touched the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use futures_util::TryStreamExt;
 use serde_json::json;
@@ -16,22 +11,17 @@ use super::found::{Ended, Found};
 use super::info::TaskInfo;
 use super::logs::{self, LogPart};
 use super::record::TaskState;
-use super::store::disk::hash_of_file;
-use super::store::files::Files;
-use super::store::{Action, Overwrite, Queue};
-use crate::error::Error;
+use super::record::names::Need;
+use super::record::parcel::Parcel;
+use super::store::Queue;
+use super::store::files::{FAILED, Files, ResultDirectory, Saving};
+use super::store::outputs::Output;
+use super::store::unpack::bytes_in;
+use crate::error::{Error, Unusable, if_usable};
 use crate::failed::Failed;
-use crate::large::reference::bytes_of;
-use crate::scratch::{ScratchDirectory, directory_of};
 use crate::text::json::field_value;
 use crate::tuple::Field;
-use crate::value::untyped;
 
-const STATUS: &str = "status.json";
-const SUMS: &str = ".sha256sums";
-/// The directories that contain those of failures, and those that are being filled.
-const FAILED: &str = "failed";
-const UNFINISHED: &str = ".unfinished";
 /// A longer name is cut, and ends with a hash.
 const NAME_BYTES_MAX: usize = 200;
 
@@ -41,105 +31,91 @@ pub(super) struct Names {
     occurrences: BTreeMap<String, u64>,
 }
 
-/// The files of a directory, each with its hash in hexadecimal. That of anything but a regular file is empty.
-type Sums = BTreeMap<String, String>;
-
-/// What has the name of a new directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Occupant {
-    Nothing,
-    /// The same result, with all its files. The user may have added others.
-    Same,
-    /// It has no file that the user has added or changed.
-    Own,
-    OfUser,
-}
-
-/// The directory of one result.
-#[derive(Clone, Debug)]
-struct Directory {
-    root: PathBuf,
-    name: String,
-    is_success: bool,
-    /// Differs for any two results.
-    status: Vec<u8>,
-}
-
-fn decide(occupant: Occupant, overwrite: Overwrite) -> Action {
-    match (occupant, overwrite) {
-        (Occupant::Nothing, _) => Action::Create,
-        (Occupant::Same, _) => Action::Nothing,
-        (Occupant::Own, _) | (Occupant::OfUser, Overwrite::Any) => Action::Replace,
-        (Occupant::OfUser, Overwrite::Own) => Action::Yield,
-    }
-}
-
 /// Works like [`Found::ended`], but uses a directory if the handle has any. The default of its name is the id of the task.
 pub(super) async fn ended(
     queue: &Queue,
     finished: &Found,
     name: Option<&str>,
 ) -> Result<Option<Ended<Field>>, Error> {
-    let Some(root) = queue.files.results_directory() else {
+    if queue.files.results_directory().is_none() {
         return finished.ended(queue).await;
-    };
-    let info = finished.clone().info(queue);
-    let id = || Names::default().next(&info.id.as_str().into());
-    let directory = Directory {
-        root,
-        name: name.map_or_else(id, String::from),
-        is_success: info.state == TaskState::Done,
-        status: status_of(&info),
-    };
-    Box::pin(save(queue, finished, directory)).await
+    }
+    Box::pin(save(queue, finished, name)).await
 }
 
 async fn save(
     queue: &Queue,
     finished: &Found,
-    directory: Directory,
+    name: Option<&str>,
 ) -> Result<Option<Ended<Field>>, Error> {
-    let beginning = directory.clone();
-    let begin = move |_: &Files| {
-        let scratch = beginning.begin();
-        scratch.map_err(Error::file("write", &beginning.root))
-    };
-    let Some(scratch) = queue.on_disk(begin).await? else {
-        return finished.ended(&queue.with_files(Files::default())).await;
-    };
-    let new = scratch.path().join("new");
-    let saving = queue.with_files(Files::all_in(new.join("files")));
-    let Some(mut ended) = finished.ended(&saving).await? else {
-        return Ok(None);
-    };
-    let output = match &ended.result {
-        Ok(output) => bytes_in(output),
-        Err(_) if directory.is_success => return Ok(Some(ended)),
-        Err(failed) => failed
-            .output
-            .as_deref()
-            .map(bytes_of)
-            .unwrap_or_default()
-            .into(),
-    };
+    let info = finished.clone().info(queue);
+    let id = || Names::default().next(&info.id.as_str().into());
+    let names = queue
+        .files
+        .directories_of(&name.map_or_else(id, String::from));
+    let names = names.expect("results get directories");
+    let [success, failure] = names.map(|name| queue.files.path_of(&name));
     let log = logs::read(queue.clone(), finished.clone(), false).await?;
-    let log = text_of_log(queue, log.try_collect().await?);
-    let path = directory.path();
-    let finish = move |files: &Files| {
-        let contents = [("stdout", &output), ("stderr", &log)];
-        let saved = directory.finish(scratch, &new, contents, files.overwrite);
-        saved.map_err(Error::file("write", &directory.path()))
-    };
-    let saved = queue.on_disk(finish).await?;
-    if saved != path
-        && let Ok(output) = ended.result
-    {
-        let why = format!(
-            "cannot replace {path:?}: it has files that BTS has not written, or that have changed since; the new directory is {saved:?}, and --overwrite allows replacing"
-        );
-        ended.result = Err(Failed::file_exists(why, output));
+    let description = vec![
+        ("stderr", text_of_log(queue, log.try_collect().await?)),
+        ("status.json", status_of(&info)),
+    ];
+    let saving_in = |path| queue.with_saving(Saving::Within(ResultDirectory { path, description }));
+    if info.state == TaskState::Done {
+        let ended = finished.ended(&saving_in(success)).await?;
+        if ended.as_ref().is_some_and(|ended| ended.result.is_ok()) {
+            queue
+                .entries()
+                .shared
+                .blocking(|| remove_failure(failure))
+                .await?;
+        }
+        return Ok(ended);
     }
-    Ok(Some(ended))
+    let ended = finished.ended(queue).await?;
+    if let Err(failed) = save_remains(&saving_in(failure), finished).await? {
+        tracing::warn!(
+            task = info.id,
+            "cannot save what a failed task has left: {failed}"
+        );
+    }
+    Ok(ended)
+}
+
+/// Saves the directory of a failure. It lacks the output and the files if these cannot be read.
+async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<Field, Failed>, Error> {
+    if let Found::Ordinary(stored) = failed
+        && stored.task.output != false.into()
+    {
+        let task = &stored.task;
+        let saving = async {
+            let mut left = queue.download_output(task.terms.form, &task.output).await?;
+            if left.value == false.into() {
+                left.value = "".into();
+            }
+            let input = (task.terms.form, &task.input);
+            let mut wanted = queue.wanted_files(&stored.version, input).await?;
+            wanted.iter_mut().for_each(|one| one.need = Need::Optional);
+            queue.unpack(left, &wanted).await
+        };
+        if let Some(saved) = if_usable(saving.await)? {
+            return Ok(saved);
+        }
+    }
+    let nothing = Parcel {
+        value: "".into(),
+        manifest: None,
+    };
+    let saved = queue.unpack(nothing, &[]).await;
+    saved.map_err(|unusable: Unusable| unusable.into_error(Error::invalid("task")))
+}
+
+/// A success removes the earlier failure of its input, unless the user has worked there. Blocks.
+fn remove_failure(path: PathBuf) {
+    let files = BTreeMap::new();
+    if path.exists() {
+        let _ = Files::default().saver().save(vec![Output { path, files }]);
+    }
 }
 
 impl Names {
@@ -160,148 +136,6 @@ impl Names {
         }
         name
     }
-}
-
-/// These functions block.
-impl Directory {
-    fn path(&self) -> PathBuf {
-        if self.is_success {
-            self.root.join(&self.name)
-        } else {
-            self.path_of_failure()
-        }
-    }
-
-    fn path_of_failure(&self) -> PathBuf {
-        self.root.join(FAILED).join(&self.name)
-    }
-
-    /// Returns a place for the new files, unless the directory has them already.
-    fn begin(&self) -> io::Result<Option<ScratchDirectory>> {
-        if self.occupant_of(&self.path())? == Occupant::Same {
-            return self.remove_failure().map(|()| None);
-        }
-        let unfinished = self.root.join(UNFINISHED);
-        loop {
-            fs::create_dir_all(&self.root)?;
-            // Another result removes the parent when it finds it empty.
-            let parent = fs::create_dir(&unfinished);
-            match ScratchDirectory::create(&unfinished, "result-") {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                Ok(scratch) => return Ok(Some(scratch)),
-                Err(_) => parent.or_else(ignoring(ErrorKind::AlreadyExists))?,
-            }
-        }
-    }
-
-    /// Completes the directory `new`, and gives it its name, or one beside it. Returns this name.
-    fn finish(
-        &self,
-        scratch: ScratchDirectory,
-        new: &Path,
-        contents: [(&str, &Vec<u8>); 2],
-        mut overwrite: Overwrite,
-    ) -> io::Result<PathBuf> {
-        fs::create_dir_all(new)?;
-        for (name, bytes) in contents.into_iter().chain([(STATUS, &self.status)]) {
-            write_durably(&new.join(name), bytes)?;
-        }
-        let lines = sums_of(new)?.into_iter();
-        let lines = String::from_iter(lines.map(|(name, hash)| format!("{hash}  {name}\n")));
-        write_durably(&new.join(SUMS), lines.as_bytes())?;
-        let mut path = self.path();
-        fs::create_dir_all(directory_of(&path))?;
-        for number in 1u64.. {
-            match decide(self.occupant_of(&path)?, overwrite) {
-                Action::Nothing => break,
-                Action::Create => {}
-                Action::Replace => fs::rename(&path, scratch.path().join("old"))?,
-                Action::Yield => {
-                    let number = (number > 1).then(|| format!("-{number}"));
-                    path.set_file_name(format!("{}#new{}", self.name, number.unwrap_or_default()));
-                    overwrite = Overwrite::Own;
-                    continue;
-                }
-            }
-            fs::rename(new, &path)?;
-            break;
-        }
-        self.remove_failure()?;
-        drop(scratch);
-        let _ = fs::remove_dir(self.root.join(UNFINISHED));
-        Ok(path)
-    }
-
-    /// A success removes the earlier failure of its input, unless the user has worked there.
-    fn remove_failure(&self) -> io::Result<()> {
-        let path = self.path_of_failure();
-        if self.is_success && self.occupant_of(&path)? == Occupant::Own {
-            fs::remove_dir_all(&path)?;
-        }
-        Ok(())
-    }
-
-    fn occupant_of(&self, path: &Path) -> io::Result<Occupant> {
-        match fs::symlink_metadata(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Occupant::Nothing),
-            Err(error) => return Err(error),
-            Ok(metadata) if !metadata.is_dir() => return Ok(Occupant::OfUser),
-            Ok(_) => {}
-        }
-        let text = fs::read_to_string(path.join(SUMS)).unwrap_or_default();
-        let lines = text.lines().filter_map(|line| line.split_once("  "));
-        let listed = Sums::from_iter(lines.map(|(hash, name)| (name.into(), hash.into())));
-        let present = sums_of(path)?;
-        let contains =
-            |all: &Sums, some: &Sums| some.iter().all(|(name, hash)| all.get(name) == Some(hash));
-        let status = bts_link::hex(&Sha256::digest(&self.status));
-        Ok(
-            if listed.get(STATUS) == Some(&status) && contains(&present, &listed) {
-                Occupant::Same
-            } else if contains(&listed, &present) {
-                Occupant::Own
-            } else {
-                Occupant::OfUser
-            },
-        )
-    }
-}
-
-fn ignoring(kind: ErrorKind) -> impl Fn(io::Error) -> io::Result<()> {
-    move |error| {
-        if error.kind() == kind {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    }
-}
-
-/// Hashes all files below a directory, except for its list. Follows no link.
-fn sums_of(root: &Path) -> io::Result<Sums> {
-    let mut sums = Sums::new();
-    let mut directories = vec![String::new()];
-    while let Some(prefix) = directories.pop() {
-        for entry in fs::read_dir(root.join(&prefix))? {
-            let entry = entry?;
-            let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
-            let kind = entry.file_type()?;
-            if kind.is_dir() && entry.file_name().to_str().is_some() {
-                directories.push(name + "/");
-            } else if name != SUMS {
-                let hash = kind.is_file().then(|| hash_of_file(&entry.path()));
-                let hash = hash.and_then(Result::ok).map(|hash| bts_link::hex(&hash));
-                sums.insert(name, hash.unwrap_or_default());
-            }
-        }
-    }
-    Ok(sums)
-}
-
-fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
 }
 
 fn status_of(task: &TaskInfo) -> Vec<u8> {
@@ -340,14 +174,6 @@ pub(super) fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
         text.extend(part.bytes);
     }
     text
-}
-
-/// Returns a text or bytes as they are, and anything else as JSON.
-pub(super) fn bytes_in(field: &Field) -> Vec<u8> {
-    match &*untyped(field) {
-        field @ (Field::Text(_) | Field::Bytes(_)) => bytes_of(field).into(),
-        other => field_value(other).to_string().into(),
-    }
 }
 
 /// Percent-encodes what a name cannot have, what would hide it, and `#`. The result stays readable in any language.

@@ -1,20 +1,23 @@
 //! Prepares a task on the user's own machine.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bts_core::ids::PublicKey;
 
 use super::found::Found;
 use super::record::Form;
+use super::record::parcel::Manifest;
 use super::store::Queue;
-use super::store::disk::create_parents;
-use super::store::files::Files;
+use super::store::disk::Confined;
+use super::store::files::{Files, total_length};
+use super::store::parcels::Direction;
 use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::untyped;
 
 /// All that a worker gets of a task. See [`Handle::fetch`](super::Handle::fetch).
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Fetched {
     /// The id of the task, without its submitter.
@@ -29,6 +32,39 @@ pub struct Fetched {
     pub is_checked: bool,
     /// The new directory with the files of the task, if it has any.
     pub directory: Option<PathBuf>,
+    /// The time after which the submitter lets an attempt fail.
+    pub time_limit: Option<Duration>,
+    manifest: Option<Manifest>,
+    queue: Queue,
+}
+
+impl Fetched {
+    /// Looks at the files to return as a worker does after a success. Returns why the attempt would fail, if it would.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads), or with [`Error::File`] if the directory cannot be opened.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn defect_of_outputs(&self) -> Result<Option<String>, Error> {
+        let Some((path, manifest)) = self.directory.clone().zip(self.manifest.clone()) else {
+            return Ok(None);
+        };
+        let select = move |_: &Files| {
+            let directory = Confined::open(&path).map_err(Error::file("read", &path))?;
+            Ok(directory.returned(&manifest))
+        };
+        let bytes = match self.queue.on_disk(select).await? {
+            Ok(files) => total_length(files.values()),
+            Err(why) => return Ok(Some(why)),
+        };
+        match self.queue.check_size(bytes, Direction::Upload).await {
+            Ok(()) => Ok(None),
+            Err(unusable) => unusable.into_defect().map(Some),
+        }
+    }
 }
 
 pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<Fetched, Error> {
@@ -54,8 +90,11 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
         is_line: terms.is_line,
         is_checked: matches!(task, Found::Checked(_)),
         directory: None,
+        time_limit: terms.limits.time_limit_ms.map(Duration::from_millis),
+        manifest: parcel.manifest.clone(),
+        queue: queue.clone(),
     };
-    let Some(manifest) = parcel.manifest.clone() else {
+    let Some(manifest) = parcel.manifest else {
         return Ok(fetched);
     };
     let parent = parent.to_owned();
@@ -65,13 +104,14 @@ pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
             .tempdir_in(&parent);
         let directory = created.map_err(Error::file("create a directory in", &parent))?;
         if !fetched.is_checked {
-            create_parents(directory.path(), &manifest);
+            let opened = Confined::open(directory.path());
+            let opened = opened.map_err(Error::file("write", directory.path()))?;
+            opened.create_parents(&manifest);
         }
-        Ok(directory)
+        Ok((directory, manifest))
     };
-    let directory = queue.on_disk(create).await?;
-    let saving = queue.with_files(Files::all_in(directory.path().into()));
-    let saved = saving.unpack_all(parcel).await;
+    let (directory, manifest) = queue.on_disk(create).await?;
+    let saved = queue.unpack_all(&manifest, directory.path()).await;
     saved.map_err(|unusable| unusable.into_error(&invalid))?;
     fetched.directory = Some(directory.keep());
     Ok(fetched)

@@ -195,7 +195,7 @@ impl Found {
         let unreadable = |why| format!("cannot read the agreed result: {why}");
         let result = match tally.entry.task.failure_reason() {
             None => match Box::pin(tally.agreed_output(queue)).await {
-                Ok(output) => output.into_result(),
+                Ok(result) => result,
                 Err(unusable) => {
                     let why = unusable.into_defect()?;
                     Err(Failed::new(FailureReason::Invalid, unreadable(why)))

@@ -16,6 +16,7 @@ use super::store::{Queue, Stored};
 use super::work::Scope;
 use crate::access::now_ms;
 use crate::error::Error;
+use crate::tuple::Field;
 
 /// Number of waiting tasks that stand for all.
 const EXAMINED: usize = 64;
@@ -127,11 +128,7 @@ pub(super) async fn of_task(queue: &Queue, found: Found) -> Result<Vec<Holdup>, 
 }
 
 pub(super) async fn of_scope(queue: &Queue, scope: &Scope) -> Result<Vec<Holdup>, Error> {
-    let first = |count, position, field| {
-        queue
-            .list(scope.template(queue, position, field))
-            .take(count)
-    };
+    let first = |count, position, field: Field| scope.list(queue, position, field).take(count);
     let mut tasks: Vec<_> = first(EXAMINED, Position::Stage, Stage::Claimable.into())
         .try_collect()
         .await?;

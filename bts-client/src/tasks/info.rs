@@ -118,7 +118,9 @@ impl Found {
                 .map(|name| name.as_path().into())
                 .collect();
             let returns = manifest.returns.iter();
-            info.returns = returns.map(|pattern| pattern.as_str().into()).collect();
+            info.returns = returns
+                .map(|wanted| wanted.pattern.as_str().into())
+                .collect();
         }
         info
     }

@@ -4,7 +4,7 @@ use bts_core::template::{Origin, Pattern, Template};
 
 use super::checked;
 use super::record::log::{self, LOG};
-use super::record::tuple::{self, FIELDS, PROPOSAL, RUN, TASK};
+use super::record::tuple::{self, CHARGE, FIELDS, PROPOSAL, RUN, TASK};
 use super::store::drops::{self, DROPS};
 use super::store::job_list::{self, JOB_LIST};
 use super::store::latch::{self, LATCH};
@@ -23,7 +23,7 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         return false;
     };
     match kind.as_str() {
-        TASK | RUN | PROPOSAL => fields == FIELDS,
+        TASK | RUN | PROPOSAL | CHARGE => fields == FIELDS,
         checked::CHECKED | checked::PROPOSAL => fields == checked::FIELDS,
         LATCH => fields == latch::FIELDS,
         WORKER => fields == presence::FIELDS,
@@ -43,7 +43,7 @@ pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
         _ => None,
     };
     let is_task = match text(tuple::Position::Kind)? {
-        TASK | RUN | PROPOSAL => task.arity() == FIELDS,
+        TASK | RUN | PROPOSAL | CHARGE => task.arity() == FIELDS,
         checked::CHECKED | checked::PROPOSAL => task.arity() == checked::FIELDS,
         _ => false,
     };
@@ -51,13 +51,17 @@ pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
     names.filter(|_| is_task)
 }
 
-/// Returns the files that the parcels name, in a tuple that looks like a task or one of its runs. Nothing is verified.
+/// Returns the files that the parcels name, in a tuple that looks like a task or one of its runs. Nothing is verified. This omits
+/// the outputs of a job, which its submitter may have released.
 #[cfg(feature = "admin")]
 pub(crate) fn files_of(task: &Tuple) -> Vec<crate::large::reference::Reference> {
     use super::record::Form;
     use super::record::parcel::Parcel;
 
-    let fields = queue_and_id(task).map_or(&[][..], |_| task.fields());
+    let mut fields = queue_and_id(task).map_or(&[][..], |_| task.fields());
+    if fields.len() == FIELDS && matches!(fields[tuple::Position::Group as usize], Field::Text(_)) {
+        fields = &fields[..tuple::Position::Output as usize];
+    }
     let open = |field: &Field| Parcel::open(Form::Files, field.clone()).ok()?.manifest;
     let mut files = Vec::new();
     for manifest in fields.iter().filter_map(open) {

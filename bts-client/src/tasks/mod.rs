@@ -85,6 +85,7 @@ pub use record::{Priority, TaskState, TextTemplate};
 pub use results::Finished;
 pub use settings::Tasks;
 pub use store::files::Files;
+pub use store::overlaps::Overlaps;
 pub use store::presence::WorkerInfo;
 pub use submit::parts::Part;
 pub use work::{

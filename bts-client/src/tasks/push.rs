@@ -12,7 +12,7 @@ use super::found::{Found, Target};
 use super::handle::Handle;
 use super::record::{Group, Parent, Priority, Task, Terms, check_id};
 use super::settings::Tasks;
-use super::store::files::Scanned;
+use super::store::files::{Files, Scanned};
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
 use super::submit::{self, Comparison, Heartbeat, Prerequisites};
@@ -99,7 +99,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// - [`Error::Invalid`] if the name of the queue is invalid, or if the task cannot be stored.
-    /// - [`Error::File`] if one of the task's [files](Self::with_files) cannot be read.
+    /// - [`Error::File`] if one of the task's [files](Self::with_files) is missing or too large, and [`Error::Invalid`] if an output
+    ///   overlaps another name. The call checks this for all its tasks before it pushes any.
     /// - [`Error::LeaseLost`] if this handle is [ephemeral](Self::ephemeral), and its tasks have expired.
     /// - The errors of a [write](crate::Error#writes). After one with a [possible effect](crate::Error::effect), the task may be in
     ///   the queue. A push with an [id](Push::id) is safe to repeat.
@@ -256,7 +257,7 @@ impl<T, R> Tasks<T, R> {
             }
         }
         self.check_heartbeat()?;
-        self.queue.check_destinations(&inputs).await?;
+        Box::pin(self.check_inputs(&inputs)).await?;
         let prerequisites = Box::pin(self.prerequisites(&options.after, inputs.len())).await?;
         let push = |input| {
             let mut task = self.task_with(input, &options);
@@ -268,6 +269,23 @@ impl<T, R> Tasks<T, R> {
             .inspect_ok(|_| calls::note_progress())
             .try_collect()
             .await
+    }
+
+    /// Fails if the files for one of these inputs are missing, too large, or overlap an output.
+    async fn check_inputs(&self, inputs: &[Field]) -> Result<(), Error> {
+        if self.queue.files.returns_any() {
+            let files = self.files_with_program();
+            let inputs = inputs.to_vec();
+            let check = move |_: &Files| {
+                let mut overlaps = files.overlaps()?;
+                inputs.iter().try_for_each(|input| overlaps.add(input))
+            };
+            self.queue.on_disk(check).await?;
+        }
+        if !self.queue.files.has_inputs() {
+            return Ok(());
+        }
+        self.queue.check_files(inputs.to_vec()).await
     }
 
     async fn push_one(&self, mut task: Task, has_chosen_id: bool) -> Result<Handle<R>, Error> {

@@ -103,8 +103,8 @@ impl<T, R> Tasks<T, R> {
     ///
     /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trust), unless it accepts
     /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can
-    /// reach nothing outside the task's directory. The [size limit](Space::with_size_limit) applies to the files of one task
-    /// together. [`map`](Self::map) makes no batches.
+    /// reach nothing outside the task's directory. The files of one task must fit into the quota together, and into a
+    /// [size limit](Space::with_size_limit) if you set one. [`map`](Self::map) makes no batches.
     ///
     /// ```
     /// use bts_client::tasks::{Attempt, Files};
@@ -257,7 +257,7 @@ impl<T, R> Tasks<T, R> {
         let trusts_only_itself = match scope {
             work::Scope::All => false,
             work::Scope::Heartbeat(_) => true,
-            work::Scope::Job { .. } => self.check.is_some(),
+            work::Scope::Job(_) => self.check.is_some(),
         };
         if trusts_only_itself {
             queue.trusted = Some([queue.me()].into());
@@ -269,6 +269,14 @@ impl<T, R> Tasks<T, R> {
             scope,
             runs: &checked::CheckedRuns,
         })
+    }
+
+    /// Returns the settings for files, by which no output may overlap the program either.
+    pub(super) fn files_with_program(&self) -> Files {
+        let program = self.command.as_ref().and_then(|command| command.program());
+        let absolute = program.and_then(|path| std::path::absolute(path).ok());
+        let files = Files::clone(&self.queue.files);
+        absolute.into_iter().fold(files, Files::protecting)
     }
 
     /// Returns the same handle for other types.

@@ -51,6 +51,7 @@ Exit codes:
   6  another failure
   130  interrupted; a tuple that was being taken is put back;
      tasks work exits with 0 after Ctrl-C or SIGTERM
+  141  tasks map, wait: the reader has closed the pipe before the last result
   lock, semaphore, hold and elect return their program's exit code, or 6 if the
   lease is lost"#;
 

@@ -63,10 +63,11 @@ pub(crate) struct Args {
     /// sealed space
     #[arg(long, global = true, conflicts_with = "sealed")]
     pub(crate) raw: bool,
-    /// Maximum size of the large values in a tuple or task that this client reads. Also limits the results of `tasks work`, and
-    /// the request bodies of `serve`. K, M and G multiply by 1024, as in 10M
-    #[arg(long, global = true, value_name = "SIZE", default_value_t = bts_client::SIZE_LIMIT, value_parser = crate::value::size)]
-    pub(crate) size_limit: u64,
+    /// Maximum size of the large values in a tuple or task that this client reads. Also limits the results of `tasks work`, the
+    /// files of a task, and the request bodies of `serve`. K, M and G multiply by 1024, as in 10M [default: 1G, and for the files of a
+    /// task the quota]
+    #[arg(long, global = true, value_name = "SIZE", value_parser = crate::value::size)]
+    pub(crate) size_limit: Option<u64>,
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -379,6 +380,21 @@ enum Timeout {
 }
 
 impl Args {
+    /// Returns the words with which another command reaches the same data as this one.
+    pub(crate) fn prefix(&self) -> Vec<String> {
+        let mut words = vec!["bts".into()];
+        if self.config != default_settings() {
+            words.extend(["--config".into(), self.config.to_string_lossy().into()]);
+        }
+        if let Some(space) = &self.space {
+            words.push(format!("--space={space}"));
+        }
+        if let Some(limit) = self.size_limit {
+            words.push(format!("--size-limit={limit}"));
+        }
+        words
+    }
+
     /// Returns a function that applies the timeout of the command line to settings.
     pub(crate) fn apply_timeout(&self) -> impl Fn(Config) -> Config + 'static {
         let timeout = self.timeout;

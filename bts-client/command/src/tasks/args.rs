@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::num::{NonZeroU32, NonZeroUsize};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bts_client::tasks::{Check, Files, Priority, Reuse, TaskState, Tasks};
@@ -28,13 +28,15 @@ pub(crate) enum Command {
     ///
     /// Empty lines are skipped. Outputs reach a file or pipe byte for byte.
     ///
-    /// Inputs that fail are reported on stderr, and the exit code is then 1. With --json, each line is {"task", "result"} or
+    /// Inputs that fail are reported on stderr, and the exit code is then 1. It is 141 if the reader closes the pipe early. With --json, each line is {"task", "result"} or
     /// {"task", "error", "reason"}.
     ///
-    /// With --job, the tasks and their results stay without this command, and repeating it runs only what has changed, as make does.
-    /// Without, the tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour.
+    /// With --job, the tasks and their results stay without this command. Repeating it reuses each result whose input, command and
+    /// files of --file and --depends are unchanged. Without, the tasks leave the queue when the command ends, even if it is interrupted.
+    /// It may sleep for an hour.
     ///
-    /// With --file and --return, workers need no shared file system. --results gives each input a directory.
+    /// With --file and --return, workers need no shared file system. Each returned file or directory is replaced whole, and must not
+    /// overlap another one, an input or the program. --results gives each input a directory instead, into which any names may return.
     /// Example: ls scans/*.tiff | bts tasks map ocr --job night --file {} --file model --return 'out/*' --results results -- ./ocr {}
     ///
     /// The placeholders are those of GNU parallel. For the input scans/a.tiff, {} is scans/a.tiff, {.} is scans/a, {/} is a.tiff,
@@ -49,7 +51,8 @@ pub(crate) enum Command {
     /// with a line feed if the task was pushed as a line, and otherwise byte for byte. Its standard output is the result, byte for
     /// byte.
     ///
-    /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
+    /// An attempt fails if the program's exit code is not 0, if its output exceeds --size-limit, or if its children outlive it by more
+    /// than 3 seconds. The worker passes the
     /// program's standard error on, and stores it for `bts tasks logs`. Three exit codes of sysexits.h mean more: with 65, the task
     /// fails without a further attempt. With 69, this worker lacks something, and leaves the task to others without using an
     /// attempt. With 75, the next attempt is due after the seconds in the last line of the standard output.
@@ -92,7 +95,7 @@ pub(crate) enum Command {
     /// Example: bts tasks debug ocr scans/a.tiff -- ./ocr {}
     ///
     /// A task with files gets a new directory below the current one, which stays. Nothing in the queue changes. The exit code is 1 if
-    /// the program fails.
+    /// a worker would let the attempt fail.
     Debug(DebugOptions),
     /// Print the standard error of a task's program, also while it runs
     ///
@@ -174,7 +177,14 @@ pub(crate) struct MapOptions {
     /// failed, or have other files or another program. `wait --job` collects the results on any host
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
-    /// Only say how many inputs the job would reuse and run
+    /// A file or directory that counts for the job, but does not travel, because the workers have it. The path may be absolute, and the
+    /// input replaces each {}. Repeat the option for several
+    #[arg(long, value_name = "PATH", requires = "job")]
+    pub(super) depends: Vec<String>,
+    /// Remove the tasks and results of the inputs that this run lacks
+    #[arg(long, requires = "job")]
+    pub(super) prune: bool,
+    /// Only say what the job would reuse, run and remove
     #[arg(long, short = 'n', requires = "job")]
     pub(super) dry_run: bool,
     /// Reuse all results of the job, also those of other files or another program
@@ -182,7 +192,7 @@ pub(crate) struct MapOptions {
     keep_done: bool,
     /// Run all inputs of the job again
     #[arg(long, requires = "job", conflicts_with = "keep_done")]
-    force: bool,
+    pub(super) force: bool,
     /// How long the results of the job stay after their latest use [default: 604800, a week]
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
@@ -222,9 +232,12 @@ pub(crate) struct WaitOptions {
     /// Refuse ordinary tasks, whose results any client can forge
     #[arg(long)]
     pub(super) checked: bool,
-    /// Save these files, which the push has asked for. The input replaces each {}. Repeat the option for several names
-    #[arg(long = "return", value_name = "PATTERN", conflicts_with = "results")]
-    pub(super) returns: Vec<String>,
+    /// Save this file or directory, which the push has asked for. The input replaces each {}. Repeat the option for several
+    #[arg(long = "return", value_name = "PATH", conflicts_with = "results")]
+    returned: Vec<String>,
+    /// Like --return, but if the task has not created it, remove the one that was saved earlier
+    #[arg(long, value_name = "PATH", conflicts_with = "results")]
+    return_optional: Vec<String>,
     #[command(flatten)]
     pub(super) saving: Saving,
 }
@@ -315,6 +328,9 @@ pub(crate) struct PushOptions {
     pub(super) null: bool,
     #[command(flatten)]
     pub(super) files: FileOptions,
+    /// Push the tasks for `wait --results DIR`. They may then return any names, also by wildcards
+    #[arg(long, value_name = "DIR")]
+    pub(super) results: Option<PathBuf>,
     #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
@@ -329,10 +345,13 @@ pub(crate) struct FileOptions {
     /// Repeat the option for several
     #[arg(long = "file", value_name = "PATH")]
     sent: Vec<String>,
-    /// A file or directory that the task must create, and that comes back under the same name. Like --file, but it may have the
-    /// wildcards *, ? and [...]: quote them
-    #[arg(long = "return", value_name = "PATTERN")]
-    pub(super) returned: Vec<String>,
+    /// A file or directory that the task must create, and that comes back under the same name. Like --file, but with --results it may
+    /// have the wildcards *, ? and [...]: quote them
+    #[arg(long = "return", value_name = "PATH")]
+    returned: Vec<String>,
+    /// Like --return, but the task need not create it. The one that was saved earlier is then removed
+    #[arg(long, value_name = "PATH")]
+    return_optional: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -341,10 +360,10 @@ pub(crate) struct Saving {
     /// are in DIR/failed
     #[arg(long, value_name = "DIR")]
     pub(super) results: Option<PathBuf>,
-    /// Also replace files that BTS has not written, or that have changed since. Otherwise these stay, the new ones are saved beside
-    /// them, and their task counts as failed
+    /// Also replace outputs that have changed since BTS has saved them, and files that it has not saved, but no such directory. Otherwise
+    /// these stay, and their task counts as failed
     #[arg(long)]
-    overwrite: bool,
+    pub(super) overwrite: bool,
 }
 
 #[derive(Debug, Args)]
@@ -414,19 +433,36 @@ impl Limits {
 }
 
 impl FileOptions {
-    /// Returns whether each task brings the file at this path.
-    pub(super) fn all_bring(&self, path: &Path) -> bool {
-        let below_here = |path: &Path| Path::new(".").join(path);
-        let contains = |name: &String| below_here(path).starts_with(below_here(name.as_ref()));
-        self.sent.iter().any(contains)
+    pub(super) fn returns_any(&self) -> bool {
+        !self.returned.is_empty() || !self.return_optional.is_empty()
     }
 
     pub(crate) fn files(&self) -> Files {
-        files_of(&self.sent, &self.returned)
+        let files = outputs(&self.returned, &self.return_optional);
+        self.sent
+            .iter()
+            .fold(files, |files, path| files.sending(path))
+    }
+}
+
+impl WaitOptions {
+    pub(super) fn files(&self) -> Files {
+        let files = outputs(&self.returned, &self.return_optional);
+        let files = self.receipt.iter().fold(files, Files::protecting);
+        self.saving.apply(files)
+    }
+
+    pub(super) fn names_files(&self) -> bool {
+        !self.returned.is_empty() || !self.return_optional.is_empty()
     }
 }
 
 impl MapOptions {
+    /// Returns whether the command does more than to print.
+    pub(super) fn has_effects(&self) -> bool {
+        self.job.is_some() || self.files.returns_any() || self.saving.results.is_some()
+    }
+
     pub(super) fn reuse(&self) -> Reuse {
         if self.force {
             Reuse::Nothing
@@ -450,13 +486,11 @@ impl Saving {
     }
 }
 
-pub(super) fn files_of(sent: &[String], returned: &[String]) -> Files {
-    let files = sent
-        .iter()
-        .fold(Files::default(), |files, path| files.sending(path));
-    returned
-        .iter()
-        .fold(files, |files, path| files.returning(path))
+fn outputs(required: &[String], optional: &[String]) -> Files {
+    let required = required.iter().map(String::as_str);
+    let files = required.fold(Files::default(), Files::returning);
+    let optional = optional.iter().map(String::as_str);
+    optional.fold(files, Files::returning_optional)
 }
 
 impl Checking {

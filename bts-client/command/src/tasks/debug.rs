@@ -7,7 +7,7 @@ use indicatif::ProgressBar;
 
 use super::Queue;
 use super::args::DebugOptions;
-use super::program::{Program, describe};
+use super::program::Program;
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -48,13 +48,16 @@ pub(super) async fn run(
     let Some(program) = program else {
         return Ok(Exit::Done);
     };
-    let status = program.run_here(&task).await;
-    let status =
-        status.map_err(|error| Failure::cannot("run", options.program[0].as_ref(), error))?;
-    if !status.success() {
-        output.message(&format!("the program has failed: {}", describe(status, "")));
+    let ran = program.run_here(&task).await;
+    let mut problem =
+        ran.map_err(|error| Failure::cannot("run", options.program[0].as_ref(), error))?;
+    if problem.is_none() {
+        problem = task.defect_of_outputs().await?;
     }
-    Ok(Exit::found(status.success()))
+    if let Some(problem) = &problem {
+        output.message(&format!("the attempt has failed: {problem}"));
+    }
+    Ok(Exit::found(problem.is_none()))
 }
 
 /// Returns the id of the task that the user means. An input names only a task of this client. It comes before `CLIENT/ID`, because a

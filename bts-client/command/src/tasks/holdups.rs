@@ -18,6 +18,8 @@ pub(super) struct Explainer {
     latest_at: Instant,
     /// The causes that the user knows.
     said: Vec<Discriminant<Cause>>,
+    /// How long a full quota is no news, because the command makes room by itself.
+    pub(super) room_time: Duration,
 }
 
 impl Explainer {
@@ -28,6 +30,7 @@ impl Explainer {
             next_at: now + QUIET_TIME,
             latest_at: now + 2 * QUIET_TIME,
             said: Vec::new(),
+            room_time: Duration::ZERO,
         }
     }
 
@@ -49,6 +52,9 @@ impl Explainer {
         let mut holdups = answer.unwrap_or_default();
         if self.still_since.elapsed() < QUIET_TIME {
             holdups.retain(|holdup| matches!(holdup.cause, Cause::Declined { .. }));
+        }
+        if self.still_since.elapsed() < self.room_time {
+            holdups.retain(|holdup| !matches!(holdup.cause, Cause::QuotaFull { .. }));
         }
         holdups.retain(|holdup| !self.said.contains(&discriminant(&holdup.cause)));
         self.said

@@ -1,5 +1,6 @@
 //! `bts tasks map`: runs a task for each line, and prints the outputs in the order of the lines.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{IsTerminal, stdout};
@@ -8,19 +9,20 @@ use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use bts_client::tasks::{Cause, Failed, FailureReason, Job, Map, MapProgress, Stance, Vote};
+use bts_client::tasks::{Failed, Files, Job, Map, MapProgress, Stance, Vote};
 use bts_client::{Client, Field, Space};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::BoxStream;
 use indicatif::ProgressBar;
+use serde_json::json;
 
 use super::args::{MapOptions, WaitOptions};
 use super::holdups::Explainer;
 use super::lines::{self, Reading};
 use super::program::Program;
 use super::terminal::{self, counted};
-use super::{Queue, job, results};
+use super::{Queue, Suggester, results};
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -30,9 +32,12 @@ use crate::process::signals::Signals;
 use crate::value;
 
 const TEMPLATE: &str = "{prefix} {bar:24} {wide_msg}";
+const CLOSED_PIPE: &str = "the reader has closed the pipe, so not all results have arrived";
 const UPDATE_EVERY: Duration = Duration::from_millis(200);
 /// The first batches are small, so an earlier estimate would be far too high.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(3);
+/// A job has released all that it can well within this time.
+const ROOM_TIME: Duration = Duration::from_secs(20);
 /// Outputs that have arrived are written together, up to about this size.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -46,8 +51,8 @@ struct Printer {
     failed: u64,
     /// The id of the first task of a job whose program has failed.
     first_failed: Option<String>,
-    /// Names the command that removes older results, if these wait for their replacement.
-    how_to_discard: Option<String>,
+    /// The outcomes that the reader has got.
+    printed: u64,
     /// For each attester, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     explainer: Explainer,
@@ -59,13 +64,14 @@ pub(super) async fn run(
     client: &Client,
     space: &Space,
     options: &MapOptions,
+    suggester: &Suggester,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen();
-    let interrupted = || interruption(options);
-    let queue = queue_of(client, space, options)?;
+    let is_submitted = Cell::new(false);
+    let interrupted = || interruption(options, suggester, is_submitted.get());
     let (lines, reading) = lines::read(options.null, output);
-    let bar = terminal::progress_bar(queue.name(), TEMPLATE);
+    let bar = terminal::progress_bar(&options.queue, TEMPLATE);
     let program = (!options.program.is_empty()).then(|| {
         Program::new(
             &options.program,
@@ -79,15 +85,20 @@ pub(super) async fn run(
         program = OptionFuture::from(program) => program.transpose()?,
         () = signals.next() => return Err(interrupted()),
     };
+    let queue = queue_of(client, space, options, program.as_ref())?;
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
-        map = start(&queue, options, (client, program.as_ref()), lines.boxed(), &reading, &bar, output) => map?,
+        map = start(&queue, options, lines.boxed(), &reading, &bar, output) => map?,
         () = signals.next() => return Err(interrupted()),
     };
     let Some(map) = map else {
         return Ok(Exit::Done);
     };
+    is_submitted.set(true);
+    if let Some(message) = submission(options, suggester, client, &map) {
+        above(&bar, || output.message(&message));
+    }
     let mut worker = queue.worker_for(&map);
     if let Some(slots) = options.slots {
         worker = worker.slots(slots);
@@ -98,7 +109,6 @@ pub(super) async fn run(
     let serve = |program: Program| worker.run_with(move |_| program.clone());
     let mut serving = pin!(OptionFuture::from(program.map(serve)));
     let mut printer = Printer::new(map, inputs, reading, bar.clone(), output);
-    printer.how_to_discard = how_to_discard(options, &printer.map);
     let mut is_serving = has_own_worker;
     let ended = tokio::select! {
         ended = printer.run() => ended,
@@ -107,13 +117,13 @@ pub(super) async fn run(
             Err(error.into())
         }
         never = note_absent_attesters(client, space, options, |note| above(&bar, || output.message(note))) => match never {},
-        () = pipe::closed() => Ok(()),
         () = signals.next() => Err(interrupted()),
     };
     // Nobody waits for the running tasks, so they get no grace period.
     stopper.stop();
     stopper.stop();
-    let summary = printer.summary(&options.queue, options.saving.results.as_deref());
+    let summary = printer.summary(&options.queue, options.saving.results.as_deref(), suggester);
+    let exit = printer.exit();
     tokio::join!(
         printer.map.close(),
         OptionFuture::from(is_serving.then_some(serving))
@@ -121,7 +131,10 @@ pub(super) async fn run(
     bar.finish_and_clear();
     ended?;
     summary.iter().for_each(|line| output.message(line));
-    Ok(Exit::found(printer.failed == 0))
+    if exit == Exit::ClosedPipe && options.has_effects() {
+        output.message(CLOSED_PIPE);
+    }
+    Ok(exit)
 }
 
 /// `bts tasks wait --job`: prints what the latest `map` of a job would print.
@@ -130,11 +143,13 @@ pub(super) async fn collect(
     queue: &Queue,
     name: &str,
     options: &WaitOptions,
+    suggester: &Suggester,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let job = queue.collect_job(name).await?;
     let count = job.inputs().len();
-    output.message(&job::summary(name, count, job.plan()));
+    output.message(&summary_of(name, &job));
+    job.notes().iter().for_each(|note| output.message(note));
     let (sender, inputs) = mpsc::channel();
     for input in job.inputs() {
         let _ = sender.send(input);
@@ -142,32 +157,32 @@ pub(super) async fn collect(
     let reading = Arc::new(Reading::ended_after(count as u64));
     let bar = terminal::progress_bar(queue.name(), TEMPLATE);
     let mut printer = Printer::new(job.start().await?, inputs, reading, bar.clone(), output);
-    tokio::select! {
-        ended = printer.run() => ended?,
-        () = pipe::closed() => {}
-    }
+    let ended = printer.run().await;
     bar.finish_and_clear();
+    ended?;
     let directory = options.saving.results.as_deref();
     if let Some(id) = printer.map.task_id()
         && name
             .split_once('/')
-            .is_some_and(|(submitter, _)| submitter != job::own_name(client))
-        && options.returns.is_empty()
+            .is_some_and(|(submitter, _)| submitter != own_name(client))
+        && !options.names_files()
         && directory.is_none()
     {
         results::name_files(queue, id, output).await;
     }
-    for line in printer.summary(&options.queue, directory) {
+    for line in printer.summary(&options.queue, directory, suggester) {
         output.message(&line);
     }
-    Ok(Exit::found(printer.failed == 0))
+    if printer.exit() == Exit::ClosedPipe {
+        output.message(CLOSED_PIPE);
+    }
+    Ok(printer.exit())
 }
 
 /// Begins the map, unless this is a dry run. A job needs all its inputs first.
 async fn start(
     queue: &Queue,
     options: &MapOptions,
-    (client, program): (&Client, Option<&Program>),
     lines: BoxStream<'static, Field>,
     reading: &Reading,
     bar: &ProgressBar,
@@ -178,59 +193,93 @@ async fn start(
     };
     let inputs: Vec<_> = lines.collect().await;
     reading.check()?;
-    let collecting = job::collecting(options, &job::own_name(client), name);
     if inputs.is_empty() {
-        let message = format!(
-            "a job needs its inputs, but the standard input has none; {collecting} only collects"
-        );
+        let message =
+            "a job needs its inputs, but the standard input has none; `wait --job` only collects";
         return Err(Failure::new(Exit::Usage, message));
     }
     let say = |message: &str| above(bar, || output.message(message));
     bar.set_message("comparing with earlier runs");
-    let job: Job<Field> = queue.plan_job(name, inputs, options.reuse()).await?;
-    let plan = job.plan();
-    let summary = job::summary(name, job.inputs().len(), plan);
-    if options.dry_run {
+    let mut job: Job<Field> = queue.plan_job(name, inputs, options.reuse()).await?;
+    if options.prune {
+        job = job.prune();
+    }
+    if !options.dry_run {
+        say(&summary_of(name, &job));
+    } else if output.json {
         bar.finish_and_clear();
-        output.line(&if output.json {
-            job::json(plan)
-        } else {
-            summary
-        })?;
+        output.line(&json!(job.plan()).to_string())?;
     } else {
-        say(&summary);
+        bar.finish_and_clear();
+        output.line(&summary_of(name, &job))?;
     }
-    for remark in job::remarks(options, program, plan) {
-        say(&remark);
-    }
+    job.notes().iter().for_each(|note| say(note));
     if options.dry_run {
         return Ok(None);
     }
-    bar.set_message(format!("submitting {}", counted(plan.pushed(), "input")));
-    let map = job.start().await?;
-    if plan.pushed() + plan.unfinished > 0 {
-        say(&format!(
-            "submitted; you may stop this command, and repeat it later, or collect with {collecting}"
-        ));
+    let inputs = counted(job.plan().pushed(), "input");
+    bar.set_message(format!("submitting {inputs}"));
+    Ok(Some(job.start().await?))
+}
+
+/// Says how many inputs a run reuses, how many it runs, and what it removes.
+fn summary_of(name: &str, job: &Job<Field>) -> String {
+    let inputs = counted(job.inputs().len() as u64, "input");
+    format!("job {name} has {inputs}: {}", job.plan())
+}
+
+/// Returns what stands for this client in `CLIENT/NAME`.
+fn own_name(client: &Client) -> String {
+    let key = client.public_key();
+    client.name_of(key).unwrap_or_else(|| key.to_string())
+}
+
+/// Names the command that continues a job which has submitted all its inputs.
+fn repetition(options: &MapOptions) -> &'static str {
+    if options.force {
+        "the same command without --force"
+    } else {
+        "the same command"
     }
-    Ok(Some(map))
 }
 
-fn how_to_discard(options: &MapOptions, map: &Map<Field>) -> Option<String> {
-    let (job, plan) = options.job.as_ref().zip(map.plan())?;
-    let queue = &options.queue;
-    (plan.changed_command + plan.changed_files + plan.forced > 0).then(|| {
-        format!("the older results of this job need room until newer ones replace them; `bts tasks rm {queue} --job {job}` discards all its results")
-    })
+/// Says how to get the results of a job that has unfinished tasks.
+fn submission(
+    options: &MapOptions,
+    suggester: &Suggester,
+    client: &Client,
+    map: &Map<Field>,
+) -> Option<String> {
+    map.plan()
+        .filter(|plan| plan.pushed() + plan.unfinished > 0)?;
+    let mut job = options.job.clone()?;
+    if !job.contains('/') {
+        job = format!("{}/{job}", own_name(client));
+    }
+    let mut arguments = vec!["wait", &options.queue, "--job", &job];
+    let results = options.saving.results.as_deref().map(Path::to_string_lossy);
+    if let Some(directory) = &results {
+        arguments.extend(["--results", directory]);
+    }
+    arguments.extend(options.saving.overwrite.then_some("--overwrite"));
+    let (repeat, collect) = (repetition(options), suggester.tasks(&arguments));
+    Some(format!(
+        "submitted; you may stop this command, and later run {repeat}, or collect with {collect}"
+    ))
 }
 
-fn interruption(options: &MapOptions) -> Failure {
-    let message = match &options.job {
-        None => "interrupted".into(),
-        Some(job) => format!(
-            "interrupted; the same command continues the job, and `bts tasks rm {} --job {job}` removes it",
-            options.queue
-        ),
+fn interruption(options: &MapOptions, suggester: &Suggester, is_submitted: bool) -> Failure {
+    let Some(job) = &options.job else {
+        return Failure::new(Exit::Interrupted, "interrupted");
+    };
+    let remove = suggester.tasks(&["rm", &options.queue, "--job", job]);
+    let message = if is_submitted {
+        let repeat = repetition(options);
+        format!("interrupted; {repeat} continues the job, and {remove} removes it")
+    } else {
+        format!(
+            "interrupted before all inputs were submitted; repeat the command, or remove the job with {remove}"
+        )
     };
     Failure::new(Exit::Interrupted, message)
 }
@@ -262,13 +311,27 @@ async fn note_absent_attesters(
     std::future::pending().await
 }
 
-fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queue, Failure> {
+fn queue_of(
+    client: &Client,
+    space: &Space,
+    options: &MapOptions,
+    program: Option<&Program>,
+) -> Result<Queue, Failure> {
     let queue = options
         .limits
         .queue(space, &options.queue, options.keep_results);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
-    let files = options.saving.apply(options.files.files());
+    let mut files = options.saving.apply(options.files.files());
+    files = options
+        .depends
+        .iter()
+        .map(String::as_str)
+        .fold(files, Files::depending_on);
+    // A program on the PATH is no part of the command, but no output may replace it either.
+    if let Some(program) = program.filter(|program| program.path.is_absolute()) {
+        files = files.protecting(&program.path);
+    }
     options.checking.apply(client, queue.with_files(files))
 }
 
@@ -280,6 +343,10 @@ impl Printer {
         bar: ProgressBar,
         output: &Output,
     ) -> Self {
+        let mut explainer = Explainer::new();
+        if map.plan().is_some() {
+            explainer.room_time = ROOM_TIME;
+        }
         Self {
             map,
             inputs,
@@ -288,16 +355,16 @@ impl Printer {
             output: *output,
             failed: 0,
             first_failed: None,
-            how_to_discard: None,
+            printed: 0,
             silent: BTreeMap::new(),
-            explainer: Explainer::new(),
+            explainer,
             has_warned_of_command: false,
             updated: Instant::now(),
         }
     }
 
     /// Returns the last messages of the command.
-    fn summary(&self, queue: &str, results: Option<&Path>) -> Vec<String> {
+    fn summary(&self, queue: &str, results: Option<&Path>, suggester: &Suggester) -> Vec<String> {
         let all = counted(self.reading.count().0, "input");
         let describe = |(attester, count)| {
             format!("{attester} had not answered for {count} of {all} when the others agreed")
@@ -313,14 +380,31 @@ impl Printer {
                     )
                 },
             );
-            lines.push(format!(
-                "{place}, and `bts tasks debug {queue} {id} -- PROGRAM` runs the first one here"
-            ));
+            let mut arguments = vec!["debug", queue, id];
+            if let Some((submitter, _)) = id.split_once('/') {
+                arguments.extend(["--trust", submitter]);
+            }
+            arguments.extend(["--", "PROGRAM"]);
+            let debug = suggester.tasks(&arguments);
+            lines.push(format!("{place}, and {debug} runs the first one here"));
         }
         if self.failed > 0 {
             lines.push(format!("{} of {all} failed", self.failed));
         }
         lines
+    }
+
+    /// A reader that leaves after the last outcome has missed nothing.
+    fn exit(&self) -> Exit {
+        if self.has_printed_all() {
+            Exit::found(self.failed == 0)
+        } else {
+            Exit::ClosedPipe
+        }
+    }
+
+    fn has_printed_all(&self) -> bool {
+        self.reading.count() == (self.printed, true)
     }
 
     /// Prints all outputs. Ends early if the reader closes the pipe.
@@ -329,14 +413,20 @@ impl Printer {
             if self.updated.elapsed() >= UPDATE_EVERY {
                 self.update().await;
             }
-            let Ok(next) = tokio::time::timeout(UPDATE_EVERY, self.map.next_outcome()).await else {
-                continue;
+            let is_unfinished = !self.has_printed_all();
+            let next = tokio::select! {
+                biased;
+                next = self.map.next_outcome() => next,
+                () = pipe::closed(), if is_unfinished => return Ok(()),
+                () = tokio::time::sleep(UPDATE_EVERY) => continue,
             };
             let Some(first) = next? else {
                 return self.reading.check();
             };
             let (mut bytes, mut next) = (Vec::new(), Some(first));
+            let mut outcomes = 0;
             while let Some(result) = next {
+                outcomes += 1;
                 bytes.extend(self.format(&result));
                 next = (bytes.len() < WRITE_BYTES)
                     .then(|| self.map.arrived_outcome())
@@ -355,6 +445,7 @@ impl Printer {
             if !written.map_err(|error| Failure::new(Exit::Failed, error))?? {
                 return Ok(());
             }
+            self.printed += outcomes;
         }
     }
 
@@ -365,11 +456,7 @@ impl Printer {
         let id = self.map.task_id().map(|id| format!(" (task {id})"));
         if let Err(failed) = result {
             self.failed += 1;
-            if matches!(
-                failed.reason,
-                FailureReason::Attempts | FailureReason::TimeLimit | FailureReason::GaveUp
-            ) && self.first_failed.is_none()
-            {
+            if failed.reason.is_of_attempt() && self.first_failed.is_none() {
                 self.first_failed = self.map.task_id().map(String::from);
             }
             let (input, error) = (value::show(&input), terminal::failure(failed));
@@ -422,10 +509,7 @@ impl Printer {
             .set_message(describe(progress, total, is_all, self.bar.elapsed()));
         if self.explainer.pause().is_zero() {
             let holdups = self.map.holdups().await;
-            let mut causes = holdups.iter().flatten().map(|holdup| &holdup.cause);
-            let is_full = causes.any(|cause| matches!(cause, Cause::QuotaFull { .. }));
-            let advice = self.how_to_discard.take_if(|_| is_full);
-            for message in self.explainer.news(holdups).into_iter().chain(advice) {
+            for message in self.explainer.news(holdups) {
                 above(&self.bar, || self.output.message(&message));
             }
         }

@@ -5,7 +5,6 @@ pub(crate) mod args;
 mod debug;
 mod executable;
 mod holdups;
-mod job;
 pub(crate) mod json;
 mod lines;
 mod list;
@@ -17,6 +16,7 @@ mod push;
 mod results;
 mod seccomp;
 pub(crate) mod show;
+mod suggester;
 pub(crate) mod terminal;
 pub(crate) mod verify;
 mod work;
@@ -29,6 +29,7 @@ use bts_client::tasks::{QueueInfo, Tasks};
 use bts_client::{Client, Field, Space};
 
 pub(crate) use args::Command;
+pub(crate) use suggester::Suggester;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -41,6 +42,7 @@ pub(crate) async fn run(
     client: &Client,
     space: &Space,
     command: &Command,
+    suggester: &Suggester,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let named = |name: &str| -> Queue { space.tasks(name) };
@@ -52,15 +54,15 @@ pub(crate) async fn run(
         }
     };
     match command {
-        Command::Map(options) => map::run(client, space, options, output).await,
+        Command::Map(options) => map::run(client, space, options, suggester, output).await,
         Command::Work(options) => work::run(client, space, options, output).await,
         Command::Push(options) => push::run(client, space, options, output).await,
         Command::Wait(options) => {
-            let files = options.saving.apply(args::files_of(&[], &options.returns));
+            let files = options.files();
             let queue = reading(&options.queue, options.checked || options.receipt.is_some());
             let queue = queue.with_files(files.clone());
             match &options.job {
-                Some(job) => map::collect(client, &queue, job, options, output).await,
+                Some(job) => map::collect(client, &queue, job, options, suggester, output).await,
                 None => results::wait(&queue, options, &files, output).await,
             }
         }

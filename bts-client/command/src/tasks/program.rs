@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bts_client::tasks::{Attempt, Fetched, Outcome, Runner, TaskDirectory, TextTemplate};
 use bts_client::{Client, Field, PublicKey, Space};
@@ -38,6 +38,8 @@ const TAIL_BYTES: usize = 4000;
 const CHUNK_BYTES: usize = 16 << 10;
 /// How long the children of a program that has exited may continue to write.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
+/// Nobody knows whether such a child has finished the output, or a file.
+const OUTLIVED: &str = "children of the program were still running 3 seconds after its end, so its outputs may be incomplete: let it `wait` for them or kill them; a daemon needs `setsid` and its own output";
 /// How long a program may clean up between SIGTERM and SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(3);
 
@@ -110,8 +112,9 @@ impl Program {
         })
     }
 
-    /// Runs the program for a task with the output of this process. Only a program without a wrapper gets its terminal.
-    pub(super) async fn run_here(&self, task: &Fetched) -> io::Result<ExitStatus> {
+    /// Runs the program for a task with the output of this process. Only a program without a wrapper gets its terminal. Returns why a
+    /// worker would let the attempt fail, apart from its files.
+    pub(super) async fn run_here(&self, task: &Fetched) -> io::Result<Option<String>> {
         let bytes = self.bytes_for(&task.input, task.is_line, task.is_checked);
         let bytes = bytes.map_err(io::Error::other)?;
         let directory = task
@@ -133,7 +136,10 @@ impl Program {
         if self.wrapper.is_some() {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
             placement = Placement::Isolated;
+        } else if !io::stdout().is_terminal() {
+            command.stdout(Stdio::piped());
         }
+        let began = Instant::now();
         let mut tree = ProcessTree::start(&mut command, placement)?;
         let pipes = Pipes::default();
         let child = tree.child();
@@ -142,14 +148,21 @@ impl Program {
         let errors = child.stderr.take().map(|pipe| Reader::new(pipe, &pipes));
         let waiting = async {
             let status = tree.child().wait().await;
-            pipes.drain().await;
+            let is_late = task.time_limit.is_some_and(|limit| began.elapsed() > limit);
+            let has_ended = pipes.drain(&tree).await;
             drop(tree);
             pipes.exited.cancel();
-            status
+            Ok(match status? {
+                status if !status.success() => Some(describe(status, "")),
+                _ if is_late => Some("it has exceeded the time limit of the task".into()),
+                _ if !has_ended => Some(OUTLIVED.into()),
+                _ => None,
+            })
         };
         let output = copy(output, tokio::io::stdout(), io::stdout());
         let errors = copy(errors, tokio::io::stderr(), io::stderr());
-        Ok(tokio::try_join!(writing, output, errors, waiting)?.3)
+        let ((), bytes, _, problem) = tokio::try_join!(writing, output, errors, waiting)?;
+        Ok(problem.or(self.check_size(bytes).err()))
     }
 
     /// Returns the output of the program, or else the outcome that says why there is none.
@@ -180,19 +193,15 @@ impl Program {
         let output = tree.child().stdout.take().expect("it is a pipe");
         let errors = tree.child().stderr.take().expect("it is a pipe");
         let exit = async {
-            let status = tokio::select! {
+            let mut status = tokio::select! {
                 status = tree.child().wait() => status,
                 () = attempt.stopped() => {
                     tree.terminate(STOP_TIME).await;
                     Err(ErrorKind::Interrupted.into())
                 }
             };
-            if status.as_ref().is_ok_and(ExitStatus::success) && !pipes.drain().await {
-                let (id, bar) = (attempt.id(), self.bar.clone());
-                let warning = format!(
-                    "bts: task {id}: killing children that outlive the program; its output may be incomplete\n"
-                );
-                tokio::task::spawn_blocking(move || print_errors(warning.into(), &bar));
+            if status.as_ref().is_ok_and(ExitStatus::success) && !pipes.drain(&tree).await {
+                status = Err(io::Error::other(OUTLIVED));
             }
             drop(tree);
             pipes.exited.cancel();
@@ -316,6 +325,16 @@ impl Program {
         ))
     }
 
+    fn check_size(&self, output_bytes: u64) -> Result<(), String> {
+        let limit = self.size_limit;
+        if output_bytes > limit {
+            return Err(format!(
+                "the result is larger than {limit} bytes: raise --size-limit"
+            ));
+        }
+        Ok(())
+    }
+
     async fn read_output(
         &self,
         mut pipe: Reader<ChildStdout>,
@@ -323,15 +342,12 @@ impl Program {
     ) -> io::Result<Vec<u8>> {
         // One growing buffer would need more than twice the limit for an endless output.
         let (mut parts, mut part) = (Vec::new(), Vec::new());
-        let (mut bytes, limit) = (0, self.size_limit);
+        let mut bytes = 0;
         let mut known = 0;
         while pipe.read(&mut part).await? {
             attempt.keep_output(&part[known..]);
-            if bytes + part.len() as u64 > limit {
-                let message =
-                    format!("the result is larger than {limit} bytes: raise --size-limit");
-                return Err(io::Error::other(message));
-            }
+            self.check_size(bytes + part.len() as u64)
+                .map_err(io::Error::other)?;
             if part.len() >= CHUNK_BYTES {
                 bytes += part.len() as u64;
                 parts.push(part.clone());
@@ -391,12 +407,15 @@ struct Pipes {
 }
 
 impl Pipes {
-    /// Waits a moment until all pipes have ended, because a filter such as `tee` may outlive the program. Returns whether they have.
-    async fn drain(&self) -> bool {
+    /// Waits a moment until all pipes and children have ended, because a filter such as `tee` may outlive the program. Returns whether
+    /// they have.
+    async fn drain(&self, tree: &ProcessTree) -> bool {
         self.open.close();
-        tokio::time::timeout(DRAIN_TIME, self.open.wait())
-            .await
-            .is_ok()
+        let ended = async {
+            self.open.wait().await;
+            tree.until_childless().await;
+        };
+        tokio::time::timeout(DRAIN_TIME, ended).await.is_ok()
     }
 }
 
@@ -454,15 +473,16 @@ async fn write(input: Option<ChildStdin>, task: &[u8], pipes: &Pipes) -> io::Res
     }
 }
 
-/// Passes on what a wrapped program writes. `to` and `stream` are the same. A terminal gets whole lines, and no commands.
+/// Passes on what a program writes, and returns its length. `to` and `stream` are the same. A terminal gets whole lines, and no commands.
 async fn copy(
     from: Option<Reader<impl AsyncRead + Readable + Unpin>>,
     mut to: impl AsyncWrite + Unpin,
     stream: impl IsTerminal,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     let Some(mut from) = from else {
-        return Ok(());
+        return Ok(0);
     };
+    let mut length = 0;
     let mut unprinted = Vec::new();
     let mut has_more = true;
     while has_more {
@@ -475,8 +495,9 @@ async fn copy(
         };
         to.write_all(&printable).await?;
         to.flush().await?;
+        length += printable.len() as u64;
     }
-    Ok(())
+    Ok(length)
 }
 
 /// Removes the whole lines from the bytes of a pipe, or else a part of a line that is long or the last one.
@@ -541,7 +562,7 @@ fn outcome_of(status: ExitStatus, output: &[u8], errors: &str) -> Outcome<Field>
     }
 }
 
-pub(super) fn describe(status: ExitStatus, errors: &str) -> String {
+fn describe(status: ExitStatus, errors: &str) -> String {
     let status = match status.code() {
         Some(code) => format!("exit code {code}"),
         None => status

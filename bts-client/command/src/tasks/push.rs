@@ -1,7 +1,7 @@
 //! `bts tasks push`: adds a task for each non-empty line, and prints the task's id.
 
 use bts_client::Error;
-use bts_client::tasks::Push;
+use bts_client::tasks::{Files, Overlaps, Push};
 use bts_client::{Client, Effect, Space};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::args::PushOptions;
 use super::{Queue, lines, print_hint};
 use crate::authors;
-use crate::exit::{Exit, Failure, after_writes};
+use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 /// Maximum number of lines that are pushed before their ids are printed.
@@ -26,9 +26,14 @@ pub(super) async fn run(
         queue = queue.trust(authors::resolve_all(client, &options.trust)?);
     }
     let queue = if options.null { queue } else { queue.lines() };
-    let queue = queue.with_files(options.files.files());
+    let files = options
+        .results
+        .iter()
+        .fold(options.files.files(), Files::results);
+    let overlaps = files.overlaps()?;
+    let queue = queue.with_files(files);
     let (queue, push) = (options.checking.apply(client, queue)?, push_of(options)?);
-    let pushing = push_lines(&queue, push, options, output);
+    let pushing = push_lines(&queue, push, overlaps, options, output);
     let ((), pushed) = tokio::join!(biased; print_hint(&queue, output), pushing);
     pushed
 }
@@ -36,6 +41,7 @@ pub(super) async fn run(
 async fn push_lines(
     queue: &Queue,
     push: Push,
+    mut overlaps: Overlaps,
     options: &PushOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
@@ -49,15 +55,12 @@ async fn push_lines(
         }
         lines = stream::iter(first).boxed();
     }
-    let files = options.files.files();
-    if files.may_collide() {
-        let all: Vec<_> = lines.collect().await;
-        reading.check()?;
-        files.check_destinations(&all)?;
-        lines = stream::iter(all).boxed();
-    }
     let (mut chunks, mut pushed) = (lines.ready_chunks(LINES), 0);
     while let Some(tasks) = chunks.next().await {
+        if options.files.returns_any() {
+            let checked = tasks.iter().try_for_each(|task| overlaps.add(task));
+            checked.map_err(|error| with_count(error, pushed))?;
+        }
         let handles = queue.push_all_with(tasks, push.clone()).await;
         let handles = handles.map_err(|error| with_count(error, pushed))?;
         pushed += handles.len();
@@ -96,7 +99,7 @@ fn with_count(error: Error, pushed: usize) -> Failure {
         Effect::None if pushed == 0 => return error.into(),
         Effect::None => "",
     };
-    let Failure { exit, message } = after_writes(pushed, error).into();
+    let Failure { exit, message } = error.into();
     let message = format!("{message}\n{pushed} tasks were added before that{more}");
     Failure { exit, message }
 }

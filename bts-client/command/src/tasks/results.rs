@@ -33,7 +33,7 @@ pub(super) async fn wait(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let naming = async {
-        if options.returns.is_empty() && options.saving.results.is_none() {
+        if !options.names_files() && options.saving.results.is_none() {
             name_files(queue, &options.ids[0], output).await;
         }
     };
@@ -44,6 +44,9 @@ pub(super) async fn wait(
         options.receipt.as_deref(),
         output,
     );
+    if options.names_files() {
+        check_names(queue, &options.ids, files).await?;
+    }
     tokio::join!(biased; naming, printing).1
 }
 
@@ -60,7 +63,6 @@ async fn print_ends(
             "a receipt is for one task, so give one id",
         ));
     }
-    check_destinations(queue, ids, files, receipt).await?;
     let wait = |id| async move { (id, queue.task(id).ended().await) };
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
     let mut exit = Exit::Done;
@@ -72,7 +74,7 @@ async fn print_ends(
             () = pipe::closed() => None,
         };
         let Some((id, ended)) = next else {
-            return Ok(exit);
+            return Ok(Exit::ClosedPipe);
         };
         let Ended {
             result, verdict, ..
@@ -93,7 +95,7 @@ async fn print_ends(
             &result,
             verdict.as_ref(),
         ))? {
-            break;
+            return Ok(Exit::ClosedPipe);
         }
     }
     Ok(exit)
@@ -117,15 +119,12 @@ async fn explain(queue: &Queue, id: &str, output: &Output) -> Infallible {
     }
 }
 
-/// Fails if two of these tasks would return the same file, or one would return the file of the receipt.
-async fn check_destinations(
-    queue: &Queue,
-    ids: &[String],
-    files: &Files,
-    receipt: Option<&Path>,
-) -> Result<(), Failure> {
-    let ids = BTreeSet::from_iter(ids);
-    if !files.may_collide() || (ids.len() < 2 && receipt.is_none()) {
+/// Fails if the outputs of these tasks overlap each other, or the receipt.
+async fn check_names(queue: &Queue, ids: &[String], files: &Files) -> Result<(), Failure> {
+    let mut overlaps = files.overlaps()?;
+    let ids: BTreeSet<_> = ids.iter().collect();
+    // The library checks a single task by itself.
+    if ids.len() < 2 {
         return Ok(());
     }
     // An input that is too large to be shown can be no part of a name.
@@ -135,11 +134,7 @@ async fn check_destinations(
     };
     let inputs = stream::iter(ids).map(input).buffered(CONCURRENT);
     let inputs: Vec<_> = inputs.try_collect().await?;
-    if let Some(path) = receipt.filter(|path| files.would_return(&inputs[0], path)) {
-        let why = "the task returns a file with this name: choose another one for the receipt";
-        return Err(Failure::cannot("write", path, why));
-    }
-    Ok(files.check_destinations(&inputs)?)
+    Ok(inputs.iter().try_for_each(|input| overlaps.add(input))?)
 }
 
 fn save_receipt(files: &Files, path: &Path, json: &[u8]) -> Result<(), Failure> {
@@ -170,7 +165,7 @@ fn print_outcome(
             let error = terminal::failure(failed);
             match failed.reason {
                 FailureReason::Cancelled => format!("task {id} was cancelled"),
-                FailureReason::FileExists => format!("task {id}: {error}"),
+                reason if reason.is_local() => format!("task {id}: {error}"),
                 _ => format!("task {id} has failed: {error}"),
             }
         }
@@ -182,8 +177,9 @@ fn print_outcome(
 pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
     let returns = queue.task(id).info().await.map(|info| info.returns);
     if let Some(first) = returns.unwrap_or_default().first() {
+        let first = first.display();
         output.message(&format!(
-            "task {id} returns files, which only --results or --return save: for example --return {first:?}"
+            "task {id} returns files, such as {first}, which only --results or --return save"
         ));
     }
 }
@@ -243,7 +239,7 @@ pub(super) fn printed(
         _ if output.json => json_line(json!({ name.0: field_value(name.1) }), result, verdict),
         Ok(result) => output.contents(result),
         Err(failed) => match &failed.output {
-            Some(result) if failed.reason == FailureReason::FileExists => output.contents(result),
+            Some(result) if failed.reason.is_local() => output.contents(result),
             _ => Vec::new(),
         },
     }

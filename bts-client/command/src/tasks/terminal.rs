@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bts_client::Field;
-use bts_client::tasks::{Failed, FailureReason};
+use bts_client::tasks::Failed;
 use bts_client::text::escape;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -45,7 +45,7 @@ pub(super) fn gist(text: &str) -> String {
 pub(super) fn failure(failed: &Failed) -> String {
     let error = indented(&failed.to_string(), 4);
     let output = match failed.output.as_deref() {
-        _ if failed.reason == FailureReason::FileExists => return error,
+        _ if failed.reason.is_local() => return error,
         Some(Field::Text(text)) => text.into(),
         Some(Field::Bytes(bytes)) => String::from_utf8_lossy(bytes),
         _ => return error,

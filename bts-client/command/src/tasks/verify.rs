@@ -184,7 +184,7 @@ impl Verify {
     ) -> Result<Verified, ReceiptError> {
         let files = self.files.files();
         match result {
-            Some(result) if self.files.returned.is_empty() => {
+            Some(result) if !self.files.returns_any() => {
                 receipt.verify_with_files(keys, self.agree, (task, result), &files)
             }
             Some(result) => receipt

@@ -151,7 +151,7 @@ fn sandbox_passes_on_exit_codes_logs_and_signals() {
         try orphan "$cleaning"; eventually 'bts tasks logs q orphan | grep ready'; kill -9 $w; eventually none
         code bts tasks debug q code --sandbox -- sh -c {} 2>&1"#;
     let printed = "bts: task code has failed: exit code 65: said\nbts: task killed has failed: exit code 137\nparent\nchild\nsaid\n\
-                   code 1\n1 task cancelled\nsaid\nbts: the program has failed: exit code 65\ncode 1\n";
+                   code 1\n1 task cancelled\nsaid\nbts: the attempt has failed: exit code 65\ncode 1\n";
     step(&site, script, printed);
 }
 
@@ -169,7 +169,7 @@ fn receipt_has_each_file_as_a_subject_and_a_dispute_can_be_examined() {
         rm -r in out/x*; verify --return out; verify --return out/a.deb; grep -c ^unchecked verified
         : > out/a.deb; verify --return out/a.deb; bts pem attesters | grep -c 'BEGIN PUBLIC KEY'
 
-        rm -r out; echo y > in; echo y | push r --id b --attesters alice,bob --file in --return '*.deb'
+        rm -r out; echo y > in; echo y | push r --id b --attesters alice,bob --file in --return '*.deb' --results r
         start work r --expose-key -- sh -c "until [ -e $PWD/go ]; do sleep 0.1; done; echo same > a.deb; echo hers > b.deb; echo log >&2"
         eventually 'has r b "working *alice"'; has r b 'silent *bob'; touch go
         bob tasks work r --until-empty --trust alice --expose-key -- sh -c 'echo same > a.deb; echo his > c.deb' > worked
@@ -246,9 +246,9 @@ fn submitter_can_neither_steer_a_checked_task_nor_leave_out_files_unnoticed() {
         work q --expose-key -- sh -c 'mkdir dist && echo program > dist/app && echo deny > dist/policy' > worked
         bts tasks wait q a --return dist/app --receipt receipt 2> errors
         for name in dist/app dist 'dist/*'; do code bts verify receipt --attesters attesters --task x --return "$name" 2>> refused | tail -1; done
-        rm -r dist receipt; mkdir dist; echo deny > dist/policy; echo x | push q --id b --attesters alice --file dist --return 'd*'
+        rm -r dist receipt; mkdir dist; echo deny > dist/policy; echo x | push q --id b --attesters alice --file dist --return 'd*' --results r
         work q --expose-key -- sh -c 'echo program > dist/app' > worked; rm -r dist
-        bts tasks wait q b --return 'd*' --receipt receipt 2> errors
+        bts tasks wait q b --return dist/app --receipt receipt 2> errors
         for name in dist/app dist; do code bts verify receipt --attesters attesters --task x --return $name 2>> refused | tail -1; done
         grep -c 'not asked for all' refused"#;
     step(&site, script, "code 0\ncode 1\ncode 1\ncode 0\ncode 1\n3\n");

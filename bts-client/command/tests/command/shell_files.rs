@@ -80,7 +80,7 @@ fn shell_job_with_a_corrected_script_repeats_all_inputs() {
         printf 'a\nb\n' | job; grep -c '(task j:[0-9a-f]*) failed' errors
         echo 'echo new' > script; printf 'a\nb\n' | job; grep -c '2 to run again with other files' errors
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
-        echo a | push q --id x --file a --return a; bts tasks show q x | grep -c '^files\|^returns'
+        echo a | push q --id x --file a --return a --results r; bts tasks show q x | grep -c '^files\|^returns'
         bts tasks wait q x 2>&1 | grep -c 'only --results or --return save'
         echo b | push q --id y --file b; echo > b; echo b | push q --id y --file b 2>&1 | grep -c 'older version'"#;
     with_workers(
@@ -102,45 +102,6 @@ fn shell_submitter_learns_which_option_a_worker_lacks() {
         kill $w; wait $w; start_bob q --files-from-anybody --expose-key
         eventually '[ $(cat plain job a b | wc -l) = 4 ]'; wait $plain $job $a $b; cat plain job a b"#;
     with_workers(&site, script, "text\ntext\ntext\ntext\n");
-}
-
-#[test]
-fn shell_tasks_that_would_return_the_same_file_are_refused() {
-    let site = Site::start();
-    let script = r#"mkdir a; ln -s a link
-        refused() { lines=$1; shift; printf "$lines" | code bts tasks "$@" 2> errors; grep -q 'would both return' errors; }
-        refused 'a\nb\n' map q --return out -- touch out; refused 'a\nb\n' map q --job j --return out
-        refused 'a/x\n./a/x\n' map q --return {}; refused 'a/x\nlink/x\n' map q --return {}; refused 'x\nx/y\n' map q --return {}
-        refused 'x\nx.1\n' map q --return {}.1 --return {}; refused "$(seq 2000)\n1\n" push q --return {}
-        bts tasks ls 2> errors
-        for id in a b; do echo x | push q --id $id --return {}; done; refused '' wait q a b --return {}"#;
-    step(&site, script, &"code 2\n".repeat(8));
-}
-
-#[test]
-fn shell_returned_file_replaces_only_what_bts_has_written_or_sent() {
-    let site = Site::start();
-    let script = r#"map() { text=$1; shift; echo a | code bts tasks map q --return {}.out "$@" -- sh -c "echo $text > \$0.out; echo said" {} 2> errors; }
-        map first; map corrected; cat a.out
-        echo edited >> a.out; map corrected; map again; grep -c 'a.out.bts-new-2.*--overwrite' errors; cat a.out a.out.bts-new*
-        map again --job j; map again --job j --overwrite; cat a.out; ls | grep -c bts-new
-        echo equal > a.out; map equal; map other; echo mine > a.out; chmod 600 a.out; map sent --file a.out; cat a.out; stat -c %a a.out
-        echo mine > target; ln -sf target a.out; id=$(bts --json tasks ls q --state done | grep -o 'j:[0-9a-f]*')
-        code bts tasks wait q $id --return a.out 2> errors; cat a.out
-        echo mine > receipt; echo a | push c --id a --attesters alice; bts tasks work c --until-empty -- true > worked
-        wait_for() { code bts tasks wait c a --receipt receipt "$@" 2> errors; }
-        wait_for; cat receipt; wait_for --overwrite; cmp receipt receipt.bts-new
-        wait_for --return ./receipt; grep -c 'returns a file with this name' errors
-        bts tasks wait c a --receipt /dev/fd/3 3> opened 2> errors; cmp receipt opened"#;
-    let printed = [
-        "said\ncode 0\nsaid\ncode 0\ncorrected\n",
-        "said\ncode 1\nsaid\ncode 1\n1\ncorrected\nedited\ncorrected\nagain\n",
-        "said\ncode 1\nsaid\ncode 0\nagain\n2\n",
-        "said\ncode 0\nsaid\ncode 1\nsaid\ncode 0\nsent\n600\n",
-        "said\ncode 1\nmine\n",
-        "code 2\nmine\ncode 0\ncode 2\n1\n",
-    ];
-    step(&site, script, &printed.concat());
 }
 
 #[test]

@@ -10,14 +10,14 @@ fn shell_results_fill_as_tasks_end_and_replace_only_their_like() {
     let script = r#"printf '#!/bin/sh\n[ $1 != slow ] || until [ -e %s/go ]; do sleep 0.1; done\necho $1; echo said >&2; echo 1 > out/a\n' $PWD > p
         chmod +x p; job() { bts tasks map q --job j -j 2 --return 'out/*' --results r "$@" -- ./p {} < in > out 2> log; }
         printf '%s\n' slow d/x d/x .. failed > in; job & eventually 'test -d r/failed#1'; test ! -e r/slow; touch go; wait $!
-        LC_ALL=C ls -A r | xargs; (cd r/d%2Fx; cat stdout stderr files/out/a; sha256sum -c --quiet .sha256sums)
+        LC_ALL=C ls -A r | xargs; (cd r/d%2Fx; cat stdout stderr files/out/a)
         grep -c '"exit_code": 0\|"worker": "alice@\|"duration": [0-9]\|"attempts": 1' r/slow/status.json
         echo d/x > in; rm r/d%2Fx/files/out/a; job; cat r/d%2Fx/files/out/a
-        touch r/d%2Fx/notes; job; sed -i s/out.a/out\\/b/ p; code job; grep -c 'd%2Fx#new.*--overwrite' log; ls r/d%2Fx r/d%2Fx#new/files/out | xargs
+        touch r/d%2Fx/notes; job; sed -i s/out.a/out\\/b/ p; code job; grep -c 'cannot replace r/d%2Fx.*--overwrite' log; ls r/d%2Fx | xargs
         job --overwrite; find r/d%2Fx/* -type f | sort | xargs
         echo x | bts tasks map plain --results plain -- echo {} > out; cat plain/x/stdout"#;
     let printed = "%2E. d%2Fx d%2Fx#2 failed#1 slow\nd/x\nsaid\n1\n4\n1\ncode 1\n1\n\
-                   r/d%2Fx: files notes status.json stderr stdout r/d%2Fx#new/files/out: b\n\
+                   files notes status.json stderr stdout\n\
                    r/d%2Fx/files/out/b r/d%2Fx/status.json r/d%2Fx/stderr r/d%2Fx/stdout\nx\n";
     step(&site, script, printed);
 }
@@ -26,7 +26,7 @@ fn shell_results_fill_as_tasks_end_and_replace_only_their_like() {
 fn shell_failure_keeps_its_output_and_files_and_runs_again_here() {
     let site = Site::start();
     let script = r#"printf '#!/bin/sh\ncat $1; echo why >&2; cp $1 $1.log; grep -q good $1 && exit; truncate -s 17M $1.pdf; exit 3\n' > p; chmod +x p
-        job() { echo a | code bts tasks map q --job j --attempts 1 --file {} --return '{}.*' "$@" -- ./p {} 2> log; }
+        job() { echo a | code bts tasks map q --job j --attempts 1 --file {} --return {}.log --return-optional {}.pdf "$@" -- ./p {} 2> log; }
         echo good > a; job --results r; echo bad > a; job; test ! -e a.log; grep -A 1 'output ends with' log
         job --results r; cat r/a/files/a.log; (cd r/failed/a; cat stdout stderr files/*; grep exit_code status.json; grep -q 'omitted.*a.pdf' status.json)
         id=$(grep -o 'debug q [^ ]*' log | cut -d ' ' -f 3); echo changed > a
@@ -49,12 +49,12 @@ fn shell_directories_and_patterns_travel_with_their_times_and_modes() {
     let script = r#"mkdir -p model/deep in; echo m > model/deep/.m; echo 1 > 'in/[a]*.txt'; ln -s deep/.m model/link
         touch -d @1000 model/deep/.m; touch -d @2000 in/*
         run='stat -c %Y model/deep/.m "$1"; cat model/link; mkdir -p "$2.d/e"; touch -d @3000 "$2.d/e/f" "out/$3-1.png" out/other-1.png; chmod $MODE "$2.d/e/f"'
-        map() { ls in/* | bts --size-limit 1M tasks map q --file model/ --file {} --return {.}.d --return 'out/{/.}-*.png' -- sh -c "$run" sh {} {.} {/.}; }
+        map() { ls in/* | bts --size-limit 1M tasks map q --file model/ --file {} --return {.}.d --return 'out/{/.}-1.png' -- sh -c "$run" sh {} {.} {/.}; }
         MODE=755 map; stat -c '%n %Y %a' in/*.d/e/f; ls out; rm -r out; mv in/*.d done
         mv done 'in/[a]*.d'; touch -d @1 in/*.d/e/f; echo 'in/[a]*.txt' > inputs; ls() { cat inputs; }; MODE=644 map > out.txt; stat -c '%Y %a' in/*.d/e/f
         fails() { text=$1; shift; echo a | bts tasks map q --attempts 1 "$@" 2>&1 | grep -c "$text"; }
-        fails 'has not created the file "x.*"' --return 'x*' -- touch y
-        fails 'at most 1000 files' --return 'x*' -- sh -c 'seq -f x%g 1001 | xargs touch'
+        fails 'has not created the file "x.*"' --return 'x*' --results r -- touch y
+        fails 'at most 1000 files' --return 'x*' --results r -- sh -c 'seq -f x%g 1001 | xargs touch'
         fails 'must be a regular file' --return d -- sh -c 'mkdir d; ln -s /etc d/link'
         ln -s .. model/up; fails 'no regular file' --file model -- true
         mkdir many; (cd many; seq 1001 | xargs touch); fails 'at most 1000 files' --file many -- true
@@ -65,43 +65,15 @@ fn shell_directories_and_patterns_travel_with_their_times_and_modes() {
 }
 
 #[test]
-fn shell_matches_of_patterns_collide_with_nothing_and_follow_no_link() {
+fn shell_results_take_any_names_but_only_within_their_directories() {
     let site = Site::start();
-    let script = r#"map() { code bts tasks map q --return 'out/*' "$@" 2> log; }
-        seq 2 | map --overwrite -- sh -c 'echo $0 > out/both; echo equal > out/equal' {}
-        grep -c 'another input has returned it too' log; cat out/* | sort | xargs
-        printf 'a\na\n' | map -- true; grep -c 'would both return' log
-        mkdir keys; ln -s ../keys out/link; echo a | map -- sh -c 'mkdir out/link; touch out/link/planted'; ls keys
-        seq 2 | bts tasks map q --job j --return fixed --results r -- sh -c 'echo $0 > fixed' {} 2> log
-        code bts tasks wait q --job j 2> log; cat fixed* | sort | xargs"#;
-    step(
-        &site,
-        script,
-        "code 1\n1\n1 2 equal\ncode 2\n1\ncode 1\ncode 1\n1 2\n",
-    );
-}
-
-#[test]
-fn shell_file_in_the_way_of_a_returned_directory_fails_only_its_input() {
-    let site = Site::start();
-    let script = r#"echo mine > a.o; printf 'a\nb\n' | code bts tasks map q --return {}.o -- sh -c 'mkdir $0.o; echo new > $0.o/x' {} 2> log
-        grep -c 'remove it, or use --results' log; cat a.o b.o/x"#;
-    step(&site, script, "code 1\n1\nmine\nnew\n");
-}
-
-#[test]
-fn shell_job_returns_its_products_and_names_what_earlier_runs_have_left() {
-    let site = Site::start();
-    let script = r#"job() { printf '%s\n' "$@" | bts tasks map q --job j --file {}.in --return '{}.*' -- sh -c 'xargs touch < $0.in' {} 2> log; }
-        echo a.1 a.2 a.3 > a.in; echo b.1 > b.in; job a b; code grep -q earlier log; echo a.1 > a.in; job a; grep -c '1 earlier input\|lie among.*files.*3' log
-        rm a.in; job a; ls ?.* | xargs
-        echo > c.in; echo c | bts tasks map q --attempts 1 --file {}.in --return '*.in' -- true 2>&1 | grep -c 'has not created'
+    let script = r#"job() { seq 2 | bts tasks map q --job j --file in --return '*' --results r -- sh -c "$1" {} 2> log; }
+        echo mine > in; job 'echo $0 > fixed; echo changed >> in'; cat r/*/files/* in | xargs
+        code bts tasks wait q --job j 2> log; grep -c 'use --results' log; test ! -e fixed
+        job 'touch other'; ls r/1/files
+        echo c | bts tasks map q --attempts 1 --file in --return 'i*' --results r -- true 2>&1 | grep -c 'has not created'
         mkdir -p tree/empty; touch tree/file; find() { echo x | bts tasks map q --job t --file tree --return o "$@" -- sh -c 'mkdir -p o/e; ls tree' 2> log | xargs; }
-        find; test -d o/e; rmdir tree/empty; find --results r; test -d r/x/files/o/e
-        mkdir d; for name in 1 2; do echo x | bts tasks map q --job u --file d --return 'd/*' -- touch d/$name 2> log; done; ls d"#;
-    step(
-        &site,
-        script,
-        "code 1\n2\na.1 a.2 a.3 b.1 b.in\n1\nempty file\nfile\n1\n2\n",
-    );
+        find; test -d o/e; rmdir tree/empty; find --results r; test -d r/x/files/o/e"#;
+    let printed = "1 mine changed 2 mine changed mine\ncode 2\n1\nother\n1\nempty file\nfile\n";
+    step(&site, script, printed);
 }

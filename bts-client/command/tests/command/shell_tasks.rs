@@ -250,12 +250,12 @@ fn shell_worker_survives_its_programs() {
             noisy) yes | head -c 5000000 >&2; echo done;;
             daemon) exec 3<&0; setsid sh -c "touch left; exec yes >&2" & until [ -e left ]; do sleep 0.05; done; echo done;;
             killed) kill -9 $$;; esac' 2> /dev/null
-        code bts tasks wait odd deaf flood noisy daemon killed 2>&1 | grep -v '^ '"#;
-    let printed = "odd: 3 tasks finished, 2 attempts failed
+        code bts tasks wait odd deaf flood noisy daemon killed 2>&1 | grep -v '^ ' | cut -d , -f 1"#;
+    let printed = "odd: 2 tasks finished, 3 attempts failed
 done
 bts: task flood has failed: the result is larger than 200000 bytes: raise --size-limit
 done
-done
+bts: task daemon has failed: children of the program were still running 3 seconds after its end
 bts: task killed has failed: killed by signal 9 (SIGKILL)
 code 1
 ";

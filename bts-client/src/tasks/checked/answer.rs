@@ -154,11 +154,11 @@ pub(super) fn write(
         list: None,
         signature: statement.sign(&queue.signing_key()),
     };
-    let mut files = result.files;
+    let mut list_file = None;
     if !output.files.is_empty() {
         let (list, file) = StoredList::of(&output.files)?;
         attestation.list = Some(list);
-        files.push(file);
+        list_file = Some(file);
     }
     let signed = Secret::Signature.encrypt(&run.version, &codec::encode(&attestation))?;
     let Field::Bytes(packed) = batch::pack([Ok(result.output)]) else {
@@ -168,7 +168,8 @@ pub(super) fn write(
     let bytes = encrypt_large_for(run.version.origin(), &info, packed)?;
     Some(Delivery {
         output: Field::Bytes(bytes),
-        files,
+        files: result.files,
+        list: list_file,
         answer: Some(BASE64.encode(&signed)),
     })
 }

@@ -321,7 +321,8 @@ impl Receipt {
                 &shown(&sent),
             )?;
         }
-        let patterns = files.returns(&input).map_err(invalid)?;
+        let returns = files.returns(&input).map_err(invalid)?;
+        let patterns: Vec<_> = returns.into_iter().map(|wanted| wanted.pattern).collect();
         let is_named = |(name, _): &(String, String)| {
             let name = name.clone().try_into();
             name.is_ok_and(|name| patterns.iter().any(|pattern| pattern.covers(&name)))

@@ -20,10 +20,10 @@ use super::record::{Checked, Conclusion};
 use crate::access::now_ms;
 use crate::calls;
 use crate::error::{Error, Unusable};
+use crate::failed::{Failed, FailureReason};
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{Phase, Position, RUN};
 use crate::tasks::record::{Fingerprint, TaskState, log};
-use crate::tasks::store::unpack::Unpacked;
 use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, junk, recheck_after};
 use crate::tuple::Field;
 
@@ -97,12 +97,16 @@ impl Tally {
     }
 
     /// Returns the output on which the attesters have agreed, from the first one that has stored it properly, and saves its files.
-    pub(crate) async fn agreed_output(&self, queue: &Queue) -> Result<Unpacked, Unusable> {
+    pub(crate) async fn agreed_output(
+        &self,
+        queue: &Queue,
+    ) -> Result<Result<Field, Failed>, Unusable> {
         let (agreed, _) = leader(self.answers.iter().flatten());
         let task = &self.entry.task;
         let wanted = queue.wanted_files(&self.entry.version, (task.terms.form, &task.input));
         let wanted = wanted.await?;
         let mut why = String::from("its answers cannot be read");
+        let mut unsaved = None;
         for (seat, answer) in self.answers.iter().enumerate() {
             if answer.as_ref().and_then(Answer::output) != agreed {
                 continue;
@@ -112,11 +116,15 @@ impl Tally {
                 Err(unusable) => Err(unusable),
             };
             match unpacked {
-                Ok(unpacked) => return Ok(unpacked),
+                // This attester may have lied about the lengths of its files.
+                Ok(Err(failed)) if failed.reason == FailureReason::NotSaved => {
+                    unsaved = Some(failed);
+                }
+                Ok(result) => return Ok(result),
                 Err(unusable) => why = unusable.into_defect()?,
             }
         }
-        Err(Unusable::Defect(why))
+        unsaved.map(Err).ok_or(Unusable::Defect(why))
     }
 
     /// Reads the lists of all files, so that the verdict has them, and a receipt.

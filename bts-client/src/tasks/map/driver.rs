@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, BoxFuture, OptionFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use tokio::sync::mpsc::{self, Permit};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -23,7 +23,11 @@ use crate::failed::Failed;
 use crate::host;
 use crate::tasks::directories::Names;
 use crate::tasks::found::Found;
+use crate::tasks::record::Task;
 use crate::tasks::settings::Tasks;
+use crate::tasks::store::files::Files;
+use crate::tasks::store::overlaps::Overlaps;
+use crate::tasks::store::presence;
 use crate::tasks::submit::parts::Holdings;
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
@@ -31,6 +35,14 @@ use crate::tuple::Field;
 pub(super) type Inputs = BoxStream<'static, Vec<Result<Input, Failed>>>;
 /// Events that no effect has caused.
 pub(super) type Observations = BoxStream<'static, Result<Event, Error>>;
+
+/// What a map does if its results leave the workers no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    Awaited,
+    /// It releases what it has collected.
+    Made,
+}
 
 pub(super) struct Driver {
     /// Has no timeout.
@@ -48,6 +60,8 @@ pub(super) struct Driver {
     waits_because: Option<&'static str>,
     /// `None` unless each result gets a directory.
     directories: Option<Names>,
+    /// The names of the earlier inputs, if each new one has to be checked against them.
+    pub(super) overlaps: Option<Overlaps>,
 }
 
 #[derive(Default)]
@@ -84,6 +98,7 @@ impl Driver {
             held: BTreeMap::new(),
             withdrawing: BTreeMap::new(),
             waits_because: None,
+            overlaps: None,
         }
     }
 
@@ -92,11 +107,43 @@ impl Driver {
     }
 
     pub(super) fn add_input(&mut self, mut input: Result<Input, Failed>) {
-        if let (Ok(input), Some(names)) = (&mut input, &mut self.directories) {
-            input.directory = Some(names.next(&input.value));
-        }
+        self.name_directory(&mut input);
         // No rule about a new input depends on the time.
         self.submitter.handle(0, Event::Input(input));
+    }
+
+    fn name_directory(&mut self, input: &mut Result<Input, Failed>) {
+        if let (Ok(input), Some(names)) = (input, &mut self.directories) {
+            input.directory = Some(names.next(&input.value));
+        }
+    }
+
+    /// Adds inputs. One whose names overlap those of an earlier one fails.
+    async fn check_and_add(&mut self, mut inputs: Vec<Result<Input, Failed>>) -> Result<(), Error> {
+        let Some(mut overlaps) = self.overlaps.take() else {
+            inputs.into_iter().for_each(|input| self.add_input(input));
+            return Ok(());
+        };
+        inputs
+            .iter_mut()
+            .for_each(|input| self.name_directory(input));
+        let check = move |_: &Files| {
+            for input in &mut inputs {
+                if let Ok(new) = input
+                    && let Err(error) =
+                        overlaps.add_with_directory(&new.value, new.directory.as_deref())
+                {
+                    *input = Err(requests::failure_of_push(error)?);
+                }
+            }
+            Ok((overlaps, inputs))
+        };
+        let (overlaps, inputs) = self.tasks.queue.on_disk(check).await?;
+        self.overlaps = Some(overlaps);
+        for input in inputs {
+            self.submitter.handle(0, Event::Input(input));
+        }
+        Ok(())
     }
 
     /// Runs until each input of a job has its task.
@@ -136,27 +183,41 @@ impl Driver {
                 Ok(permit) = outputs.reserve(), if self.submitter.has_next_output() => {
                     self.pass_on(permit, &outputs);
                 }
-                Some(_) = OptionFuture::from(receiving) => self.on_commands(commands),
-                chunk = inputs.next(), if self.submitter.wanted_input().is_some() => self.on_inputs(chunk),
+                Some(_) = OptionFuture::from(receiving) => self.on_commands(commands).await?,
+                chunk = inputs.next(), if self.submitter.wanted_input().is_some() => match chunk {
+                    Some(chunk) => self.check_and_add(chunk).await?,
+                    None => self.handle(Event::InputsEnded),
+                },
                 Some(answer) = self.requests.next() => self.on_answer(answer?),
                 Some(event) = observations.next() => self.handle(event?),
             }
         }
     }
 
-    /// Yields the number of slots that serve this scope, again and again.
-    pub(super) fn slot_counts(&self, scope: Scope) -> Observations {
+    /// Yields the number of slots that serve this scope, again and again. With [`Room::Made`], also yields whether its tasks wait for room.
+    pub(super) fn observe_workers(&self, scope: Scope, room: Room) -> Observations {
         let shared = Arc::new((self.tasks.queue.clone(), scope, Arc::clone(&self.news)));
-        let count = move |(pause, mut same_since)| {
+        let look = move |(pause, mut same_since)| {
             let shared = Arc::clone(&shared);
             async move {
                 let (queue, scope, news) = &*shared;
                 sleep(pause).await;
-                let (slots, pause) = news.count_slots(queue, scope, &mut same_since).await?;
-                Ok(Some((Event::Slots(slots), (pause, same_since))))
+                let mut serving = presence::list(&queue.space, Some(&queue.name)).await?;
+                serving.retain(|worker| worker.serves(scope.group().as_ref()));
+                let mut shortage = None;
+                if room == Room::Made {
+                    shortage = requests::shortage(queue, scope, &serving).await?;
+                }
+                if shortage.is_some() {
+                    same_since = Instant::now();
+                }
+                let (slots, pause) = news.count_slots(&serving, &mut same_since);
+                let events = stream::iter([Event::Slots(slots), Event::Room(shortage)]);
+                Ok::<_, Error>(Some((events.map(Ok), (pause, same_since))))
             }
         };
-        stream::try_unfold((Duration::ZERO, Instant::now()), count).boxed()
+        let looks = stream::try_unfold((Duration::ZERO, Instant::now()), look);
+        looks.try_flatten().boxed()
     }
 
     /// Drops all requests.
@@ -175,24 +236,16 @@ impl Driver {
         }
     }
 
-    fn on_inputs(&mut self, chunk: Option<Vec<Result<Input, Failed>>>) {
-        let Some(chunk) = chunk else {
-            return self.handle(Event::InputsEnded);
-        };
-        for input in chunk {
-            self.add_input(input);
-        }
-    }
-
     /// No command at all means that the feed is dropped.
-    fn on_commands(&mut self, commands: Vec<Command>) {
+    async fn on_commands(&mut self, commands: Vec<Command>) -> Result<(), Error> {
         if commands.is_empty() {
             self.intake = None;
             self.handle(Event::InputsEnded);
         }
         for command in commands {
             match command {
-                Command::Send(input) => self.add_input(input),
+                Command::Send(input) if self.overlaps.is_none() => self.add_input(input),
+                Command::Send(input) => self.check_and_add(vec![input]).await?,
                 Command::Withdraw(position, caller) => {
                     self.withdrawing.entry(position).or_default().push(caller);
                     self.handle(Event::Unwanted(position));
@@ -200,6 +253,7 @@ impl Driver {
                 Command::HasBegun(position, caller) => self.look_up(position, caller),
             }
         }
+        Ok(())
     }
 
     fn look_up(&mut self, position: u64, caller: oneshot::Sender<bool>) {
@@ -281,11 +335,12 @@ impl Driver {
         let mut held = Held::default();
         match effect {
             Effect::Push(number, mut task, parts) => {
-                let fresh = tasks.new_task(false.into());
-                task.id = fresh.id;
-                task.history.place = fresh.history.place;
-                task.terms.parent = fresh.terms.parent;
+                self.identify(&mut task);
+                let destination = self.submitter.destination_of(number);
                 let pushing = async move {
+                    if let Some(failed) = requests::obstacle(&tasks.queue, destination).await? {
+                        return Ok(Some((Event::Pushed(number, Err(failed)), held)));
+                    }
                     let pushed = match requests::push(&tasks, *task, parts).await {
                         Ok((queued, holdings)) => {
                             held.holdings = holdings;
@@ -336,7 +391,22 @@ impl Driver {
                 };
                 withdrawing.boxed()
             }
+            Effect::Release(workers, stock, ids) => {
+                let releasing = async move {
+                    let results = requests::release(&tasks, workers, stock, ids).await?;
+                    Ok(Some((Event::Released(results), held)))
+                };
+                releasing.boxed()
+            }
         }
+    }
+
+    /// Gives a task its id, its place and its parent.
+    fn identify(&self, task: &mut Task) {
+        let fresh = self.tasks.new_task(false.into());
+        task.id = fresh.id;
+        task.history.place = fresh.history.place;
+        task.terms.parent = fresh.terms.parent;
     }
 
     fn log(&self, decision: impl std::fmt::Display, reason: &str) {

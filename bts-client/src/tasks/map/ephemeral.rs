@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::driver::{Driver, Inputs, Observations};
+use super::driver::{Driver, Inputs, Observations, Room};
 use super::feed::{Feed, invalid};
 use super::results::{Map, News, Port};
 use super::submitter::{CHUNK, Event, Input, Lifetime, Order};
@@ -30,8 +30,8 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
-    /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [ephemeral](Self::ephemeral), and
-    /// each is removed once `map` has its result.
+    /// need them. Its tasks are [ephemeral](Self::ephemeral), and each is removed once `map` has its result. An input fails before it
+    /// runs if one of its [files](Self::with_files) is missing, or if its names overlap those of an earlier input.
     ///
     /// Once the call has returned, outages only delay the results, and so does a sleep of this process of up to an hour. For longer
     /// ones, use a [job](Self::map_job).
@@ -121,14 +121,9 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the name of the queue is invalid, or if the tasks return files into one directory, because the call
-    /// cannot know whether two of them return the same one. [`Map`] reports all later errors.
+    /// [`Error::Invalid`] if the name of the queue is invalid. [`Map`] reports all later errors.
     pub fn map_unordered(&self) -> Result<(Feed<T>, Map<R>), Error> {
         self.queue.check_name()?;
-        if self.queue.files.may_collide() {
-            let reason = "an unordered map returns files only into directories of results: use these, or `map`";
-            return Err(Error::invalid("files")(reason.into()));
-        }
         let token = host::random();
         let news = Arc::<News>::default();
         let mut tasks = self.cast();
@@ -153,7 +148,12 @@ async fn start(
     order: Order,
     news: Arc<News>,
 ) -> Result<Driver, Error> {
-    tasks.queue.check_files(&[]).await?;
+    let mut overlaps = None;
+    if tasks.queue.files.has_outputs() {
+        let files = tasks.files_with_program();
+        overlaps = Some(tasks.queue.on_disk(move |_| files.overlaps()).await?);
+    }
+    tasks.queue.check_files(Vec::new()).await?;
     let workers = presence::template(Some(tasks.name()));
     let counted = tasks.queue.entries().count(workers, Vec::new()).await?;
     let lifetime = Lifetime::Ephemeral {
@@ -165,32 +165,21 @@ async fn start(
             .map_or(0, checked::Check::attester_count),
     };
     let ephemeral = tasks.ephemeral_with(token).await?;
-    Ok(Driver::new(ephemeral, lifetime, order, news))
+    let mut driver = Driver::new(ephemeral, lifetime, order, news);
+    driver.overlaps = overlaps;
+    Ok(driver)
 }
 
 async fn drive(mut driver: Driver, token: u64, inputs: Inputs, port: Port) -> Result<(), Error> {
     let running = async {
         let queue = driver.tasks.queue.clone();
-        let inputs = with_distinct_returns(&queue, inputs).await?;
-        let slots = driver.slot_counts(Scope::Heartbeat(token));
+        let slots = driver.observe_workers(Scope::Heartbeat(token), Room::Awaited);
         let observations = stream::select(cuts(queue, token), slots).boxed();
         driver.run(inputs, observations, port.outputs).await
     };
     let ended = port.stop.or(running).await;
     let _ = timeout(CLEAN_UP_TIMEOUT, clean_up(driver, token)).await;
     ended.map(drop)
-}
-
-/// Fails if two tasks would return the same file. To know that, it must read all inputs, unless the tasks return no files.
-async fn with_distinct_returns(queue: &Queue, inputs: Inputs) -> Result<Inputs, Error> {
-    if !queue.files.may_collide() {
-        return Ok(inputs);
-    }
-    let chunks: Vec<_> = inputs.collect().await;
-    let valid = chunks.iter().flatten().flatten();
-    let values = Vec::from_iter(valid.map(|input| input.value.clone()));
-    queue.check_destinations(&values).await?;
-    Ok(stream::iter(chunks).boxed())
 }
 
 /// Yields the batches that their workers have cut. Each renewal of such a batch is an event, so a missed one does no harm.

@@ -15,8 +15,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::driver::Driver;
-use super::plan::{Course, JobPlan, Planned, Reuse};
+use super::driver::{Driver, Room};
+use super::plan::{self, JobPlan, Planned, Reuse, counted};
 use super::requests;
 use super::results::{Map, News, Port, pause_between_counts};
 use super::submitter::{Event, Input, Lifetime, Order, Queued};
@@ -28,7 +28,7 @@ use crate::tasks::counts::{Census, OnOverflow};
 use crate::tasks::record::{FailureReason, Fingerprint, TaskState};
 use crate::tasks::settings::Tasks;
 use crate::tasks::store::{CONCURRENT, Command, Queue, is_interrupted, job_list};
-use crate::tasks::work::Scope;
+use crate::tasks::work::{JobScope, Scope};
 use crate::tuple::Field;
 use crate::value::untyped;
 
@@ -43,22 +43,34 @@ pub struct Job<R> {
     survey: Survey,
     inputs: Vec<Field>,
     planned: Planned,
-    /// Whether this run may push, remove and renew tasks.
-    may_change: bool,
+    /// The inputs that name existing files which the job does not compare.
+    uncompared: Vec<String>,
+    role: Role,
     result: PhantomData<fn() -> R>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// It pushes, removes and renews tasks.
+    Submitter,
+    /// It reads the results for its inputs from the job of another client.
+    Guest,
+    /// It reads all results of the latest run.
+    Collector,
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without this process. Once this
     /// call has returned, you may close the map or the laptop.
     ///
-    /// Repeat the call on any host with this client key. It runs only what is out of date, as make does: inputs that
-    /// are new or have failed, and those whose [files](Self::with_files) or [command](Self::command) have changed. The order of the
-    /// inputs does not matter. [`Map::plan`] has the numbers. A file that is missing on this host, or a handle without a command,
-    /// never counts as a change.
+    /// Repeat the call on any host with this client key. It reuses a result if its input, its [command](Self::command) and the
+    /// [files](Self::with_files) that it sends or [declares](crate::tasks::Files::depending_on) are unchanged, and if its outputs are here
+    /// or can be fetched. The job sees nothing else, such as other files or the environment. The order of the inputs does not matter.
+    /// [`Map::plan`] has the numbers, and the call logs the [notes](Job::notes) as warnings.
     ///
     /// Each result stays for a week after the latest run that has used it, or [as long as you say](Self::keep_results), or until a newer
-    /// one has replaced it, or until you [remove the job](Self::remove_job). Unfinished tasks that no input needs any more are removed.
+    /// one has replaced it, or until you [remove the job](Self::remove_job). A run leaves the tasks of other inputs alone. If workers
+    /// lack room, it releases the files that it has saved, and if that is not enough, the results that it has collected.
     /// Each input is a task of its own. This suits inputs that take seconds or more.
     ///
     /// The name `CLIENT/NAME` uses the job of another client. This pushes nothing, so a missing input counts as failed.
@@ -93,15 +105,23 @@ impl<T: Serialize, R> Tasks<T, R> {
         inputs: impl IntoIterator<Item: Borrow<T>>,
     ) -> impl Future<Output = Result<Map<R>, Error>> {
         let planning = self.plan_job(name, inputs, Reuse::UpToDate);
-        async { planning.await?.start().await }
+        async {
+            let job = planning.await?;
+            for note in job.notes() {
+                tracing::warn!("{note}");
+            }
+            job.start().await
+        }
     }
 
     /// Does the first half of [`map_job`](Self::map_job): finds out which inputs have to run. Changes nothing.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::Invalid`] in these cases:
+    /// Fails like a [read](crate::Error#reads), with [`Error::File`] if a file for one of the inputs is missing or too large, or with
+    /// [`Error::Invalid`] in these cases:
     ///
+    /// - An [output](crate::tasks::Files#outputs) overlaps another name.
     /// - The name is not a valid [id](crate::tasks::Push::id), or an input cannot be stored.
     /// - This handle is [ephemeral](Self::ephemeral), or keeps no results.
     /// - The job is checked, and this handle is not.
@@ -120,9 +140,15 @@ impl<T: Serialize, R> Tasks<T, R> {
         async move {
             let inputs = inputs?;
             let survey = Survey::new(self.cast(), name)?;
+            let uncompared = survey.check_names(&inputs).await?;
             let planned = calls::run(Box::pin(survey.plan(&inputs, reuse))).await?;
             Ok(Job {
-                may_change: survey.is_own(),
+                role: if survey.is_own() {
+                    Role::Submitter
+                } else {
+                    Role::Guest
+                },
+                uncompared,
                 survey,
                 inputs,
                 planned,
@@ -134,8 +160,11 @@ impl<T: Serialize, R> Tasks<T, R> {
 
 impl<T, R> Tasks<T, R> {
     /// Finds the latest run of a [job](Self::map_job) by its name alone, or by `CLIENT/NAME`. [Starting](Job::start) it waits for
-    /// the results, and changes nothing. Unless this handle names [files](Self::with_files), that saves those for which a run of
+    /// the results, and pushes nothing. Unless this handle names [files](Self::with_files), that saves those for which a run of
     /// this client key has asked.
+    ///
+    /// A run that has only repeated a part of the previous one does not count. If the job has inputs that its latest run lacks, the map
+    /// ends with [`Error::Invalid`] after the last result.
     ///
     /// # Errors
     ///
@@ -155,7 +184,8 @@ impl<T, R> Tasks<T, R> {
             survey,
             inputs,
             planned,
-            may_change: false,
+            uncompared: Vec::new(),
+            role: Role::Collector,
             result: PhantomData,
         })
     }
@@ -165,6 +195,50 @@ impl<R> Job<R> {
     /// Returns how many inputs this run reuses, how many it runs, and why.
     pub fn plan(&self) -> JobPlan {
         self.planned.summary
+    }
+
+    /// Returns what a user must know about this run besides its [plan](Self::plan), above all the changes that it cannot notice. Each
+    /// note is a sentence for people.
+    pub fn notes(&self) -> Vec<String> {
+        let plan = self.plan();
+        let mut notes = Vec::new();
+        if self.role == Role::Collector {
+            if self.planned.unconfirmed > 0 {
+                let tasks = counted(self.planned.unconfirmed, "task");
+                notes.push(format!(
+                    "the files of --depends may have changed during {tasks}: only the `map` that began the job can check that"
+                ));
+            }
+            return notes;
+        }
+        if plan.done + plan.unfinished > 0 {
+            notes.push(self.limits_of_reuse());
+        }
+        if let Some(first) = self.uncompared.first() {
+            let files = counted(self.uncompared.len() as u64, "file");
+            notes.push(format!(
+                "the inputs name {files} whose changes this job cannot notice, such as {first:?}: add --depends {{}}"
+            ));
+        }
+        if plan.replaced > 0 && plan.changed_command + plan.changed_files > 0 {
+            notes.push("an older result stays until a newer one succeeds, or needs its room; --keep-done uses it instead".into());
+        }
+        if plan.unused > 0 && self.role == Role::Submitter {
+            let inputs = counted(plan.unused, "further input");
+            notes.push(format!(
+                "the job has {inputs}, which this run leaves alone; --prune removes them"
+            ));
+        }
+        notes
+    }
+
+    /// Lets this run remove the tasks and results of the inputs that it lacks. Their outputs stay. This has no effect on a job that is
+    /// only collected, or that belongs to another client.
+    pub fn prune(mut self) -> Self {
+        if self.role == Role::Submitter {
+            self.planned.prune();
+        }
+        self
     }
 
     /// Returns the inputs without their types, in the order of the results. If a collected job has lost a task, its id stands here.
@@ -185,63 +259,106 @@ impl<R> Job<R> {
     pub async fn start(mut self) -> Result<Map<R>, Error> {
         let Survey { tasks, name, .. } = &self.survey;
         let name = name.clone();
-        let scope = Scope::Job {
+        let unused = &self.planned.unused;
+        let has_others = unused.iter().any(|task| !task.state.is_finished());
+        let are_others_done = unused.iter().all(|task| task.state == TaskState::Done);
+        let other_successes = self.planned.other_successes + unused.len() as u64;
+        let scope = Scope::Job(Arc::new(JobScope {
             name: name.clone(),
             submitter: self.survey.submitter,
-            inputs: Arc::new(self.inputs.iter().map(Fingerprint::of).collect()),
+            recipes: std::mem::take(&mut self.planned.inputs),
+            inputs: self.inputs.iter().map(Fingerprint::of).collect(),
             are_lines: tasks.terms.is_line,
             form: tasks.queue.files.form(),
-        };
+            has_others: has_others.into(),
+        }));
         let queue = tasks.queue.clone();
         let watching = until_changed(
             queue.clone(),
             tasks.command.clone().zip(self.planned.command),
         );
         let mut tasks = tasks.clone();
-        tasks.queue = queue.with_files(queue.files.for_new_run());
         // The plan has judged the commands of an ordinary job.
         tasks.command.take_if(|_| tasks.check.is_none());
         let mut driver = Driver::new(tasks, Lifetime::Job, Order::OfInputs, Arc::default());
         Box::pin(self.submit(&mut driver)).await?;
         let news = Arc::clone(&driver.news);
-        let slots = driver.slot_counts(scope.clone());
-        let others = self.planned.other_successes;
-        let counting = keep_counting(queue.without_timeout(), name, others, Arc::clone(&news));
+        let slots = driver.observe_workers(scope.clone(), self.room());
+        let counting = keep_counting(
+            queue.without_timeout(),
+            name,
+            other_successes,
+            Arc::clone(&news),
+        );
         let drive = async move |port: Port| {
-            let running = async {
-                driver
-                    .run(stream::empty().boxed(), slots, port.outputs)
-                    .await?;
-                driver.tasks.queue.warn_of_leftovers().await
-            };
+            let running = driver.run(stream::empty().boxed(), slots, port.outputs);
             tokio::select! {
                 biased;
                 ended = port.stop.or(running) => ended.map(drop),
                 error = watching => Err(error),
-                never = counting => match never {},
+                // The counts cannot tell the tasks of other inputs from those of this run.
+                never = counting, if are_others_done => match never {},
             }
         };
         let mut map = Map::start(&queue, scope, news, drive).map_err(Error::after_write)?;
         map.plan = Some(self.planned.summary);
         map.id_prefix = queue.qualify(self.survey.submitter, "");
+        if self.role == Role::Collector && self.plan().unused > 0 {
+            let inputs = counted(self.plan().unused, "further input");
+            map.last_error = Some(Error::invalid("job")(format!(
+                "it has {inputs}, which its latest run has lacked: run it with all inputs, or with --prune"
+            )));
+        }
         Ok(map)
+    }
+
+    fn limits_of_reuse(&self) -> String {
+        let tasks = &self.survey.tasks;
+        let command = tasks.command.as_ref().filter(|_| tasks.check.is_none());
+        let (compared, unseen) = match command.map(|command| command.program()) {
+            Some(Some(program)) => (
+                format!("input, command, program {program:?}"),
+                "other programs",
+            ),
+            Some(None) => ("input, command".into(), "programs"),
+            None => ("input".into(), "the workers' command"),
+        };
+        format!(
+            "a result is reused if its {compared} and the files of --file and --depends are unchanged; this job cannot notice changes of {unseen}, other files or the environment, and --force runs all inputs again"
+        )
+    }
+
+    /// A reader that names some of the returned files does not save all that a release would remove.
+    fn room(&self) -> Room {
+        let files = &self.survey.tasks.queue.files;
+        let saves_all = !files.returns_any() || files.results_directory().is_some();
+        match self.role {
+            Role::Submitter => Room::Made,
+            Role::Collector if saves_all && self.survey.is_own() => Room::Made,
+            Role::Collector | Role::Guest => Room::Awaited,
+        }
     }
 
     async fn submit(&mut self, driver: &mut Driver) -> Result<(), Error> {
         self.feed(driver);
-        if !self.may_change {
+        if self.role != Role::Submitter {
             return calls::run(driver.submit()).await;
         }
         let Survey { tasks, name, .. } = &self.survey;
         let patient = &tasks.queue.without_timeout();
         let mut lists = calls::run(job_list::find_all(patient, name, patient.me())).await?;
+        let mut earlier_ids = None;
+        if self.planned.summary.unused > 0 {
+            earlier_ids = calls::run(job_list::read(patient, name, patient.me())).await?;
+        }
         if self.planned.summary.pushed() > 0 {
             calls::run(job_list::remove(patient, std::mem::take(&mut lists))).await?;
         }
         let renewals = std::mem::take(&mut self.planned.renewals);
         calls::run(driver.submit()).await?;
+        let used = driver.submitter.tasks();
         // A full quota must not keep the user from the results.
-        if let Err(error) = calls::run(self.write_list(&driver.submitter.tasks())).await {
+        if let Err(error) = calls::run(self.write_list(&used, earlier_ids)).await {
             tracing::warn!(%error, "until its next run, job {name} cannot be collected by its name alone");
         }
         calls::run(job_list::remove(patient, lists)).await?;
@@ -257,33 +374,34 @@ impl<R> Job<R> {
         }
         let inputs = std::mem::take(&mut self.inputs);
         for (course, value) in self.planned.courses.drain(..).zip(inputs) {
-            let input = match course {
-                Course::Reuse(task, replaces) => Ok(Input {
-                    task: Some(task),
-                    replaces,
+            let input = if course.task.is_some() || course.recipe.is_some() {
+                Ok(Input {
+                    task: course.task,
+                    recipe: course.recipe,
+                    replaces: course.replaces,
+                    past: course.past,
                     ..value.into()
-                }),
-                Course::Push(recipe, replaces) => Ok(Input {
-                    recipe: Some(recipe),
-                    replaces,
-                    ..value.into()
-                }),
-                Course::Missing => Err(Failed::new(
-                    FailureReason::Removed,
-                    "the job lacks this input, and only a run of its submitter can push it".into(),
-                )),
+                })
+            } else {
+                let why = "the job lacks this input, and only a run of its submitter can push it";
+                Err(Failed::new(FailureReason::Removed, why.into()))
             };
             driver.add_input(input);
         }
         driver.handle(Event::InputsEnded);
     }
 
-    async fn write_list(&self, used: &[Option<Queued>]) -> Result<(), Error> {
+    async fn write_list(
+        &self,
+        used: &[Option<Queued>],
+        earlier: Option<Vec<String>>,
+    ) -> Result<(), Error> {
         let Survey { tasks, name, .. } = &self.survey;
-        let ids = Vec::from_iter(
-            used.iter()
-                .map(|task| task.as_ref().map_or("", |task| &task.id)),
-        );
+        let ids = used
+            .iter()
+            .map(|task| task.as_ref().map_or("", |task| &task.id));
+        let earlier = earlier.iter().flatten().map(String::as_str);
+        let ids = plan::list_after(ids.collect(), earlier.collect());
         let last = used.iter().flatten().next_back();
         let last = last.and_then(|task| task.target.entry());
         let keep = Duration::from_millis(tasks.terms.limits.stay_ms());

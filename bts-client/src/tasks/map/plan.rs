@@ -1,7 +1,7 @@
 //! Decides which tasks of earlier runs a job can use, without I/O.
 //!
-//! A task stands for its *recipe*: its input, its program, the files that it brings, and the names of those that it returns. Its
-//! position and its limits are no part of that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
+//! A task stands for its *recipe*: its input, its program, the files that it brings or declares, and the names of those that it returns.
+//! Its position and its limits are no part of that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
 //! has grown, a corrected script and a crash need no rules of their own. This is the rule of make, with hashes instead of times.
 //!
 //! Mokhov, Mitchell and Peyton Jones call such records constructive traces ("Build systems à la carte", 2018).
@@ -11,9 +11,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::submitter::{Queued, Removal};
-use crate::tasks::record::names::{FileName, FilePattern};
-use crate::tasks::record::parcel::{Manifest, Packed};
+use super::submitter::{Past, Queued, Removal};
 use crate::tasks::record::{Recipe, TaskState};
 
 /// Which results of its earlier runs a [job](crate::tasks::Tasks::plan_job) uses.
@@ -28,8 +26,8 @@ pub enum Reuse {
     Nothing,
 }
 
-/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in one field. It displays as a
-/// sentence for people.
+/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in one of the fields up to
+/// `skipped`. It displays as a sentence for people.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct JobPlan {
@@ -49,10 +47,15 @@ pub struct JobPlan {
     pub failed: u64,
     /// They run again because of [`Reuse::Nothing`].
     pub forced: u64,
-    /// They have no result, and do not run: they were cancelled or disputed, or only another host or client can push them.
+    /// They have no result, and do not run: they were cancelled or disputed, or only another client can push them.
     pub skipped: u64,
-    /// The results of inputs that this run lacks. They stay, and so do their files.
+    /// The inputs that the job has and this run lacks. Their tasks stay as they are.
     pub unused: u64,
+    /// The tasks that the run removes when it starts: those without a result that are out of date, and those that it
+    /// [prunes](super::Job::prune).
+    pub removed: u64,
+    /// The older results that it removes once their inputs have succeeded again.
+    pub replaced: u64,
 }
 
 /// What this run knows.
@@ -74,51 +77,45 @@ pub(super) struct Older {
     /// The command that it asks for, or else the one with which it has succeeded.
     pub(super) command: Option<u32>,
     pub(super) round: u32,
-    pub(super) files: Likeness,
+    /// Whether the files that it brings, declares and returns are those of today.
+    pub(super) has_same_files: bool,
     pub(super) state: TaskState,
     pub(super) is_checked: bool,
     /// Whether it has used up a notable part of the time for which it stays.
     pub(super) is_aging: bool,
+    /// Whether renewing it would [confirm](crate::tasks::record::Declared) it.
+    pub(super) is_unconfirmed: bool,
     pub(super) place: u64,
 }
 
-/// How the files of a task compare with today's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Likeness {
-    Same,
-    /// This host lacks some of them. That never counts as a change, but the task cannot be pushed again from here.
-    Unknown,
-    Changed,
-}
-
-/// The files of an input on this host.
-#[derive(Debug, Default)]
-pub(super) struct LocalFiles {
-    pub(super) sent: BTreeMap<FileName, Packed>,
-    /// The files and directories to send that do not exist.
-    pub(super) missing: Vec<FileName>,
-    pub(super) returns: BTreeSet<FilePattern>,
-}
-
-/// What happens to one input. The lists have the successes that go once it has succeeded.
-#[derive(Debug, PartialEq)]
-pub(super) enum Course {
-    Reuse(Queued, Vec<Queued>),
-    Push(Recipe, Vec<Queued>),
-    /// It has no task, and this run cannot push one.
-    Missing,
+/// What happens to one input. If it has neither a task nor a recipe, it fails.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Course {
+    /// The task that an earlier run has pushed.
+    pub(super) task: Option<Queued>,
+    pub(super) past: Past,
+    /// The recipe of the task to push if there is none, or if its result is lost. It lacks the declared files.
+    pub(super) recipe: Option<Recipe>,
+    /// The successes that go once the input has succeeded.
+    pub(super) replaces: Vec<Queued>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Planned {
     /// In the order of the inputs.
     pub(super) courses: Vec<Course>,
-    /// Tasks without a result that nobody wants any more.
+    /// The values of [`Older::input`] for the inputs.
+    pub(super) inputs: BTreeSet<String>,
+    /// The tasks of other inputs.
+    pub(super) unused: Vec<Older>,
+    /// Tasks that nobody wants any more.
     pub(super) obsolete: Vec<(Queued, Removal)>,
     /// Reused results whose time is to begin anew.
     pub(super) renewals: Vec<Queued>,
-    /// The number of successes that stay, but are no results of this run.
+    /// The number of successes of the inputs that are no results of this run.
     pub(super) other_successes: u64,
+    /// The number of tasks with declared files that a collector takes without a [confirmation](crate::tasks::record::Declared).
+    pub(super) unconfirmed: u64,
     pub(super) summary: JobPlan,
     /// See [`JobRun::command`].
     pub(super) command: Option<u32>,
@@ -135,10 +132,10 @@ pub(super) fn plan(run: JobRun, inputs: &[String], older: Vec<Older>) -> Planned
         let course = planned.course_of(run, input, by_input.remove(input).unwrap_or_default());
         planned.courses.push(course);
     }
-    // The results of other inputs stay, so that a trial with a few inputs loses nothing.
-    let replaced = planned.other_successes;
-    planned.set_aside(run, by_input.into_values().flatten());
-    planned.summary.unused = planned.other_successes - replaced;
+    // The tasks of other inputs stay, so that a trial with a few inputs loses nothing.
+    planned.summary.unused = by_input.len() as u64;
+    planned.unused = by_input.into_values().flatten().collect();
+    planned.inputs = inputs.iter().cloned().collect();
     planned.command = run.command;
     planned
 }
@@ -156,12 +153,33 @@ pub(super) fn collect(ids: &[String], older: Vec<Older>) -> Planned {
             Some(state) if !state.is_finished() => summary.unfinished += 1,
             _ => summary.skipped += 1,
         }
-        let reuse = |task: Older| Course::Reuse(task.queued, Vec::new());
-        planned.courses.push(task.map_or(Course::Missing, reuse));
+        planned
+            .inputs
+            .extend(task.iter().map(|task| task.input.clone()));
+        planned.courses.push(Course {
+            past: match &task {
+                Some(task) if task.state == TaskState::Done => Past::UpToDate,
+                _ => Past::None,
+            },
+            task: task.map(|task| task.queued),
+            ..Course::default()
+        });
     }
-    let successes = by_id.values().filter(|task| task.state == TaskState::Done);
+    let is_listed = |task: &Older| planned.inputs.contains(&task.input);
+    let (older, unused): (Vec<_>, Vec<_>) = by_id.into_values().partition(is_listed);
+    let successes = older.iter().filter(|task| task.state == TaskState::Done);
     planned.other_successes = successes.count() as u64;
+    let unused_inputs: BTreeSet<_> = unused.iter().map(|task| &task.input).collect();
+    planned.summary.unused = unused_inputs.len() as u64;
+    planned.unused = unused;
     planned
+}
+
+/// Returns the ids that the list of a job has after a run with these. A trial with some of the earlier tasks changes nothing.
+pub(super) fn list_after<'a>(run: Vec<&'a str>, earlier: Vec<&'a str>) -> Vec<&'a str> {
+    let known: BTreeSet<_> = earlier.iter().collect();
+    let is_trial = run.len() < earlier.len() && run.iter().all(|id| known.contains(id));
+    if is_trial { earlier } else { run }
 }
 
 impl JobRun {
@@ -170,7 +188,7 @@ impl JobRun {
     }
 
     fn fits(self, task: &Older) -> bool {
-        self.has_command_of(task) && task.files != Likeness::Changed
+        self.has_command_of(task) && task.has_same_files
     }
 
     /// Returns the index of the task that stands for an input. Its tasks are sorted from the oldest.
@@ -196,10 +214,8 @@ impl Planned {
         let is_forced = run.reuse == Reuse::Nothing && !older.is_empty();
         let round = older.iter().map(|task| task.round).max().unwrap_or(0);
         let mut chosen = run.choose(&older).map(|index| older.remove(index));
-        let is_repeated = |task: &mut Older| {
-            let may_repeat = run.is_own && !task.is_checked && task.files == Likeness::Same;
-            task.state == TaskState::Failed && may_repeat
-        };
+        let is_repeated =
+            |task: &mut Older| task.state == TaskState::Failed && run.is_own && !task.is_checked;
         let failed = chosen.take_if(is_repeated);
         let summary = &mut self.summary;
         *match &chosen {
@@ -216,78 +232,62 @@ impl Planned {
         } += 1;
         self.obsolete
             .extend(failed.map(|task| (task.queued, Removal::IfFailed)));
-        let replaced = self.set_aside(run, older);
-        match chosen {
-            Some(task) => {
-                if task.is_aging && task.state == TaskState::Done {
-                    self.renewals.push(task.queued.clone());
-                }
-                Course::Reuse(task.queued, replaced)
+        let is_done = |task: &&Older| task.state == TaskState::Done;
+        let success = chosen.as_ref().filter(is_done);
+        let is_renewed = |task: &&Older| {
+            if task.is_unconfirmed {
+                run.fits(task)
+            } else {
+                task.is_aging
             }
-            None if run.is_own => {
-                let recipe = Recipe {
-                    input: input.into(),
-                    command: run.command,
-                    round: round.saturating_add(is_forced.into()),
-                };
-                Course::Push(recipe, replaced)
-            }
-            None => Course::Missing,
+        };
+        self.renewals
+            .extend(success.filter(is_renewed).map(|task| task.queued.clone()));
+        let recipe = Recipe {
+            input: input.into(),
+            command: run.command,
+            declared: None,
+            round: round.saturating_add(is_forced.into()),
+        };
+        Course {
+            past: match success {
+                None => Past::None,
+                Some(task) if run.fits(task) => Past::UpToDate,
+                Some(_) => Past::OutOfDate,
+            },
+            task: chosen.map(|task| task.queued),
+            recipe: run.is_own.then_some(recipe),
+            replaces: self.set_aside(run, older),
         }
     }
 
-    /// Notes tasks that this run does not use. Returns the successes among them, if it may remove these.
-    fn set_aside(&mut self, run: JobRun, tasks: impl IntoIterator<Item = Older>) -> Vec<Queued> {
+    /// Notes the tasks of an input that this run does not use. Returns the successes among them, if it may remove these.
+    fn set_aside(&mut self, run: JobRun, tasks: Vec<Older>) -> Vec<Queued> {
         let mut successes = Vec::new();
         for task in tasks {
             self.other_successes += u64::from(task.state == TaskState::Done);
             match task.state {
                 _ if !run.is_own => {}
-                TaskState::Done => successes.push(task.queued),
-                _ => self.obsolete.push((task.queued, Removal::UnlessDone)),
+                TaskState::Done => {
+                    self.summary.replaced += 1;
+                    successes.push(task.queued);
+                }
+                _ => {
+                    self.summary.removed += 1;
+                    self.obsolete.push((task.queued, Removal::UnlessDone));
+                }
             }
         }
         successes
     }
-}
 
-impl LocalFiles {
-    /// Compares these files with those that a task has brought. A file that it has also returned may have either version.
-    pub(super) fn compare(
-        &self,
-        run: JobRun,
-        brought: Option<&Manifest>,
-        returned: Option<&Manifest>,
-    ) -> Likeness {
-        let returns = BTreeSet::from_iter(brought.iter().flat_map(|list| &list.returns).cloned());
-        let names = || brought.iter().flat_map(|list| list.files.keys());
-        let is_below =
-            |name: &FileName, missing: &FileName| name.as_path().starts_with(missing.as_path());
-        let is_named = |name: &FileName| {
-            // The task may have filled an empty directory.
-            self.sent.contains_key(name)
-                || self.sent.keys().any(|sent| is_below(sent, name))
-                || self.missing.iter().any(|missing| is_below(name, missing))
-        };
-        let was_brought = |missing: &FileName| names().any(|name| is_below(name, missing));
-        let is_unchanged = |(name, local): (&FileName, &Packed)| {
-            let lists = brought.into_iter().chain(returned);
-            let mut versions = lists.filter_map(|list| list.files.get(name));
-            versions.any(|file| file.version() == local.version())
-        };
-        let is_alike = self.returns == returns
-            && names().all(is_named)
-            && self.missing.iter().all(was_brought)
-            && self.sent.iter().all(is_unchanged);
-        // A host that only collects need not name all files.
-        let names_none = run.command.is_none() && self.sent.is_empty() && self.missing.is_empty();
-        if is_alike && self.missing.is_empty() {
-            Likeness::Same
-        } else if is_alike || (names_none && self.returns.is_subset(&returns)) {
-            Likeness::Unknown
-        } else {
-            Likeness::Changed
-        }
+    /// Lets the run remove the tasks of other inputs.
+    pub(super) fn prune(&mut self) {
+        self.summary.unused = 0;
+        self.summary.removed += self.unused.len() as u64;
+        let tasks = self.unused.drain(..);
+        self.obsolete
+            .extend(tasks.map(|task| (task.queued, Removal::Always)));
     }
 }
 
@@ -313,8 +313,20 @@ impl fmt::Display for JobPlan {
         ];
         let parts = parts.iter().filter(|(count, _)| *count > 0);
         let parts = Vec::from_iter(parts.map(|(count, what)| format!("{count} {what}")));
-        f.write_str(&parts.join(", "))
+        f.write_str(&parts.join(", "))?;
+        if self.removed > 0 {
+            write!(f, "; removes {}", counted(self.removed, "earlier task"))?;
+        }
+        if self.replaced > 0 {
+            write!(f, "; replaces {}", counted(self.replaced, "older result"))?;
+        }
+        Ok(())
     }
+}
+
+/// Formats a number with a noun, such as "1 task" or "2 tasks".
+pub(super) fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]
@@ -335,10 +347,11 @@ mod tests {
             input: input.into(),
             command: Some(command),
             round: 0,
-            files: Likeness::Same,
+            has_same_files: true,
             state,
             is_checked: false,
             is_aging: false,
+            is_unconfirmed: false,
             place,
         }
     }
@@ -350,17 +363,21 @@ mod tests {
         }
     }
 
-    fn reuse(task: &str, replaces: &[&str]) -> Course {
-        Course::Reuse(queued(task), replaces.iter().copied().map(queued).collect())
-    }
-
-    fn push(input: &str, round: u32, replaces: &[&str]) -> Course {
-        let recipe = Recipe {
-            input: input.into(),
-            command: OWN.command,
-            round,
+    /// Describes each course by its task, or by `+` and its round, and by the results that it replaces.
+    fn courses(planned: &Planned) -> Vec<String> {
+        let describe = |course: &Course| {
+            let first = match (&course.task, &course.recipe) {
+                (Some(task), _) => task.id.clone(),
+                (None, Some(recipe)) => format!("{}+{}", recipe.input, recipe.round),
+                (None, None) => "missing".into(),
+            };
+            let replaced = course
+                .replaces
+                .iter()
+                .map(|task| format!(" for {}", task.id));
+            [first].into_iter().chain(replaced).collect()
         };
-        Course::Push(recipe, replaces.iter().copied().map(queued).collect())
+        planned.courses.iter().map(describe).collect()
     }
 
     fn plan_for(run: JobRun, inputs: &str, older: &[Older]) -> Planned {
@@ -372,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn plan_reuses_todays_recipes_and_removes_no_success() {
+    fn plan_reuses_todays_recipes_and_leaves_other_inputs_alone() {
         let tasks = [
             older("a", 0, 1, TaskState::Done),
             older("b", 1, 1, TaskState::Running),
@@ -382,22 +399,24 @@ mod tests {
             older("x", 5, 1, TaskState::Done),
             older("y", 6, 1, TaskState::Waiting),
         ];
-        let planned = plan_for(OWN, "edcba", &tasks);
-        let expected = [
-            push("e", 0, &[]),
-            push("d", 0, &["d3"]),
-            push("c", 0, &[]),
-            reuse("b1", &[]),
-            reuse("a0", &[]),
-        ];
-        assert_eq!(planned.courses, expected);
+        let mut planned = plan_for(OWN, "edcba", &tasks);
+        assert_eq!(courses(&planned), ["e+0", "d+0 for d3", "c+0", "b1", "a0"]);
         let obsolete = [
             (queued("d4"), Removal::UnlessDone),
             (queued("c2"), Removal::IfFailed),
-            (queued("y6"), Removal::UnlessDone),
         ];
         assert_eq!(planned.obsolete, obsolete);
-        assert_eq!((planned.other_successes, planned.summary.pushed()), (2, 3));
+        let summary = planned.summary;
+        assert_eq!((summary.pushed(), summary.unused), (3, 2));
+        assert!(
+            summary
+                .to_string()
+                .ends_with("; removes 1 earlier task; replaces 1 older result")
+        );
+        planned.prune();
+        let pruned = ["x5", "y6"].map(|id| (queued(id), Removal::Always));
+        assert_eq!(planned.obsolete[2..], pruned);
+        assert_eq!((planned.summary.removed, planned.summary.unused), (3, 0));
     }
 
     #[test]
@@ -410,17 +429,10 @@ mod tests {
         ];
         let plan_with = |reuse| plan_for(JobRun { reuse, ..OWN }, "abc", &tasks);
         let keeping = plan_with(Reuse::AllDone);
-        assert_eq!(
-            keeping.courses,
-            [reuse("a0", &[]), reuse("b2", &[]), push("c", 0, &[])]
-        );
+        assert_eq!(courses(&keeping), ["a0", "b2", "c+0"]);
         assert_eq!((keeping.summary.kept, keeping.summary.done), (1, 1));
-        let forced = [
-            push("a", 1, &["a0"]),
-            push("b", 1, &["b2"]),
-            push("c", 1, &[]),
-        ];
-        assert_eq!(plan_with(Reuse::Nothing).courses, forced);
+        let forced = courses(&plan_with(Reuse::Nothing));
+        assert_eq!(forced, ["a+1 for a0", "b+1 for b2", "c+1"]);
     }
 
     #[test]
@@ -433,26 +445,18 @@ mod tests {
             command: None,
             ..OWN
         };
-        assert_eq!(
-            plan_for(collector, "a", &tasks).courses,
-            [reuse("a1", &["a0"])]
-        );
+        assert_eq!(courses(&plan_for(collector, "a", &tasks)), ["a1 for a0"]);
     }
 
     #[test]
-    fn plan_repeats_no_dispute_no_cancellation_and_nothing_whose_files_are_elsewhere() {
-        let failed = older("a", 0, 1, TaskState::Failed);
+    fn plan_repeats_no_dispute_and_no_cancellation() {
         let disputed = Older {
             is_checked: true,
-            ..failed.clone()
+            ..older("a", 0, 1, TaskState::Failed)
         };
-        let elsewhere = Older {
-            files: Likeness::Unknown,
-            ..failed
-        };
-        for task in [disputed, elsewhere, older("a", 0, 1, TaskState::Cancelled)] {
+        for task in [disputed, older("a", 0, 1, TaskState::Cancelled)] {
             let planned = plan_for(OWN, "a", &[task]);
-            assert_eq!(planned.courses, [reuse("a0", &[])]);
+            assert_eq!(courses(&planned), ["a0"]);
             assert!(planned.obsolete.is_empty());
         }
     }
@@ -469,7 +473,7 @@ mod tests {
             ..OWN
         };
         let planned = plan_for(stranger, "ab", &tasks);
-        assert_eq!(planned.courses, [reuse("a1", &[]), Course::Missing]);
+        assert_eq!(courses(&planned), ["a1", "missing"]);
         assert!(planned.obsolete.is_empty());
     }
 }

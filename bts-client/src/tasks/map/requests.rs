@@ -1,30 +1,81 @@
 //! The I/O for one task of a map or a job. `tasks` has the terms of the map, and no timeout.
 
 use std::collections::BTreeSet;
+use std::future::ready;
+use std::time::Instant;
 
 use bts_core::codec;
+use bts_core::ids::PublicKey;
 use data_encoding::HEXLOWER;
+use futures_util::TryStreamExt;
 use sha2::{Digest, Sha256};
 
 use super::results::{News, removed};
-use super::submitter::{Destination, Queued, Removal, Report};
+use super::submitter::{Destination, Queued, Removal, Report, Shortage};
 use crate::error::Error;
 use crate::failed::Failed;
+use crate::large::reference::referenced_bytes;
 use crate::tasks::checked::{self, Tally};
-use crate::tasks::found::{Ended, Found, Intervention, Target, failure};
+use crate::tasks::directories;
+use crate::tasks::found::{Ended, Found, Intervention, Target, failure, or_failed};
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::parts::Layout;
-use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState};
+use crate::tasks::record::tuple::{Position, Stage};
+use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState, hash_of};
 use crate::tasks::settings::Tasks;
-use crate::tasks::store::files::Scanned;
+use crate::tasks::store::charges::{self, Stock};
+use crate::tasks::store::files::{Files, Saving, Scanned};
+use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{Queue, is_interrupted, is_temporary};
 use crate::tasks::submit;
 use crate::tasks::submit::parts::{Holdings, Part};
 use crate::tasks::submit::unique::Pushed;
+use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
 pub(super) const ID_HASH_BYTES: usize = 8;
+
+/// Returns why the outputs for this destination could not be saved, as far as that is known before its task runs.
+pub(super) async fn obstacle(
+    queue: &Queue,
+    destination: Destination,
+) -> Result<Option<Failed>, Error> {
+    if !queue.files.has_outputs() {
+        return Ok(None);
+    }
+    let mut obstacle = check_outputs(queue, destination.clone()).await?;
+    // The ledger lacks the outputs of a directory that has moved. Reading their result adopts them.
+    for older in destination.replaces.iter().rev() {
+        if obstacle.is_some()
+            && let Some(found) = older.target.find(queue, &older.id).await?
+        {
+            let saving = queue.with_saving(Saving::Again(queue.files.returns(&destination.input)?));
+            let directory = destination.directory.as_deref();
+            or_failed(Box::pin(directories::ended(&saving, &found, directory)).await)?;
+            obstacle = check_outputs(queue, destination.clone()).await?;
+        }
+    }
+    Ok(obstacle)
+}
+
+async fn check_outputs(queue: &Queue, destination: Destination) -> Result<Option<Failed>, Error> {
+    let check = move |files: &Files| {
+        let directories = destination
+            .directory
+            .and_then(|name| files.directories_of(&name));
+        let names = match directories {
+            Some([success, _]) => vec![success],
+            None => files.output_names(&destination.input)?,
+        };
+        let saver = files.saver();
+        let checked = names
+            .iter()
+            .try_for_each(|name| saver.check(&files.path_of(name)));
+        Ok(checked.err().map(Failed::from))
+    };
+    queue.on_disk(check).await
+}
 
 /// Adds a task, with these parts as its input if there are any. Also returns what an ephemeral task needs until its removal.
 pub(super) async fn push(
@@ -94,6 +145,16 @@ pub(super) async fn collect(
         }
         Target::Any | Target::AnyChecked => unreachable!("a submitter knows its entries"),
     };
+    let success = finished
+        .as_ref()
+        .filter(|found| found.state() == TaskState::Done);
+    if let Some(success) = success.filter(|_| destination.declared.is_some())
+        && !Box::pin(confirm(queue, success, destination)).await?
+    {
+        let why = "a file of --depends was touched during this run, so nobody knows which version the task has read: repeat the command, or accept the result with --keep-done";
+        let failed = Failed::new(FailureReason::Invalid, why.into());
+        return Ok((Report::Whole(failure(failed)), None));
+    }
     let command = tasks.command.as_ref().map(|command| command.latest());
     let directory = destination.directory.as_deref();
     let ended = match &finished {
@@ -113,9 +174,109 @@ pub(super) async fn collect(
             output,
             ..stored.task.clone()
         })),
+        (_, Err(failed))
+            if tasks.heartbeat.is_none()
+                && Box::pin(is_lost(queue, &finished, &failed)).await? =>
+        {
+            tracing::warn!(
+                task = finished.id(),
+                "a result of the job is lost: {failed}"
+            );
+            let result = Err(failed);
+            Report::Lost(Ended { result, ..ended })
+        }
         (_, result) => Report::Whole(Ended { result, ..ended }),
     };
     Ok((report, Some(finished)))
+}
+
+/// [Confirms](crate::tasks::record::Declared) a new result, unless its declared files were touched. Returns false then.
+async fn confirm(queue: &Queue, success: &Found, destination: &Destination) -> Result<bool, Error> {
+    let (input, now) = (destination.input.clone(), Instant::now());
+    let declared = queue.on_disk(move |files| Ok(files.hash_of_declared(&input, now)));
+    if declared.await?.ok().flatten() != destination.declared {
+        return Ok(false);
+    }
+    if let Found::Ordinary(_) = success {
+        let is_done = |state| state == TaskState::Done;
+        match success
+            .clone()
+            .change(queue, is_done, Intervention::Reuse)
+            .await
+        {
+            // The next run confirms it.
+            Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether a task has succeeded, but this failure shows that no reader can get its result.
+async fn is_lost(queue: &Queue, finished: &Found, failed: &Failed) -> Result<bool, Error> {
+    if finished.state() != TaskState::Done || failed.reason != FailureReason::Invalid {
+        return Ok(false);
+    }
+    let deliveries = match finished {
+        Found::Ordinary(stored) => vec![(**stored).clone()],
+        Found::Checked(tally) => tally.all_runs(queue).await?,
+    };
+    let limit = queue.space.size_limit();
+    let mut outputs = deliveries.into_iter().map(|stored| [stored.task.output]);
+    Ok(outputs.all(|output| referenced_bytes(&output) <= limit))
+}
+
+/// Returns those of the workers that serve a job for which its tasks wait, because they lack room.
+pub(super) async fn shortage(
+    queue: &Queue,
+    scope: &Scope,
+    serving: &[WorkerInfo],
+) -> Result<Option<Shortage>, Error> {
+    let name = queue.name_of(queue.me());
+    let is_full = |worker: &WorkerInfo| worker.full_for.contains(&name);
+    let mut has_waiting = false;
+    if serving.iter().any(is_full) {
+        let waiting = scope.list(queue, Position::Stage, Stage::Claimable);
+        has_waiting = Box::pin(waiting.try_any(|_| ready(true))).await?;
+    }
+    let is_stuck = |worker: &WorkerInfo| worker.details.stuck_for.contains(&hash_of(queue.me().0));
+    let lacks_room = |worker: &&WorkerInfo| (has_waiting && is_full(worker)) || is_stuck(worker);
+    let short: Vec<_> = serving.iter().filter(lacks_room).collect();
+    Ok((!short.is_empty()).then(|| Shortage {
+        workers: short.iter().filter_map(|worker| worker.client).collect(),
+        is_total: short.len() == serving.len(),
+    }))
+}
+
+/// Removes what these workers store for some results of a job, and says so. Returns the number of results that had any.
+pub(super) async fn release(
+    tasks: &Tasks<Field, Field>,
+    workers: BTreeSet<PublicKey>,
+    stock: Stock,
+    ids: BTreeSet<String>,
+) -> Result<u64, Error> {
+    let Some(Group::Job(job)) = &tasks.terms.group else {
+        unreachable!("only a job makes room");
+    };
+    let mut results = 0;
+    for worker in workers {
+        match charges::release(&tasks.queue, job, worker, stock, &ids).await {
+            Ok(released) => results += released,
+            // The next look shows what is left to do.
+            Err(Error::Refused { .. } | Error::Forgotten) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    match stock {
+        _ if results == 0 => {}
+        Stock::Outputs => tracing::warn!(
+            "a worker lacks room, so job {job} has released the files of {results} results that are saved here; other hosts cannot collect these any more"
+        ),
+        Stock::Result => tracing::warn!(
+            "no worker has room, so job {job} has removed {results} results that were out of date or collected; a later run repeats their inputs. A larger quota avoids this"
+        ),
+    }
+    Ok(results)
 }
 
 /// Removes a task. Knowing its last version saves a read.
@@ -216,9 +377,16 @@ fn hash_of_recipe(packed: &Task) -> String {
     let files = manifest.and_then(|parcel| parcel.manifest).map(|list| {
         let sent = list.files.into_iter();
         let sent = Vec::from_iter(sent.map(|(name, file)| (name, file.version())));
-        (sent, BTreeSet::from_iter(list.returns))
+        (sent, list.returns)
     });
     let recipe = packed.terms.recipe.as_ref();
-    let recipe = recipe.map(|recipe| (&recipe.input, recipe.command, recipe.round));
+    let recipe = recipe.map(|recipe| {
+        (
+            &recipe.input,
+            recipe.command,
+            &recipe.declared,
+            recipe.round,
+        )
+    });
     HEXLOWER.encode(&Sha256::digest(codec::encode(&(recipe, files)))[..ID_HASH_BYTES])
 }

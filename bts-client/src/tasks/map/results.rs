@@ -26,7 +26,8 @@ use crate::tasks::found::{Ended, Found, or_failed};
 use crate::tasks::holdup::{self, Holdup};
 use crate::tasks::record::FailureReason;
 use crate::tasks::settings::Tasks;
-use crate::tasks::store::{Queue, presence, recheck_after};
+use crate::tasks::store::presence::WorkerInfo;
+use crate::tasks::store::{Queue, recheck_after};
 use crate::tasks::work::{Scope, Worker};
 use crate::tuple::Field;
 use crate::value::from_field;
@@ -55,6 +56,8 @@ pub struct Map<R> {
     /// What precedes the ids of the tasks: `CLIENT/` in the job of another client.
     pub(super) id_prefix: String,
     pub(super) plan: Option<JobPlan>,
+    /// Follows the last outcome.
+    pub(super) last_error: Option<Error>,
     news: Arc<News>,
     queue: Queue,
     /// The tasks of this map.
@@ -133,6 +136,7 @@ impl<R> Map<R> {
             task_id: None,
             id_prefix: String::new(),
             plan: None,
+            last_error: None,
             news,
             queue: queue.clone(),
             scope,
@@ -248,7 +252,10 @@ impl<R: DeserializeOwned> Map<R> {
             let ended = ready!(running.poll_unpin(context));
             self.running = None;
             match ended.map_err(JoinError::try_into_panic) {
-                Ok(ended) => ended?,
+                Ok(ended) => {
+                    ended?;
+                    self.last_error.take().map_or(Ok(()), Err)?;
+                }
                 // The program's inputs have panicked.
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
                 Err(Err(_)) => return Poll::Ready(Err(Error::NoRuntime.after_write())),
@@ -316,23 +323,21 @@ impl News {
         or_failed(directories::ended(queue, finished, directory).await)
     }
 
-    /// Counts the slots of the workers that serve this scope. Also returns when to count again, which is later the longer the number has
+    /// Counts the slots of the workers that serve a map. Also returns when to count again, which is later the longer the number has
     /// been the same.
-    pub(super) async fn count_slots(
+    pub(super) fn count_slots(
         &self,
-        queue: &Queue,
-        scope: &Scope,
+        serving: &[WorkerInfo],
         same_since: &mut Instant,
-    ) -> Result<(usize, Duration), Error> {
-        let workers = presence::list(&queue.space, Some(&queue.name)).await?;
-        let serving = workers
+    ) -> (usize, Duration) {
+        let slots = serving
             .iter()
-            .filter(|worker| worker.serves(scope.group().as_ref()));
-        let slots = serving.map(|worker| worker.slots.min(SLOTS_MAX)).sum();
+            .map(|worker| worker.slots.min(SLOTS_MAX))
+            .sum();
         if lock(&self.progress).slots.replace(slots) != Some(slots) {
             *same_since = Instant::now();
         }
-        Ok((slots, pause_between_counts(same_since.elapsed())))
+        (slots, pause_between_counts(same_since.elapsed()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads what a job has already, and compares its files with today's. Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
@@ -10,17 +10,20 @@ use data_encoding::BASE64_NOPAD;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
-use super::plan::{self, Course, JobRun, Likeness, LocalFiles, Older, Planned, Reuse};
+use super::plan::{self, Course, JobRun, Older, Planned, Reuse};
 use super::requests::ID_HASH_BYTES;
 use super::submitter::Queued;
 use crate::access::{millis, now_ms};
-use crate::error::{Error, Unusable, if_usable};
+use crate::error::{Error, if_usable};
 use crate::tasks::checked::entry::{self, Entry};
+use crate::tasks::directories::Names;
 use crate::tasks::found::Target;
-use crate::tasks::record::parcel::{Manifest, Parcel};
+use crate::tasks::record::names::FileName;
+use crate::tasks::record::parcel::{Manifest, Packed};
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{Fingerprint, Form, Group, Limits, TaskState, check_id};
+use crate::tasks::record::{Declared, Fingerprint, Form, Group, Limits, TaskState, check_id};
 use crate::tasks::settings::Tasks;
+use crate::tasks::store::files::{Files, text_of};
 use crate::tasks::store::{CONCURRENT, Queue, Stored, job_list};
 use crate::tuple::Field;
 
@@ -39,6 +42,8 @@ pub(super) struct Survey {
     pub(super) name: String,
     /// The client that has begun the job.
     pub(super) submitter: PublicKey,
+    /// Any reading of a declared file since then counts for the plan.
+    began: Instant,
 }
 
 /// A task of an earlier run, whose files have not been compared yet.
@@ -47,8 +52,7 @@ struct Listed {
     entry: VersionId,
     form: Form,
     input: Field,
-    /// Only a success with files has it here.
-    output: Option<Field>,
+    declared: Option<Declared>,
 }
 
 impl Survey {
@@ -62,15 +66,39 @@ impl Survey {
         }
         tasks.terms.group = Some(Group::Job(name.into()));
         tasks.terms.limits.keep_ms.get_or_insert(millis(KEEP));
+        tasks.queue = tasks
+            .queue
+            .with_files(tasks.files_with_program().for_new_run());
         Ok(Self {
             tasks,
             name: name.into(),
             submitter,
+            began: Instant::now(),
         })
     }
 
     pub(super) fn is_own(&self) -> bool {
         self.submitter == self.tasks.queue.me()
+    }
+
+    /// Fails if the names of two inputs overlap. Returns the inputs that name existing files which the job does not compare.
+    pub(super) async fn check_names(&self, values: &[Field]) -> Result<Vec<String>, Error> {
+        let values = values.to_vec();
+        let check = move |files: &Files| {
+            let mut overlaps = files.overlaps()?;
+            if files.has_outputs() || files.has_inputs() {
+                let mut names = files.results_directory().map(|_| Names::default());
+                for value in &values {
+                    let directory = names.as_mut().map(|names| names.next(value));
+                    overlaps.add_with_directory(value, directory.as_deref())?;
+                }
+            }
+            let texts = values.iter().flat_map(text_of);
+            Ok(texts
+                .filter(|text| !text.is_empty() && overlaps.is_unrelated(text.as_ref()))
+                .collect())
+        };
+        self.tasks.queue.on_disk(check).await
     }
 
     /// Compares the tasks that the job has with today's inputs. Only the listing has a timeout.
@@ -87,7 +115,6 @@ impl Survey {
         if let (Some(command), None) = (&self.tasks.command, &self.tasks.check) {
             run.command = Some(command.current(queue).await?);
         }
-        queue.check_destinations(values).await?;
         let mut listed = self.list().await?;
         // The push of an own run finds what the listing has missed.
         if !run.is_own {
@@ -100,25 +127,104 @@ impl Survey {
             return Err(invalid(reason));
         }
         if listed.is_empty() && run.is_own {
-            queue.check_files(values).await?;
             self.warn_of_namesake().await?;
         }
         let keys = self.keys_of(values);
-        let values = BTreeMap::from_iter(keys.iter().zip(values));
-        let compared = stream::iter(listed).map(|task| {
-            let value = values.get(&task.older.input).copied();
-            compare(queue, run, task, value)
+        let by_key: BTreeMap<_, _> = keys.iter().zip(values).collect();
+        let compared = stream::iter(listed).map(async |mut task| {
+            if let Some(value) = by_key.get(&task.older.input) {
+                task.older.has_same_files = self.has_same_files(&task, value).await?;
+            }
+            Ok::<_, Error>(task.older)
         });
         let older = compared.buffered(READ_AT_ONCE).try_collect().await?;
-        let planned = plan::plan(run, &keys, older);
-        let is_missing = |course: &Course| *course == Course::Missing;
+        let mut planned = plan::plan(run, &keys, older);
+        let is_missing = |course: &Course| course.task.is_none();
         if !run.is_own && planned.courses.iter().all(is_missing) {
             let submitter = queue.name_of(self.submitter);
             return Err(invalid(format!(
                 "{submitter} has no job {name:?} with these inputs, files and command, and no other client can add tasks to it"
             )));
         }
-        Ok(planned)
+        match self.complete_recipes(&mut planned.courses, values).await {
+            Err(Error::File {
+                action,
+                path,
+                reason,
+            }) if planned.summary.replaced > 0 && reuse == Reuse::UpToDate => {
+                let reason = format!(
+                    "{reason}\nthe job cannot compare this file; --keep-done uses its results nevertheless"
+                );
+                Err(Error::File {
+                    action,
+                    path,
+                    reason,
+                })
+            }
+            completed => completed.map(|()| planned),
+        }
+    }
+
+    /// Adds the declared files to the recipes. Fails if a file is missing or too large for an input that has to be pushed.
+    async fn complete_recipes(
+        &self,
+        courses: &mut [Course],
+        values: &[Field],
+    ) -> Result<(), Error> {
+        let mut pushed = Vec::new();
+        for (course, value) in courses.iter_mut().zip(values) {
+            let Some(recipe) = &mut course.recipe else {
+                continue;
+            };
+            match self.hash_of_declared(value).await {
+                Ok(declared) => recipe.declared = declared,
+                Err(Error::File { .. }) if course.task.is_some() => course.recipe = None,
+                Err(error) => return Err(error),
+            }
+            pushed.extend(course.task.is_none().then(|| value.clone()));
+        }
+        if pushed.is_empty() {
+            return Ok(());
+        }
+        self.tasks.queue.without_timeout().check_files(pushed).await
+    }
+
+    async fn hash_of_declared(&self, input: &Field) -> Result<Option<Declared>, Error> {
+        let queue = &self.tasks.queue;
+        if !queue.files.has_inputs() {
+            return Ok(None);
+        }
+        let (input, since) = (input.clone(), self.began);
+        queue
+            .on_disk(move |files| files.hash_of_declared(&input, since))
+            .await
+    }
+
+    /// Compares the files of a task with those that its input has on this host. A file that cannot be read counts as changed.
+    async fn has_same_files(&self, task: &Listed, value: &Field) -> Result<bool, Error> {
+        let queue = &self.tasks.queue.without_timeout();
+        let comparing = async {
+            let declared = self.hash_of_declared(value).await?;
+            if task.form != queue.files.form() || !task.has_declared(declared.as_ref()) {
+                return Ok(false);
+            }
+            if task.form != Form::Files {
+                return Ok(true);
+            }
+            let Some(brought) = task.read(queue).await?.1 else {
+                return Ok(false);
+            };
+            let local = queue.sendable(value, task.older.is_checked).await?;
+            let local = local
+                .iter()
+                .map(|(name, file)| version_of((name, &file.packed)));
+            Ok(brought.returns == queue.files.returns(value)?
+                && local.eq(brought.files.iter().map(version_of)))
+        };
+        match Box::pin(comparing).await {
+            Err(Error::File { .. }) => Ok(false),
+            compared => compared,
+        }
     }
 
     /// Returns the inputs of the latest run, and the plan that only collects its tasks.
@@ -144,19 +250,31 @@ impl Survey {
         let older = Vec::from_iter(listed.iter().map(|task| task.older.clone()));
         let by_id = BTreeMap::from_iter(listed.iter().map(|task| (&task.older.queued.id, task)));
         let queue = &tasks.queue.without_timeout();
-        let read = async |index: usize| {
-            let id = &ids[index];
-            let Some(task) = by_id.get(id) else {
-                return Ok::<_, Error>(id.as_str().into());
-            };
-            let input = queue.input_of(&task.entry, (task.form, &task.input));
-            let input = if_usable(input.await)?;
-            Ok(input.map_or(id.as_str().into(), |input| input.value))
+        let read = async |index: usize| match by_id.get(&ids[index]) {
+            Some(task) => task.read(queue).await,
+            None => Ok((ids[index].as_str().into(), None)),
         };
-        let inputs = stream::iter(0..ids.len()).map(read).buffered(READ_AT_ONCE);
-        let inputs: Vec<_> = inputs.try_collect().await?;
-        queue.check_destinations(&inputs).await?;
-        Ok((inputs, plan::collect(&ids, older)))
+        let stored = stream::iter(0..ids.len()).map(read).buffered(READ_AT_ONCE);
+        let stored: Vec<_> = stored.try_collect().await?;
+        let is_own = self.is_own();
+        let check = move |files: &Files| {
+            if files.results_directory().is_none() && (is_own || files.returns_any()) {
+                let mut overlaps = files.overlaps()?;
+                for (input, brought) in &stored {
+                    let wanted = files.wanted_of(input, brought.as_ref())?;
+                    overlaps.add_stored(input, brought.as_ref().filter(|_| is_own), &wanted)?;
+                }
+            }
+            Ok(stored.into_iter().map(|(input, _)| input).collect())
+        };
+        let inputs = queue.on_disk(check).await?;
+        let collected = ids.iter().filter_map(|id| by_id.get(id));
+        let unconfirmed = collected.filter(|task| task.declared.is_some() && !task.is_confirmed());
+        let planned = Planned {
+            unconfirmed: unconfirmed.count() as u64,
+            ..plan::collect(&ids, older)
+        };
+        Ok((inputs, planned))
     }
 
     /// Returns [`Recipe::input`](crate::tasks::record::Recipe::input) for each input. Equal inputs may be wanted twice, as in random
@@ -220,51 +338,32 @@ impl Survey {
     }
 }
 
-/// Compares the files of a task with those that its input has on this host, if the input is still wanted.
-async fn compare(
-    queue: &Queue,
-    run: JobRun,
-    task: Listed,
-    value: Option<&Field>,
-) -> Result<Older, Error> {
-    let mut older = task.older;
-    let Some(value) = value else {
-        return Ok(older);
-    };
-    let local = match local_files(queue, value, older.is_checked).await {
-        // The push will say what is wrong.
-        Err(Error::Invalid { .. } | Error::File { .. }) => return Ok(older),
-        local => local?,
-    };
-    if task.form != Form::Files {
-        older.files = local.compare(run, None, None);
-        return Ok(older);
-    }
-    let brought = queue.input_of(&task.entry, (task.form, &task.input));
-    let Some(brought) = manifest_of(brought.await)? else {
-        return Ok(older);
-    };
-    let mut returned = None;
-    if let Some(output) = task.output
-        && local.sent.keys().any(|name| brought.may_return(name))
-    {
-        returned = manifest_of(queue.download_output(Form::Files, &output).await)?;
-    }
-    older.files = local.compare(run, Some(&brought), returned.as_ref());
-    Ok(older)
-}
-
-async fn local_files(queue: &Queue, input: &Field, is_checked: bool) -> Result<LocalFiles, Error> {
-    let sendable = Box::pin(queue.sendable(input, is_checked)).await?;
-    let sent = sendable.files.into_iter();
-    Ok(LocalFiles {
-        sent: sent.map(|(name, file)| (name, file.packed)).collect(),
-        missing: sendable.missing,
-        returns: queue.files.returns(input)?.into_iter().collect(),
-    })
+fn version_of<'a>((name, file): (&'a FileName, &Packed)) -> (&'a FileName, ([u8; 32], bool)) {
+    (name, file.version())
 }
 
 impl Listed {
+    /// A checked task has no place for a confirmation.
+    fn is_confirmed(&self) -> bool {
+        !self.older.is_unconfirmed && !self.older.is_checked
+    }
+
+    fn has_declared(&self, today: Option<&Declared>) -> bool {
+        match (&self.declared, today) {
+            (Some(then), Some(today)) if self.is_confirmed() => then.contents == today.contents,
+            (then, today) => then.as_ref() == today,
+        }
+    }
+
+    /// Returns its input with its files, or its id if these cannot be read.
+    async fn read(&self, queue: &Queue) -> Result<(Field, Option<Manifest>), Error> {
+        let parcel = queue.input_of(&self.entry, (self.form, &self.input)).await;
+        Ok(match if_usable(parcel)? {
+            Some(parcel) => (parcel.value, parcel.manifest),
+            None => (self.older.queued.id.as_str().into(), None),
+        })
+    }
+
     fn ordinary(stored: Stored) -> Option<Self> {
         let task = stored.task;
         let state = task.state();
@@ -279,10 +378,11 @@ impl Listed {
             input: recipe.input,
             command: recipe.command.or(history.command.filter(|_| is_done)),
             round: recipe.round,
-            files: Likeness::Changed,
+            has_same_files: false,
             state,
             is_checked: false,
             is_aging: is_aging(task.terms.limits, history.kept_since()),
+            is_unconfirmed: recipe.declared.is_some() && history.reused.is_none(),
             place: history.place,
         };
         Some(Self {
@@ -290,7 +390,7 @@ impl Listed {
             entry: stored.version,
             form: task.terms.form,
             input: task.input,
-            output: (is_done && task.terms.form == Form::Files).then_some(task.output),
+            declared: recipe.declared,
         })
     }
 
@@ -306,10 +406,11 @@ impl Listed {
             input: recipe.input,
             command: None,
             round: recipe.round,
-            files: Likeness::Changed,
+            has_same_files: false,
             state,
             is_checked: true,
             is_aging: is_aging(task.terms.limits, task.roster.round.ended),
+            is_unconfirmed: false,
             place: task.roster.round.place,
         };
         Some(Self {
@@ -317,7 +418,7 @@ impl Listed {
             entry: entry.version,
             form: task.terms.form,
             input: task.input,
-            output: None,
+            declared: recipe.declared,
         })
     }
 }
@@ -325,8 +426,4 @@ impl Listed {
 fn is_aging(limits: Limits, kept_since: Option<u64>) -> bool {
     let age_ms = kept_since.map_or(0, |since| now_ms().saturating_sub(since));
     age_ms > limits.stay_ms() / RENEWAL_DIVISOR
-}
-
-fn manifest_of(parcel: Result<Parcel, Unusable>) -> Result<Option<Manifest>, Error> {
-    Ok(if_usable(parcel)?.and_then(|parcel| parcel.manifest))
 }

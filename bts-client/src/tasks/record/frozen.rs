@@ -40,7 +40,7 @@ fn frozen_terms_are_kept() {
         r#"[{},
             {"priority": "high", "not_before": 2, "access": "a",
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6},
-             "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "round": 1}, "form": {"batch": 8},
+             "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "declared": {"contents": "c", "stamps": "d"}, "round": 1}, "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
             {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
             {"form": "files"}]"#,
@@ -53,6 +53,7 @@ fn frozen_terms_have_no_further_field() {
     let recipe = Recipe {
         input: String::new(),
         command: None,
+        declared: None,
         round: 0,
     };
     let limits = Limits {

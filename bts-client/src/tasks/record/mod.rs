@@ -34,6 +34,6 @@ pub(crate) use step::{
     doubled, step,
 };
 pub(crate) use task::{
-    CANCELLED, Failure, FailureKind, Form, Group, InputId, Limits, PLACES_PER_MS, Parent, Recipe,
-    Status, Task, Terms, check_id, check_queue, hash_of,
+    CANCELLED, Declared, Failure, FailureKind, Form, Group, InputId, Limits, PLACES_PER_MS, Parent,
+    Recipe, Status, Task, Terms, check_id, check_queue, hash_of,
 };

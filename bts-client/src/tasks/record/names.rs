@@ -30,6 +30,20 @@ pub(crate) struct FilePattern {
     parts: Vec<PatternPart>,
 }
 
+/// Something that a task is to return.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Return {
+    pub(crate) pattern: FilePattern,
+    pub(crate) need: Need,
+}
+
+/// Whether an attempt fails if a [`Return`] covers no file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Need {
+    Required,
+    Optional,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PatternPart {
     Literal(String),
@@ -175,6 +189,19 @@ impl FilePattern {
 impl fmt::Display for FilePattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.text.fmt(f)
+    }
+}
+
+impl Return {
+    /// Returns the name of the output. The error says why a pattern is none.
+    pub(crate) fn path(&self) -> Result<PathBuf, String> {
+        if self.pattern.has_wildcard() {
+            return Err(format!(
+                "{} would let workers choose names on this machine: name a directory, or use --results",
+                self.pattern
+            ));
+        }
+        Ok(self.pattern.base())
     }
 }
 

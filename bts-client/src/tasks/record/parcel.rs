@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::batch;
 use super::fingerprint::Fingerprint;
-use super::names::{FileName, FilePattern};
+use super::names::{FileName, FilePattern, Return};
 use super::task::Form;
 use crate::large::reference::{Reference, bytes_of};
 use crate::large::source::FileKey;
@@ -34,8 +34,8 @@ pub(crate) struct Manifest {
     /// The client that has uploaded the files.
     pub(crate) author: PublicKey,
     pub(crate) files: BTreeMap<FileName, Packed>,
-    /// What the task must return. An output has none.
-    pub(crate) returns: Vec<FilePattern>,
+    /// What the task is to return. An output has none.
+    pub(crate) returns: Vec<Return>,
 }
 
 /// The SHA-256 hash of each file of a parcel.
@@ -46,7 +46,7 @@ pub(crate) type FileList = BTreeMap<FileName, [u8; 32]>;
 pub(crate) struct Inventory {
     pub(crate) fingerprint: Fingerprint,
     pub(crate) files: FileList,
-    /// What the task must return. An output has none.
+    /// What the task is to return. An output has none.
     pub(crate) returns: Vec<FilePattern>,
 }
 
@@ -102,7 +102,7 @@ impl Parcel {
         Inventory {
             fingerprint,
             files,
-            returns: returns.cloned().collect(),
+            returns: returns.map(|wanted| wanted.pattern.clone()).collect(),
         }
     }
 }
@@ -124,14 +124,10 @@ impl Manifest {
         batch::pack([Ok(value), Ok(Field::Bytes(codec::encode(self)))])
     }
 
-    /// Returns why a reader with this size limit must not write the files to its disk.
-    pub(crate) fn check_size(&self, limit: u64) -> Result<(), String> {
+    /// Returns the length of all its files together.
+    pub(crate) fn bytes(&self) -> u64 {
         let lengths = self.files.values().map(|file| file.root.length);
-        check_size(lengths.fold(0, u64::saturating_add), limit)
-    }
-
-    pub(crate) fn may_return(&self, name: &FileName) -> bool {
-        self.returns.iter().any(|pattern| pattern.covers(name))
+        lengths.fold(0, u64::saturating_add)
     }
 
     fn is_well_formed(&self) -> bool {
@@ -146,16 +142,6 @@ impl Manifest {
             root: file.root,
             key: file.key,
         }
-    }
-}
-
-pub(crate) fn check_size(bytes: u64, limit: u64) -> Result<(), String> {
-    if bytes <= limit {
-        Ok(())
-    } else {
-        Err(format!(
-            "its files have {bytes} bytes, but the size limit of this client is {limit}: raise --size-limit"
-        ))
     }
 }
 
@@ -200,7 +186,7 @@ mod tests {
         ];
         for (names, is_allowed) in cases {
             let files = BTreeMap::from_iter(names.split(' ').map(|name| (name, file)));
-            let manifest = codec::encode(&(PublicKey([1; 32]), files, vec!["out/*"]));
+            let manifest = codec::encode(&(PublicKey([1; 32]), files, vec![("out/*", 0u32)]));
             let field = batch::pack([Ok(7.into()), Ok(Field::Bytes(manifest))]);
             assert_eq!(
                 Parcel::open(Form::Files, field).is_ok(),

@@ -66,11 +66,6 @@ impl TextTemplate {
         self.fill_escaped(input.as_ref(), <[u8]>::to_vec)
     }
 
-    /// Returns a text in which nothing is a placeholder.
-    pub(crate) fn fixed(text: &str) -> Self {
-        Self(vec![Piece::Text(text.into())])
-    }
-
     pub(crate) fn fill_escaped(&self, input: &[u8], escape: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
         let fill = |piece: &Piece| match piece {
             Piece::Text(text) => text.clone(),

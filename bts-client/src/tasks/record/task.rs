@@ -80,9 +80,22 @@ pub(crate) struct Recipe {
     /// The hash of the command that its worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) command: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) declared: Option<Declared>,
     /// How often a user has forced the input to run again. The new task needs an id beside that of the success.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) round: u32,
+}
+
+/// Two hashes of the files that count for an input, but do not travel.
+///
+/// A task reads these files some time after its push, and they may change, and change back. So its result counts only if their stamps
+/// are still the same after its end. A run that has seen this *confirms* the result by [reusing](History::reused) it. From then on, only
+/// the contents matter.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Declared {
+    pub(crate) contents: String,
+    pub(crate) stamps: String,
 }
 
 /// The random number of a `map`, and the position of one of its inputs.

@@ -27,6 +27,8 @@ pub(crate) const FIELDS: usize = 15;
 pub(crate) const TASK: &str = "task";
 pub(crate) const RUN: &str = "task run";
 pub(crate) const PROPOSAL: &str = "task proposal";
+/// A [charge](crate::tasks::store::charges) has the same fields, so that one count covers it too. It is no task.
+pub(crate) const CHARGE: &str = "task charge";
 
 /// Limits on the encoded fields. Longer values are stored as files. Together with the limits on the record, they ensure that the
 /// result of every step fits into a tuple.
@@ -187,6 +189,12 @@ pub(crate) fn propose(content: &mut NewTuple, kind: &str, now: u64) {
     attributes.patch = None;
 }
 
+/// Returns the value of [`Position::Size`] for a tuple that costs these bytes besides its overhead. It has 3 significant bits.
+pub(crate) fn rounded_size(bytes: u64) -> u64 {
+    let bytes = OVERHEAD_BYTES + bytes;
+    bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
+}
+
 pub(crate) fn rank(tier: u8, place: u64) -> Rank {
     let place = place.min(Rank::PLACE_MAX);
     Rank { tier, place }
@@ -284,13 +292,11 @@ impl Task {
         content
     }
 
-    /// Returns the value for [`Position::Size`], which has 3 significant bits. The author also pays for `extra_bytes` for its files
-    /// and its log.
+    /// Returns the value for [`Position::Size`]. The author also pays for `extra_bytes` for its files and its log.
     pub(crate) fn size(&self, extra_bytes: u64) -> u64 {
         let texts = (&self.history.errors, &self.history.report);
         let fields = encoded_len(&(&self.input, &self.output, &self.dependencies, texts));
-        let bytes = OVERHEAD_BYTES + fields as u64 + extra_bytes;
-        bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
+        rounded_size(fields as u64 + extra_bytes)
     }
 
     pub(crate) fn phase(&self) -> Phase {

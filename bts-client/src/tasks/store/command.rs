@@ -1,30 +1,20 @@
 //! What a worker runs, and what a job asks for: a text, and perhaps the bytes of a program.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
 
-use super::disk::{hash_of_file, modified_ns};
 use super::queue::Queue;
+use super::watched::Watched;
 use crate::error::Error;
-use crate::mutex::lock;
 use crate::tasks::record::hash_of;
-
-/// A file that is younger than this may change again without getting a new time.
-const TIME_RESOLUTION: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Command {
     pub(crate) text: Vec<u8>,
-    program: Option<PathBuf>,
-    latest: Mutex<Reading>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Reading {
-    hash: u32,
-    /// The length and the time of the program, if these will show its next change.
-    stamp: Option<(u64, u64)>,
+    program: Option<Watched>,
+    latest: AtomicU32,
 }
 
 impl Command {
@@ -32,20 +22,20 @@ impl Command {
     pub(crate) fn new(text: Vec<u8>, program: Option<PathBuf>) -> Arc<Self> {
         let command = Self {
             text,
-            program,
-            latest: Mutex::default(),
+            program: program.map(Watched::new),
+            latest: AtomicU32::default(),
         };
         command.read();
         Arc::new(command)
     }
 
     pub(crate) fn program(&self) -> Option<PathBuf> {
-        self.program.clone()
+        self.program.as_ref().map(|program| program.path.clone())
     }
 
     /// Returns the hash, as of the latest look at the program.
     pub(crate) fn latest(&self) -> u32 {
-        lock(&self.latest).hash
+        self.latest.load(Ordering::Relaxed)
     }
 
     /// Returns the hash, with the program as it is now.
@@ -59,20 +49,14 @@ impl Command {
 
     /// A program that cannot be read counts as empty. That is reported when it is to start.
     fn read(&self) -> u32 {
-        let metadata = self.program.as_ref().and_then(|path| path.metadata().ok());
-        let stamp = metadata.and_then(|metadata| {
-            let age = metadata.modified().ok()?.elapsed().ok()?;
-            (age > TIME_RESOLUTION).then(|| (metadata.len(), modified_ns(&metadata)))
-        });
-        let latest = *lock(&self.latest);
-        if stamp.is_some() && stamp == latest.stamp {
-            return latest.hash;
+        let mut bytes = self.text.clone();
+        if let Some(program) = &self.program
+            && let Ok(digests) = program.digests(Instant::now())
+        {
+            bytes.extend(digests.contents);
         }
-        let bytes = self.program.iter().flat_map(|path| hash_of_file(path));
-        let hash = hash_of(Vec::from_iter(
-            self.text.iter().copied().chain(bytes.flatten()),
-        ));
-        *lock(&self.latest) = Reading { hash, stamp };
+        let hash = hash_of(bytes);
+        self.latest.store(hash, Ordering::Relaxed);
         hash
     }
 }

@@ -1,21 +1,35 @@
 //! What tasks need to know of local files. These functions block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use cap_fs_ext::{
+    DirExt, FollowSymlinks, OpenOptionsFollowExt, OpenOptionsMaybeDirExt, OpenOptionsSyncExt,
+};
+use cap_std::ambient_authority;
+use cap_std::fs::{Dir, OpenOptions};
 use sha2::{Digest, Sha256};
 
 use crate::error::Error;
-use crate::tasks::record::names::{FileName, FilePattern};
+use crate::large::source::Directory;
+use crate::scratch::directory_of;
+use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Manifest, Packed};
+
+/// A directory in which another client chooses the names. No name leads outside, whatever happens to the path of the directory.
+#[derive(Debug)]
+pub(crate) struct Confined {
+    path: PathBuf,
+    opened: Dir,
+}
 
 /// The symbolic links to directories that [`select`] follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Follow {
+pub(super) enum Follow {
     /// Those that the user has named.
     Named,
     None,
@@ -23,7 +37,7 @@ pub(crate) enum Follow {
 
 /// Returns all that a pattern covers in a directory, except for directories that are not empty. A link that is not followed counts
 /// as a file, so that opening it can fail. Fails if a name is not allowed, or if there are too many.
-pub(crate) fn select(
+pub(super) fn select(
     root: &Path,
     pattern: &FilePattern,
     follow: Follow,
@@ -74,7 +88,7 @@ pub(crate) fn select(
     Ok(files)
 }
 
-pub(crate) fn check_count(files: usize) -> io::Result<()> {
+pub(super) fn check_count(files: usize) -> io::Result<()> {
     if files > FILES_MAX {
         let why = format!("a task can have at most {FILES_MAX} files: use an archive");
         return Err(io::Error::other(why));
@@ -82,16 +96,128 @@ pub(crate) fn check_count(files: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the directories that are to contain the returned files of a task. If that fails, the task will say why it cannot write.
-pub(crate) fn create_parents(root: &Path, manifest: &Manifest) {
-    for parent in manifest.returns.iter().map(FilePattern::parent) {
-        let is_in_the_way = |(name, file): (&FileName, &Packed)| {
-            !file.is_directory() && parent.starts_with(name.as_path())
-        };
-        if !manifest.files.iter().any(is_in_the_way) {
-            let _ = fs::create_dir_all(root.join(parent));
+impl Confined {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            path: path.into(),
+            opened: Dir::open_ambient_dir(path, ambient_authority())?,
+        })
+    }
+
+    /// Creates an empty file with its directories. Fails if the name exists.
+    pub(crate) fn create_file(&self, name: &Path) -> io::Result<File> {
+        self.create_directory(directory_of(name))?;
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true);
+        Ok(self.opened.open_with(name, &options)?.into_std())
+    }
+
+    pub(crate) fn create_directory(&self, name: &Path) -> io::Result<()> {
+        if name == Path::new(".") {
+            return Ok(());
+        }
+        self.opened.create_dir_all(name)
+    }
+
+    /// Creates the directories that are to contain the returned files of a task. If that fails, the task will say why it cannot write.
+    pub(crate) fn create_parents(&self, manifest: &Manifest) {
+        for wanted in &manifest.returns {
+            let parent = wanted.pattern.parent();
+            let is_in_the_way = |(name, file): (&FileName, &Packed)| {
+                !file.is_directory() && parent.starts_with(name.as_path())
+            };
+            if !manifest.files.iter().any(is_in_the_way) {
+                let _ = self.create_directory(&parent);
+            }
         }
     }
+
+    /// Returns the files that the task with this manifest returns from here. The error says why its attempt has failed.
+    pub(crate) fn returned(
+        &self,
+        manifest: &Manifest,
+    ) -> Result<BTreeMap<FileName, Metadata>, String> {
+        let mut names = BTreeSet::new();
+        for Return { pattern, need } in &manifest.returns {
+            let failed = |error| format!("the task cannot return {pattern}: {error}");
+            let selected = self.select(manifest, pattern).map_err(failed)?;
+            if selected.is_empty() && *need == Need::Required {
+                return Err(format!("the task has not created the file {pattern}"));
+            }
+            names.extend(selected);
+            check_count(names.len()).map_err(failed)?;
+        }
+        let describe = |name: FileName| match self.open_regular(&name) {
+            Ok((_, metadata)) => Ok((name, metadata)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Err(format!("the task has not created the file {name}"))
+            }
+            Err(error) => Err(format!(
+                "the task cannot return {name}, which must be a regular file, not behind a symbolic link: {error}"
+            )),
+        };
+        names.into_iter().map(describe).collect()
+    }
+
+    /// Returns what a pattern covers. A wildcard skips the files that the task has brought and not touched.
+    pub(crate) fn select(
+        &self,
+        manifest: &Manifest,
+        pattern: &FilePattern,
+    ) -> io::Result<BTreeSet<FileName>> {
+        let mut names = select(&self.path, pattern, Follow::None)?;
+        names.retain(|name| !pattern.has_wildcard() || !self.is_untouched(manifest, name));
+        Ok(names)
+    }
+
+    /// Fails unless this is a regular file or a directory.
+    pub(crate) fn open_regular(&self, name: &FileName) -> io::Result<(File, Metadata)> {
+        let file = Directory::open(self, name.as_path())?;
+        let metadata = file.metadata()?;
+        if !metadata.is_file() && !metadata.is_dir() {
+            return Err(ErrorKind::InvalidInput.into());
+        }
+        Ok((file, metadata))
+    }
+
+    fn is_untouched(&self, manifest: &Manifest, name: &FileName) -> bool {
+        let (Some(brought), Ok((file, metadata))) =
+            (manifest.files.get(name), self.open_regular(name))
+        else {
+            return false;
+        };
+        let mut present = *brought;
+        if brought.modified_ns.is_some() {
+            read_attributes(&mut present, &metadata);
+        }
+        present == *brought && hash_of_opened(file).is_ok_and(|hash| hash == brought.sha256)
+    }
+}
+
+impl Directory for Confined {
+    /// Follows no symbolic link, and does not wait for the writer of a pipe.
+    fn open(&self, name: &Path) -> io::Result<File> {
+        let mut parts = name.iter();
+        let last = parts.next_back().ok_or(ErrorKind::InvalidInput)?;
+        let mut directory = self.opened.try_clone()?;
+        for part in parts {
+            directory = directory.open_dir_nofollow(part)?;
+        }
+        let mut options = OpenOptions::new();
+        options.read(true).maybe_dir(true).nonblock(true);
+        options.follow(FollowSymlinks::No);
+        Ok(directory.open_with(last, &options)?.into_std())
+    }
+}
+
+/// Returns an absolute path in which no directory is a symbolic link. It need not exist.
+pub(super) fn resolved(path: &Path) -> PathBuf {
+    let Some(name) = path.file_name() else {
+        return path.canonicalize().unwrap_or(path.into());
+    };
+    let directory = directory_of(path);
+    let canonical = directory.canonicalize();
+    canonical.unwrap_or_else(|_| resolved(directory)).join(name)
 }
 
 /// Fails unless this is a regular file, a link to one, or a directory.
@@ -104,11 +230,11 @@ pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     }
 }
 
-pub(crate) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
+pub(super) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
     hash_of_opened(File::open(path)?)
 }
 
-pub(crate) fn hash_of_opened(file: File) -> io::Result<[u8; 32]> {
+fn hash_of_opened(file: File) -> io::Result<[u8; 32]> {
     if file.metadata()?.is_dir() {
         return Ok(EMPTY_DIRECTORY);
     }

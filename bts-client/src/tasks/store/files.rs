@@ -2,74 +2,90 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
+use data_encoding::BASE64_NOPAD;
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
 use super::disk::{Follow, check_count, hash_of_file, metadata_of, select};
-use super::returned::{Arrivals, Overwrite, Returned, Saved, destination, why_beside};
+use super::outputs::{Content, Equal, Output, Overwrite, Saver};
+use super::watched::{Stamp, Watched};
 use crate::error::Error;
+use crate::host;
 use crate::large::source::{Bytes, FileKey, Source};
 use crate::mutex::lock;
-use crate::tasks::record::names::{FileName, FilePattern};
+use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, Packed};
-use crate::tasks::record::{Fingerprint, Form, TextTemplate};
-use crate::text::show_tuple;
-use crate::tuple::{Field, Tuple};
+use crate::tasks::record::{Declared, Form, TextTemplate};
+use crate::tuple::Field;
 use crate::value::untyped;
 
-/// The files that each task of a queue brings and returns. See [`Tasks::with_files`](crate::tasks::Tasks::with_files).
+/// The directory of results that has those of failed tasks.
+pub(crate) const FAILED: &str = "failed";
+const DECLARED_HASH_BYTES: usize = 16;
+
+/// The files that each task of a queue brings, depends on and returns. See [`Tasks::with_files`](crate::tasks::Tasks::with_files).
 ///
-/// A name is a relative path without `..`. The task's input, which must then be text or an integer, replaces its
-/// [placeholders](TextTemplate), such as `{}`. A directory travels with all that it contains. A task has at most 1,000 files in each
+/// The name of a file that travels is a relative path without `..`. The task's input, which must then be text or an integer, replaces
+/// its [placeholders](TextTemplate), such as `{}`. A directory travels with all that it contains. A task has at most 1,000 files in each
 /// direction. They keep their executable bits and their modification times, unless the task is checked.
+///
+/// # Outputs
+///
+/// Each returned name is an *output*: a file or a directory that its task owns, and that is replaced whole. No output may
+/// [overlap](crate::tasks::Overlaps) another output, a file to send, a declared file or the [program](crate::tasks::Tasks::program). So a
+/// worker can change nothing else on this machine.
+///
+/// An output replaces only what BTS has saved under this very name, and what is unchanged since. Otherwise its task fails with the reason
+/// [`FileExists`](crate::tasks::FailureReason::FileExists): in a `map` or a job, before it runs. BTS notes what it has saved in
+/// `~/.local/state/bts/saved`. A job also recognizes its outputs by its results, for example after their directory has moved.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     pub(super) directory: PathBuf,
     pub(super) sent: Vec<TextTemplate>,
-    pub(super) returned: Vec<TextTemplate>,
+    declared: Vec<TextTemplate>,
+    pub(super) returned: Vec<(TextTemplate, Need)>,
+    pub(super) protected: Vec<PathBuf>,
     pub(super) saving: Saving,
-    pub(crate) overwrite: Overwrite,
+    overwrite: Overwrite,
     results: Option<PathBuf>,
     /// The files without a placeholder, which are read only once while they do not change.
-    pub(super) shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
-    pub(super) arrivals: Arc<Mutex<Arrivals>>,
+    shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
+    watched: Arc<Mutex<BTreeMap<PathBuf, Arc<Watched>>>>,
 }
 
 /// Which files of a result a reader saves.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Saving {
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Saving {
     /// Those that it names.
     #[default]
     Named,
     /// Those that its own client key has asked for in the push.
     AsPushed,
-    /// All, also of a failure, because the directory is new and has nothing else.
-    All,
+    /// These, which it has checked already.
+    Exactly(Vec<Return>),
+    /// Those of these that its own client key has asked for in the push, and has not sent.
+    Again(Vec<Return>),
+    /// All that the submitter has asked for, within this directory.
+    Within(ResultDirectory),
 }
 
-/// The length and the time of the last change of a file, and what a scan has found then.
-pub(super) type Cached = ((u64, u64), Arc<OnceCell<Scanned>>);
-
-/// What the names of the files to send stand for.
-#[derive(Debug, Default)]
-pub(super) struct Listing {
-    /// Each with whether all tasks bring it.
-    pub(super) files: BTreeMap<FileName, (Metadata, bool)>,
-    /// The names that do not exist on this host.
-    pub(super) missing: Vec<FileName>,
+/// The directory of one result.
+#[derive(Clone, Debug)]
+pub(crate) struct ResultDirectory {
+    pub(crate) path: PathBuf,
+    /// The files that describe the task.
+    pub(crate) description: Vec<(&'static str, Vec<u8>)>,
 }
 
-/// What a task will write, as far as that is known before it runs.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Footprint {
-    Path(PathBuf),
-    /// The matches of wildcards, which are the same for equal inputs.
-    Matches(Fingerprint),
-}
+/// What a scan has found when the file had this stamp.
+type Cached = (Stamp, Arc<OnceCell<Scanned>>);
+
+/// The files to send, each with whether all tasks bring it.
+pub(super) type Listing = BTreeMap<FileName, (Metadata, bool)>;
 
 /// A file that is ready for its upload.
 #[derive(Clone, Debug)]
@@ -86,24 +102,37 @@ impl Files {
         self
     }
 
-    /// Lets each task return this file or directory. The name may have the wildcards `*`, `?` and `[...]`, but those in an input stand
-    /// for themselves. A wildcard matches no file that the task has brought and not touched. The directory that is to contain it
-    /// exists when the task begins. An attempt fails unless it creates at least one such file. Reading the result saves each file,
-    /// whole or not at all.
-    ///
-    /// A push or a `map` fails before its first task if two of its tasks would return the same name. If wildcards let two tasks return
-    /// different files under one name, the later result fails like one that meets a file of the user.
-    ///
-    /// A file replaces only one that BTS has saved or that this task has brought, and that is unchanged since. Any other file
-    /// stays. The returned one is then saved as `NAME.bts-new`, and the result is a failure with the reason
-    /// [`FileExists`](crate::tasks::FailureReason::FileExists). BTS notes what it has saved in `~/.local/state/bts/saved`.
+    /// Lets this file or directory count for a [job](crate::tasks::Tasks::map_job), without sending it. Use this for all that workers
+    /// read from a shared file system. The path may be absolute, and may have placeholders. Each run reads all its bytes. A result
+    /// does not count if such a file was touched while its task could read it.
     #[must_use]
-    pub fn returning(mut self, name: &str) -> Self {
-        self.returned.push(TextTemplate::parse(name));
+    pub fn depending_on(mut self, path: &str) -> Self {
+        self.declared.push(TextTemplate::parse(path));
         self
     }
 
-    /// Saves each result in a directory of its own below this one. Then tasks may return equal names, and `map` makes no batches.
+    /// Lets each task return this file or directory as an [output](Self#outputs). The directory that is to contain it exists when the
+    /// task begins. An attempt fails unless it creates the output. Reading the result saves it.
+    ///
+    /// Only with [`results`](Self::results), the name may have the wildcards `*`, `?` and `[...]`. Those in an input stand for
+    /// themselves. A wildcard matches no file that the task has brought and not touched.
+    #[must_use]
+    pub fn returning(mut self, name: &str) -> Self {
+        self.returned
+            .push((TextTemplate::parse(name), Need::Required));
+        self
+    }
+
+    /// Works like [`returning`](Self::returning), but the task need not create the output. Reading such a result removes the older one.
+    #[must_use]
+    pub fn returning_optional(mut self, name: &str) -> Self {
+        self.returned
+            .push((TextTemplate::parse(name), Need::Optional));
+        self
+    }
+
+    /// Saves each result in a directory of its own below this one, which is then the only [output](Self#outputs) of its task. So tasks
+    /// may return any names, also those of the files that they bring. `map` makes no batches.
     ///
     /// | path | contents |
     /// |---|---|
@@ -114,18 +143,24 @@ impl Files {
     /// | `failed/NAME/` | the same for a failure, with [what it has left](crate::tasks::Attempt::keep_output); a success removes it |
     ///
     /// `NAME` is the input of a `map` or a job, with `%2F` for `/`, and with `#2` for its second occurrence. For other tasks it is the id.
-    /// A directory appears whole. It replaces an older one unless the user has added or changed a file there. The new one is then
-    /// saved as `NAME#new`, and the result is a failure with the reason [`FileExists`](crate::tasks::FailureReason::FileExists).
     #[must_use]
     pub fn results(mut self, directory: impl Into<PathBuf>) -> Self {
         self.results = Some(directory.into());
         self
     }
 
-    /// Lets returned files and the directories of results replace those of the user.
+    /// Lets an output also replace what has changed since BTS has saved it, and a file of the user. It replaces a directory only if
+    /// BTS has saved one under this name.
     #[must_use]
     pub fn overwriting(mut self) -> Self {
-        self.overwrite = Overwrite::Any;
+        self.overwrite = Overwrite::Changed;
+        self
+    }
+
+    /// Lets no output overlap this path, because the caller uses it for something else.
+    #[must_use]
+    pub fn protecting(mut self, path: impl Into<PathBuf>) -> Self {
+        self.protected.push(path.into());
         self
     }
 
@@ -136,72 +171,27 @@ impl Files {
         self
     }
 
-    /// Returns whether the files that tasks return share one directory, so that their names must differ.
-    pub fn may_collide(&self) -> bool {
-        !self.returned.is_empty() && self.results.is_none()
-    }
-
-    /// Checks that no two tasks for these inputs return the same file, or one within the other. Call this if several calls push the
-    /// tasks, or read their results. Blocks.
+    /// Saves bytes like an [output](Self#outputs), such as the receipt of a task. Blocks.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] names two inputs whose files collide.
-    pub fn check_destinations(&self, inputs: &[Field]) -> Result<(), Error> {
-        if !self.may_collide() {
-            return Ok(());
-        }
-        let mut all = Vec::new();
-        for (index, input) in inputs.iter().enumerate() {
-            // Only this task fails if a name is not allowed.
-            for pattern in self.returns(input).unwrap_or_default() {
-                let footprint = if pattern.has_wildcard() {
-                    Footprint::Matches(Fingerprint::of(input))
-                } else {
-                    Footprint::Path(destination(&self.directory.join(pattern.base())))
-                };
-                all.push((footprint, index, pattern));
-            }
-        }
-        all.sort();
-        all.dedup_by(|next, kept| next.1 == kept.1 && kept.0.contains(&next.0));
-        let collides = |pair: &&[(Footprint, _, _)]| pair[0].0.contains(&pair[1].0);
-        let Some([(_, one, name), (_, other, _)]) = all.windows(2).find(collides) else {
-            return Ok(());
-        };
-        let [one, other] = [one, other]
-            .map(|index| show_tuple(&Tuple(vec![untyped(&inputs[*index]).into_owned()])));
-        Err(Error::invalid("name of a file")(format!(
-            "the tasks {one:.200} and {other:.200} would both return {name}: put {{}} into the name and give each input once, or use --results"
-        )))
-    }
-
-    /// Returns whether the task for this input would return the file at this path. Blocks.
-    pub fn would_return(&self, input: &Field, path: &Path) -> bool {
-        let resolve = |path: &Path| destination(&self.directory.join(path));
-        let name = FileName::try_from(path.to_string_lossy().into_owned());
-        let returns = |pattern: &FilePattern| {
-            let is_named = !pattern.has_wildcard() && resolve(&pattern.base()) == resolve(path);
-            is_named || name.as_ref().is_ok_and(|name| pattern.covers(name))
-        };
-        self.may_collide() && self.returns(input).unwrap_or_default().iter().any(returns)
-    }
-
-    /// Saves bytes like a [returned](Self::returning) file, such as the receipt of a task. Blocks.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::File`] if the bytes cannot be written, or if they had to be saved beside another file.
+    /// [`Error::File`] if the bytes cannot be written, or if a file of the user has this path.
     pub fn save(&self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
-        let path = self.directory.join(path);
-        let save = || {
-            let mut new = Returned::begin(&path, Sha256::digest(bytes).into())?;
-            new.file.write_all(bytes)?;
-            new.finish(None, self.overwrite)
+        let output = Output {
+            path: self.directory.join(path),
+            files: [(PathBuf::new(), Content::Bytes(bytes.into()))].into(),
         };
-        match save().map_err(Error::file("write", &path))? {
-            Saved::InPlace => Ok(()),
-            Saved::Beside(other) => Err(Error::file("replace", &path)(why_beside(&other))),
+        Ok(self.saver().save(vec![output])?)
+    }
+
+    pub(crate) fn saver(&self) -> Saver {
+        Saver {
+            ledger: host::state_dir().join("saved"),
+            overwrite: self.overwrite,
+            equal: match self.saving {
+                Saving::Named | Saving::Exactly(_) => Equal::OfUser,
+                Saving::AsPushed | Saving::Again(_) | Saving::Within(_) => Equal::Adopted,
+            },
         }
     }
 
@@ -218,118 +208,194 @@ impl Files {
         self.form() == Form::Value && self.results.is_none()
     }
 
-    pub(crate) fn results_directory(&self) -> Option<PathBuf> {
-        Some(self.directory.join(self.results.as_ref()?))
+    pub(crate) fn results_directory(&self) -> Option<&Path> {
+        self.results.as_deref()
     }
 
-    /// Returns settings that save all files of a task in a new directory.
-    pub(crate) fn all_in(directory: PathBuf) -> Self {
+    /// Returns the directories with this name for a success and for a failure, if results get directories.
+    pub(crate) fn directories_of(&self, name: &str) -> Option<[PathBuf; 2]> {
+        let results = self.results.as_ref()?;
+        Some([results.join(name), results.join(FAILED).join(name)])
+    }
+
+    /// Returns where a name leads on this machine.
+    pub(crate) fn path_of(&self, name: &Path) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    pub(crate) fn with_saving(&self, saving: Saving) -> Self {
         Self {
-            directory,
-            saving: Saving::All,
-            ..Self::default()
+            saving,
+            ..self.clone()
         }
     }
 
-    /// Returns the same settings, without the names that earlier results have claimed.
+    /// Returns the same settings, without what earlier runs have read.
     pub(crate) fn for_new_run(&self) -> Self {
         Self {
-            arrivals: Arc::default(),
+            shared: Arc::default(),
+            watched: Arc::default(),
             ..self.clone()
         }
     }
 
     /// Returns the settings for a reader that knows no inputs. Unless it names files, it saves those that its pushes have asked for.
     pub(crate) fn for_collecting(&self, is_own: bool) -> Result<Self, Error> {
-        if !is_own && self.may_collide() && !self.has_fixed_returns() {
+        if self.returned.is_empty() {
+            return Ok(self.with_saving(Saving::AsPushed));
+        }
+        if !is_own && self.results.is_none() && !self.has_fixed_returns() {
             let why = "the inputs of another client cannot replace {}: use --results";
             return Err(Error::invalid("name of a file")(why.into()));
         }
-        let mut files = self.clone();
-        if self.returned.is_empty() {
-            files.saving = Saving::AsPushed;
-        }
-        Ok(files)
+        Ok(self.clone())
     }
 
     pub(crate) fn returns_any(&self) -> bool {
         !self.returned.is_empty()
     }
 
-    pub(super) fn has_fixed_returns(&self) -> bool {
-        self.returned.iter().all(TextTemplate::is_fixed)
+    /// Returns whether tasks leave anything on this machine.
+    pub(crate) fn has_outputs(&self) -> bool {
+        self.returns_any() || self.results.is_some()
     }
 
-    /// Returns what the task for this input must return.
-    pub(crate) fn returns(&self, input: &Field) -> Result<Vec<FilePattern>, Error> {
+    /// Returns whether a job compares any file of an input.
+    pub(crate) fn has_inputs(&self) -> bool {
+        !self.sent.is_empty() || !self.declared.is_empty()
+    }
+
+    pub(super) fn has_fixed_returns(&self) -> bool {
+        self.returned.iter().all(|(name, _)| name.is_fixed())
+    }
+
+    /// Returns what the task for this input is to return, sorted.
+    pub(crate) fn returns(&self, input: &Field) -> Result<Vec<Return>, Error> {
         let invalid = Error::invalid("number of files");
         check_count(self.returned.len()).map_err(|why| invalid(why.to_string()))?;
-        let pattern_of = |name| filled(name, input, FilePattern::escape);
-        self.returned.iter().map(pattern_of).collect()
-    }
-
-    /// Returns the hashes of the files of a task: those that are sent, and those that are returned. Blocks.
-    pub(crate) fn hashes(&self, input: &Field) -> Result<[BTreeMap<FileName, [u8; 32]>; 2], Error> {
-        let sent = self.sent.iter().map(|name| name_of(name, input));
-        let sent = sent.map(|name| Ok(name?.into()));
-        let hashes = |patterns: Vec<FilePattern>, brought: &BTreeMap<FileName, _>| {
-            let mut hashes = BTreeMap::new();
-            for pattern in patterns {
-                let mut names = self.select(&pattern)?;
-                names.retain(|name| !pattern.has_wildcard() || !brought.contains_key(name));
-                for name in names {
-                    let path = self.directory.join(name.as_path());
-                    let hash = hash_of_file(&path).map_err(Error::file("read", &path))?;
-                    hashes.insert(name, hash);
-                }
-            }
-            Ok::<_, Error>(hashes)
-        };
-        let sent = hashes(sent.collect::<Result<_, Error>>()?, &BTreeMap::new())?;
-        let returned = hashes(self.returns(input)?, &sent)?;
-        Ok([sent, returned])
-    }
-
-    /// Fails if a name is not allowed, or a file is missing: of those that all tasks bring, and of those for these inputs. Blocks.
-    pub(crate) fn check(&self, inputs: &[Field]) -> Result<(), Error> {
-        let any = [false.into()];
-        let inputs_for = |name: &TextTemplate| if name.is_fixed() { &any } else { inputs };
-        for name in &self.sent {
-            for input in inputs_for(name) {
-                for file in self.select(&name_of(name, input)?.into())? {
-                    metadata_of(&self.directory.join(file.as_path()))?;
-                }
-            }
+        let mut returns = Vec::new();
+        for (name, need) in &self.returned {
+            returns.push(Return {
+                pattern: filled(name, input, FilePattern::escape)?,
+                need: *need,
+            });
         }
-        for name in &self.returned {
-            for input in inputs_for(name) {
-                filled::<FilePattern>(name, input, FilePattern::escape)?;
+        returns.sort();
+        returns.dedup_by(|next, kept| next.pattern == kept.pattern);
+        Ok(returns)
+    }
+
+    /// Returns the names of the outputs for this input. There are none if results get directories.
+    pub(crate) fn output_names(&self, input: &Field) -> Result<Vec<PathBuf>, Error> {
+        let returns = self.returns(input)?;
+        let outputs = returns.iter().filter(|_| self.results.is_none());
+        let names: Result<_, _> = outputs.map(Return::path).collect();
+        names.map_err(Error::invalid("name of a file"))
+    }
+
+    /// Fails if the names of the outputs have a wildcard, whatever the input is.
+    pub(super) fn check_patterns(&self) -> Result<(), Error> {
+        for (name, need) in self.returned.iter().filter(|_| self.results.is_none()) {
+            if let Ok(pattern) = filled(name, &"{}".into(), FilePattern::escape) {
+                let need = *need;
+                let path = Return { pattern, need }.path();
+                path.map_err(Error::invalid("name of a file"))?;
             }
         }
         Ok(())
     }
 
+    /// Returns those names of the sent and declared files for this input whose templates qualify.
+    pub(super) fn inputs(
+        &self,
+        input: &Field,
+        qualifies: fn(&TextTemplate) -> bool,
+    ) -> Result<Vec<PathBuf>, Error> {
+        let mut names = Vec::new();
+        for name in self.sent.iter().filter(|name| qualifies(name)) {
+            names.push(name_of(name, input)?.as_path().into());
+        }
+        for name in self.declared.iter().filter(|name| qualifies(name)) {
+            names.push(text_for(name, input, <[u8]>::to_vec)?.into());
+        }
+        Ok(names)
+    }
+
+    /// Returns the hashes of the declared files for this input, as they were at some time after `since`. Blocks.
+    pub(crate) fn hash_of_declared(
+        &self,
+        input: &Field,
+        since: Instant,
+    ) -> Result<Option<Declared>, Error> {
+        let name_for = |name| text_for(name, input, <[u8]>::to_vec);
+        let names: Result<BTreeSet<_>, _> = self.declared.iter().map(name_for).collect();
+        let mut contents = Sha256::new();
+        let mut stamps = Sha256::new();
+        for name in names? {
+            let path = self.directory.join(&name);
+            let new = || Arc::new(Watched::new(path.clone()));
+            let watched = Arc::clone(lock(&self.watched).entry(path.clone()).or_insert_with(new));
+            let digests = watched.digests(since).map_err(Error::file("read", &path))?;
+            contents.update(Sha256::digest(name));
+            contents.update(digests.contents);
+            stamps.update(digests.stamps);
+        }
+        let short = |hash: Sha256| BASE64_NOPAD.encode(&hash.finalize()[..DECLARED_HASH_BYTES]);
+        Ok((!self.declared.is_empty()).then(|| Declared {
+            contents: short(contents),
+            stamps: short(stamps),
+        }))
+    }
+
+    /// Returns the hashes of the files of a task: those that are sent, and those that are returned. Blocks.
+    pub(crate) fn hashes(&self, input: &Field) -> Result<[BTreeMap<FileName, [u8; 32]>; 2], Error> {
+        let hash = |name: FileName| {
+            let path = self.directory.join(name.as_path());
+            let hash = hash_of_file(&path).map_err(Error::file("read", &path))?;
+            Ok::<_, Error>((name, hash))
+        };
+        let sent = self.list(input)?.into_keys().map(hash);
+        let sent: BTreeMap<_, _> = sent.collect::<Result<_, _>>()?;
+        let mut returned = BTreeMap::new();
+        for Return { pattern, need } in self.returns(input)? {
+            for name in self.select(&pattern, need)? {
+                if !pattern.has_wildcard() || !sent.contains_key(&name) {
+                    returned.extend([hash(name)?]);
+                }
+            }
+        }
+        Ok([sent, returned])
+    }
+
+    /// Fails if a file to send is missing: of those that all tasks bring, and of those for these inputs. Returns the files of the largest
+    /// task. Blocks.
+    pub(super) fn list_largest(&self, inputs: &[Field]) -> Result<Listing, Error> {
+        let mut shared = Listing::new();
+        for template in self.sent.iter().filter(|name| name.is_fixed()) {
+            self.add_to_listing(&mut shared, template, &false.into())?;
+        }
+        let mut largest = shared.clone();
+        for input in inputs {
+            let mut listing = shared.clone();
+            for template in self.sent.iter().filter(|name| !name.is_fixed()) {
+                self.add_to_listing(&mut listing, template, input)?;
+            }
+            largest = std::cmp::max_by_key(largest, listing, bytes_of);
+        }
+        Ok(largest)
+    }
+
     /// Finds the files that the task for this input brings. Blocks.
     pub(super) fn list(&self, input: &Field) -> Result<Listing, Error> {
-        let mut listing = Listing::default();
+        let mut listing = Listing::new();
         for template in &self.sent {
-            let name = name_of(template, input)?;
-            let path = self.directory.join(name.as_path());
-            if path.try_exists().is_ok_and(|exists| !exists) {
-                listing.missing.push(name);
-                continue;
-            }
-            for file in self.select(&name.into())? {
-                let metadata = metadata_of(&self.directory.join(file.as_path()))?;
-                listing.files.insert(file, (metadata, template.is_fixed()));
-            }
-            check_count(listing.files.len()).map_err(Error::file("send", &path))?;
+            self.add_to_listing(&mut listing, template, input)?;
         }
         Ok(listing)
     }
 
     /// Returns the cell for the scan of a file that all tasks bring.
-    pub(super) fn shared_scan(&self, path: &Path, stamp: (u64, u64)) -> Arc<OnceCell<Scanned>> {
+    pub(super) fn shared_scan(&self, path: &Path, stamp: Stamp) -> Arc<OnceCell<Scanned>> {
         let mut shared = lock(&self.shared);
         let (known, cell) = shared.entry(path.into()).or_default();
         if *known != stamp {
@@ -338,12 +404,27 @@ impl Files {
         Arc::clone(cell)
     }
 
-    /// Returns the local files that a pattern covers. Fails if there is none. Blocks.
-    fn select(&self, pattern: &FilePattern) -> Result<BTreeSet<FileName>, Error> {
+    fn add_to_listing(
+        &self,
+        listing: &mut Listing,
+        template: &TextTemplate,
+        input: &Field,
+    ) -> Result<(), Error> {
+        let name = name_of(template, input)?;
+        let path = self.directory.join(name.as_path());
+        for file in self.select(&name.into(), Need::Required)? {
+            let metadata = metadata_of(&self.directory.join(file.as_path()))?;
+            listing.insert(file, (metadata, template.is_fixed()));
+        }
+        check_count(listing.len()).map_err(Error::file("send", &path))
+    }
+
+    /// Returns the local files that a pattern covers. Blocks.
+    fn select(&self, pattern: &FilePattern, need: Need) -> Result<BTreeSet<FileName>, Error> {
         let root = Path::new(".").join(&self.directory);
         let path = self.directory.join(pattern.base());
         let files = select(&root, pattern, Follow::Named).map_err(Error::file("read", &path))?;
-        if files.is_empty() {
+        if files.is_empty() && need == Need::Required {
             let base = root.join(pattern.base());
             base.metadata().map_err(Error::file("read", &path))?;
             return Err(Error::file("use", &path)(format!(
@@ -354,13 +435,15 @@ impl Files {
     }
 }
 
-impl Footprint {
-    fn contains(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Path(outer), Self::Path(inner)) => inner.starts_with(outer),
-            _ => self == other,
-        }
-    }
+/// Returns the length of these files together.
+pub(super) fn bytes_of(listing: &Listing) -> u64 {
+    total_length(listing.values().map(|(metadata, _)| metadata))
+}
+
+/// Returns the length of the regular files among these.
+pub(crate) fn total_length<'a>(files: impl Iterator<Item = &'a Metadata>) -> u64 {
+    let lengths = files.filter(|file| file.is_file()).map(Metadata::len);
+    lengths.fold(0, u64::saturating_add)
 }
 
 fn name_of(template: &TextTemplate, input: &Field) -> Result<FileName, Error> {
@@ -372,17 +455,23 @@ fn filled<N: TryFrom<String, Error = String>>(
     input: &Field,
     escape: fn(&[u8]) -> Vec<u8>,
 ) -> Result<N, Error> {
-    let input = if template.is_fixed() {
-        Ok(String::new())
-    } else {
-        text_of(input)
-    };
-    let name = input.map(|input| template.fill_escaped(input.as_bytes(), escape));
-    let name = name.and_then(|name| N::try_from(String::from_utf8_lossy(&name).into_owned()));
-    name.map_err(Error::invalid("name of a file"))
+    N::try_from(text_for(template, input, escape)?).map_err(Error::invalid("name of a file"))
 }
 
-fn text_of(input: &Field) -> Result<String, String> {
+fn text_for(
+    template: &TextTemplate,
+    input: &Field,
+    escape: fn(&[u8]) -> Vec<u8>,
+) -> Result<String, Error> {
+    let mut text = String::new();
+    if !template.is_fixed() {
+        text = text_of(input).map_err(Error::invalid("name of a file"))?;
+    }
+    let name = template.fill_escaped(text.as_bytes(), escape);
+    Ok(String::from_utf8_lossy(&name).into_owned())
+}
+
+pub(crate) fn text_of(input: &Field) -> Result<String, String> {
     match &*untyped(input) {
         Field::Text(text) => Ok(text.clone()),
         Field::Int(number) => Ok(number.to_string()),

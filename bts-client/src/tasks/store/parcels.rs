@@ -7,26 +7,29 @@ use std::sync::Arc;
 use bts_core::ids::{PublicKey, VersionId};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::disk::{modified_ns, read_attributes};
-use super::files::{Files, Scanned};
+use super::disk::read_attributes;
+use super::files::{Files, Listing, Scanned, bytes_of};
 use super::queue::{Queue, Stored};
+use super::watched::Stamp;
 use crate::error::{Error, Unusable, if_usable};
 use crate::large::source::Bytes;
-use crate::large::{self, Upload};
-use crate::tasks::record::names::{FileName, FilePattern};
+use crate::large::{self, Upload, transfer};
+use crate::space::SIZE_LIMIT;
+use crate::tasks::record::names::{FileName, Return};
 use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::{Form, Task};
 use crate::tuple::Field;
 
 /// Number of files of one task that the client transfers at the same time.
 pub(crate) const FILES_AT_ONCE: usize = 8;
+/// For fewer bytes, an upload itself shows sooner than a question whether the quota suffices.
+const SMALL_BYTES: u64 = 256 << 10;
 
-/// The files that the task for an input would bring today.
-#[derive(Debug, Default)]
-pub(crate) struct Sendable {
-    pub(crate) files: BTreeMap<FileName, Scanned>,
-    /// The names that do not exist on this host.
-    pub(crate) missing: Vec<FileName>,
+/// The way of a task's files, as this client sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Direction {
+    Upload,
+    Download,
 }
 
 impl Queue {
@@ -67,44 +70,53 @@ impl Queue {
             return Ok(Vec::new());
         }
         let returns = self.files.returns(&task.input)?;
-        let Sendable { files, missing } = Box::pin(self.sendable(&task.input, is_checked)).await?;
-        if let Some(name) = missing.first() {
-            let path = self.files.directory.join(name.as_path());
-            return Err(Error::file("read", &path)("there is no such file"));
-        }
+        let listing = self.list_files(&task.input).await?;
+        self.check_listing(&listing).await?;
+        let files = Box::pin(self.scan_all(listing, is_checked)).await?;
         let manifest = self.manifest_of(&files, returns);
         task.input = manifest.with_value(std::mem::replace(&mut task.input, false.into()));
         task.terms.form = Form::Files;
         Ok(files.into_values().collect())
     }
 
-    /// Hashes the files for an input. A receipt names no times and no executable bits, so the files of a checked task have none.
+    /// Hashes the files that the task for this input would bring today.
     pub(crate) async fn sendable(
         &self,
         input: &Field,
         is_checked: bool,
-    ) -> Result<Sendable, Error> {
-        let mut sendable = Sendable::default();
-        if self.files.sent.is_empty() {
-            return Ok(sendable);
+    ) -> Result<BTreeMap<FileName, Scanned>, Error> {
+        let listing = self.list_files(input).await?;
+        Box::pin(self.scan_all(listing, is_checked)).await
+    }
+
+    /// Fails with a defect if the files of one task, which have this many bytes, exceed a size limit that the user has set, or the quota.
+    pub(crate) async fn check_size(&self, bytes: u64, way: Direction) -> Result<(), Unusable> {
+        let chosen = self.space.chosen_size_limit;
+        if let Some(limit) = chosen.filter(|limit| bytes > *limit) {
+            return Err(Unusable::Defect(format!(
+                "the files of the task have {bytes} bytes, but the size limit of this client is {limit}: raise --size-limit"
+            )));
         }
-        let input = input.clone();
-        let listing = self.on_disk(move |files| files.list(&input)).await?;
-        sendable.missing = listing.missing;
-        for (name, (metadata, is_shared)) in listing.files {
-            let mut file = self.scan(&name, &metadata, is_shared).await?;
-            if !is_checked {
-                read_attributes(&mut file.packed, &metadata);
-            }
-            sendable.files.insert(name, file);
+        let surely_allowed = match way {
+            Direction::Upload => SMALL_BYTES,
+            // A manifest can name one stored file many times. But the quota may have been larger when the files were written.
+            Direction::Download => chosen.unwrap_or(SIZE_LIMIT),
+        };
+        if bytes <= surely_allowed {
+            return Ok(());
         }
-        Ok(sendable)
+        match transfer::quota(self.entries()).await? {
+            quota if bytes <= quota => Ok(()),
+            quota => Err(Unusable::Defect(format!(
+                "the files of the task have {bytes} bytes, but the quota of a client is {quota}: operators can raise `file_bytes_per_client`"
+            ))),
+        }
     }
 
     pub(crate) fn manifest_of(
         &self,
         files: &BTreeMap<FileName, Scanned>,
-        returns: Vec<FilePattern>,
+        returns: Vec<Return>,
     ) -> Manifest {
         let files = files.iter().map(|(name, file)| (name.clone(), file.packed));
         Manifest {
@@ -132,23 +144,14 @@ impl Queue {
         Box::pin(uploads.try_collect()).await
     }
 
-    /// Checks the files of this handle like [`Files::check`].
-    pub(crate) async fn check_files(&self, inputs: &[Field]) -> Result<(), Error> {
-        if self.files.form() == Form::Value {
+    /// Fails if a task for one of these inputs could not be pushed, because a file is missing or too large. Without inputs, this checks
+    /// the files that all tasks bring.
+    pub(crate) async fn check_files(&self, inputs: Vec<Field>) -> Result<(), Error> {
+        if self.files.sent.is_empty() {
             return Ok(());
         }
-        let inputs = inputs.to_vec();
-        self.on_disk(move |files| files.check(&inputs)).await
-    }
-
-    /// Checks the returned files of this handle like [`Files::check_destinations`].
-    pub(crate) async fn check_destinations(&self, inputs: &[Field]) -> Result<(), Error> {
-        if !self.files.may_collide() {
-            return Ok(());
-        }
-        let inputs = inputs.to_vec();
-        self.on_disk(move |files| files.check_destinations(&inputs))
-            .await
+        let largest = self.on_disk(move |files| files.list_largest(&inputs));
+        self.check_listing(&largest.await?).await
     }
 
     /// Returns a file that has other bytes on this host than in an older task with this input. The files need not be on this host.
@@ -166,16 +169,14 @@ impl Queue {
         let Some(manifest) = stored.and_then(|parcel| parcel.manifest) else {
             return Ok(None);
         };
-        let has_changed = |(name, local): &(FileName, Scanned)| {
-            let hash = manifest.files.get(name).map(|file| file.sha256);
-            // The result may have replaced the file.
-            !manifest.may_return(name) && hash != Some(local.packed.sha256)
+        let local = match self.sendable(input, false).await {
+            Err(Error::File { .. }) => return Ok(None),
+            local => local?,
         };
-        let mut local = Box::pin(self.sendable(input, false))
-            .await?
-            .files
-            .into_iter();
-        Ok(local.find(has_changed).map(|(name, _)| name))
+        let has_changed = |(name, local): &(FileName, Scanned)| {
+            manifest.files.get(name).map(|file| file.sha256) != Some(local.packed.sha256)
+        };
+        Ok(local.into_iter().find(has_changed).map(|(name, _)| name))
     }
 
     /// Runs a function that blocks.
@@ -186,6 +187,41 @@ impl Queue {
         let files = Arc::clone(&self.files);
         let client = &self.entries().shared;
         client.blocking(move || function(&files)).await?
+    }
+
+    async fn list_files(&self, input: &Field) -> Result<Listing, Error> {
+        if self.files.sent.is_empty() {
+            return Ok(Listing::new());
+        }
+        let input = input.clone();
+        self.on_disk(move |files| files.list(&input)).await
+    }
+
+    /// The error names the largest file.
+    async fn check_listing(&self, listing: &Listing) -> Result<(), Error> {
+        let Some((largest, _)) = listing.iter().max_by_key(|(_, file)| file.0.len()) else {
+            return Ok(());
+        };
+        let path = self.files.path_of(largest.as_path());
+        let checked = self.check_size(bytes_of(listing), Direction::Upload).await;
+        checked.map_err(|unusable| unusable.into_error(Error::file("send", &path)))
+    }
+
+    /// A receipt names no times and no executable bits, so the files of a checked task have none.
+    async fn scan_all(
+        &self,
+        listing: Listing,
+        is_checked: bool,
+    ) -> Result<BTreeMap<FileName, Scanned>, Error> {
+        let mut files = BTreeMap::new();
+        for (name, (metadata, is_shared)) in listing {
+            let mut file = self.scan(&name, &metadata, is_shared).await?;
+            if !is_checked {
+                read_attributes(&mut file.packed, &metadata);
+            }
+            files.insert(name, file);
+        }
+        Ok(files)
     }
 
     async fn scan(
@@ -199,8 +235,7 @@ impl Queue {
         }
         let path = self.files.directory.join(name.as_path());
         let cell = if is_shared {
-            let stamp = (metadata.len(), modified_ns(metadata));
-            self.files.shared_scan(&path, stamp)
+            self.files.shared_scan(&path, Stamp::of(metadata))
         } else {
             Arc::default()
         };

@@ -15,13 +15,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::junk;
+use super::queue::Stored;
 use crate::access::{WriteOptions, millis, now_ms};
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::space::Space;
 use crate::tasks::record::tuple::{Junk, json};
-use crate::tasks::record::{Group, check_queue};
+use crate::tasks::record::{Form, Group, check_queue, hash_of};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a worker's tuple. Its queue and a [`WorkerInfo`] as JSON follow.
@@ -66,12 +67,54 @@ pub struct WorkerInfo {
     /// The only tasks that it claims, if it is local.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Group>,
+    #[serde(skip)]
+    pub(crate) details: Details,
+}
+
+/// What a worker tells only other workers and submitters. Client keys stand as their [short hashes](hash_of).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Details {
+    /// The hash of its command.
+    pub(crate) command: Option<u32>,
+    /// The only submitters whose tasks it runs.
+    pub(crate) serves_only: Option<Vec<u32>>,
+    /// Whether it runs the files of all submitters that it serves, and not only those of its own client key.
+    pub(crate) accepts_files: bool,
+    /// The submitters whose results it cannot upload, because the replicas have no room.
+    pub(crate) stuck_for: Vec<u32>,
+}
+
+/// The JSON in the tuple of a worker.
+#[derive(Serialize, Deserialize)]
+struct Record<I, D> {
+    #[serde(flatten)]
+    info: I,
+    #[serde(flatten)]
+    details: D,
 }
 
 impl WorkerInfo {
     /// Returns whether the worker claims the tasks of this group.
     pub(crate) fn serves(&self, group: Option<&Group>) -> bool {
         self.group.is_none() || self.group.as_ref() == group
+    }
+
+    /// Returns false if the worker would never claim this task, or would decline it.
+    pub(crate) fn could_run(&self, stored: &Stored) -> bool {
+        let terms = &stored.task.terms;
+        let submitter = stored.submitter();
+        let details = &self.details;
+        let is_taker = |takers: &Vec<_>| self.client.is_some_and(|key| takers.contains(&key));
+        let is_served = |served: &Vec<_>| served.contains(&hash_of(submitter.0));
+        let command = terms.recipe.as_ref().and_then(|recipe| recipe.command);
+        let accepts_files = details.accepts_files || self.client == Some(submitter);
+        self.serves(terms.group.as_ref())
+            && stored.access.take.as_ref().is_none_or(is_taker)
+            && details.serves_only.as_ref().is_none_or(is_served)
+            && (command.is_none() || command == details.command)
+            && (terms.form != Form::Files || accepts_files)
+            && !stored.task.was_declined_by(&self.name)
     }
 }
 
@@ -95,12 +138,16 @@ pub(crate) fn parse(found: &FoundVersion) -> Result<WorkerInfo, Junk> {
     let [_, Field::Text(queue), Field::Text(json)] = found.tuple.fields() else {
         return Err(Junk::Malformed);
     };
-    let worker: WorkerInfo = serde_json::from_str(json).or(Err(Junk::Malformed))?;
+    let record: Record<WorkerInfo, _> = serde_json::from_str(json).or(Err(Junk::Malformed))?;
+    let worker = record.info;
     if worker.queue != *queue || check_queue(queue).is_err() || json.len() > JSON_BYTES_MAX {
         return Err(Junk::Malformed);
     }
-    let client = found.author();
-    Ok(WorkerInfo { client, ..worker })
+    Ok(WorkerInfo {
+        client: found.author(),
+        details: record.details,
+        ..worker
+    })
 }
 
 /// When a worker may conclude that a worker without a tuple is gone. An outage lets all tuples expire. So a worker whose own tuple was
@@ -214,7 +261,11 @@ async fn write(
     };
     let period = period_now(ttl);
     let began = Instant::now();
-    let fields = [WORKER, &info.queue, &json(&info)].map(Field::from);
+    let record = Record {
+        info: &info,
+        details: &info.details,
+    };
+    let fields = [WORKER, &info.queue, &json(&record)].map(Field::from);
     let content = options.apply(Tuple(fields.into()));
     let written = match earlier {
         None => entries.write(content).await.map(Some),

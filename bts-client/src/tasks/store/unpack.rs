@@ -1,61 +1,31 @@
-//! Saves the files of a result.
+//! Fetches the files of a result into its [outputs](super::outputs).
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bts_core::ids::VersionId;
 use sha2::{Digest, Sha256};
 
-use super::disk::{update_attributes, write_attributes};
-use super::files::{Files, Saving};
+use super::disk::{Confined, write_attributes};
+use super::files::{Files, ResultDirectory, Saving};
+use super::outputs::{Content, Lacking, Output, Unsaved};
+use super::parcels::Direction;
 use super::queue::Queue;
-use super::returned::{Arrival, Returned, Saved, destination, is_saved, why_beside};
-use crate::error::{Error, Unusable, if_usable};
-use crate::failed::Failed;
+use crate::error::{Error, Unusable};
+use crate::failed::{Failed, FailureReason};
+use crate::large::reference::bytes_of;
 use crate::large::transfer::{self, Unread};
-use crate::mutex::lock;
-use crate::tasks::record::names::{FileName, FilePattern};
+use crate::tasks::record::Form;
+use crate::tasks::record::names::{FileName, Need, Return};
 use crate::tasks::record::parcel::{Manifest, Packed, Parcel};
-use crate::tasks::record::{Fingerprint, Form, TextTemplate};
+use crate::text::json::field_value;
 use crate::tuple::Field;
-
-/// The files that a reader wants from one task.
-#[derive(Debug, Default)]
-pub(crate) struct Wanted {
-    patterns: Vec<FilePattern>,
-    /// The files that this client key has sent with the task.
-    sent: BTreeMap<FileName, Packed>,
-    input: Option<Fingerprint>,
-}
-
-/// The value of an output whose files are saved.
-#[derive(Debug)]
-pub(crate) struct Unpacked {
-    value: Field,
-    /// A message for each file that could not get its name.
-    conflicts: Vec<String>,
-}
+use crate::value::untyped;
 
 /// A file of a parcel.
 type Item<'a> = (&'a FileName, &'a Manifest, &'a Packed);
-
-/// What has become of one file.
-enum Fate {
-    Done,
-    /// Something else has its name. With a message.
-    Conflict(String),
-}
-
-impl Unpacked {
-    pub(crate) fn into_result(self) -> Result<Field, Failed> {
-        if self.conflicts.is_empty() {
-            return Ok(self.value);
-        }
-        Err(Failed::file_exists(self.conflicts.join("\n"), self.value))
-    }
-}
 
 impl Queue {
     pub(crate) fn with_files(&self, files: Files) -> Self {
@@ -65,15 +35,17 @@ impl Queue {
         }
     }
 
-    /// Returns a queue that saves the files of the task with this input, whatever the stored task says.
+    pub(crate) fn with_saving(&self, saving: Saving) -> Self {
+        self.with_files(self.files.with_saving(saving))
+    }
+
+    /// Returns a queue that saves the outputs of the task with this input, whatever the stored task says. The caller has checked their
+    /// names.
     pub(crate) fn for_input(&self, input: &Field) -> Result<Self, Error> {
-        let mut queue = self.clone();
-        if self.files.may_collide() {
-            let fixed = |pattern: &FilePattern| TextTemplate::fixed(pattern.as_str());
-            let patterns = self.files.returns(input)?;
-            Arc::make_mut(&mut queue.files).returned = patterns.iter().map(fixed).collect();
+        if !self.files.returns_any() {
+            return Ok(self.clone());
         }
-        Ok(queue)
+        Ok(self.with_saving(Saving::Exactly(self.files.returns(input)?)))
     }
 
     /// Returns the files that this handle wants from the task in this entry.
@@ -81,100 +53,96 @@ impl Queue {
         &self,
         entry: &VersionId,
         input: (Form, &Field),
-    ) -> Result<Wanted, Unusable> {
+    ) -> Result<Vec<Return>, Unusable> {
         let files = &self.files;
         let is_own = *entry.origin() == self.me();
-        let wants_any = match files.saving {
-            Saving::Named => !files.returned.is_empty(),
-            Saving::AsPushed => is_own && input.0 == Form::Files,
-            Saving::All => input.0 == Form::Files,
+        let wants_any = match &files.saving {
+            Saving::Exactly(wanted) => return Ok(wanted.clone()),
+            Saving::Named => files.returns_any(),
+            Saving::AsPushed | Saving::Again(_) => is_own && input.0 == Form::Files,
+            Saving::Within(_) => input.0 == Form::Files,
         };
         if !wants_any {
-            return Ok(Wanted::default());
+            return Ok(Vec::new());
+        }
+        let Parcel { value, manifest } = self.input_of(entry, input).await?;
+        let wanted = files.wanted_of(&value, manifest.as_ref())?;
+        if let Saving::Within(_) | Saving::Again(_) = files.saving {
+            return Ok(wanted);
         }
         if !is_own && !files.has_fixed_returns() {
             // Not even a trusted client may choose which file is written.
             let why = "another client has written its input, which therefore cannot replace {}: give the whole name, or use --results";
             return Err(Unusable::Defect(why.into()));
         }
-        let parcel = self.input_of(entry, input).await?;
-        let (sent, pushed) = parcel
-            .manifest
-            .map(|manifest| (manifest.files, manifest.returns))
-            .unwrap_or_default();
-        Ok(Wanted {
-            patterns: match files.saving {
-                Saving::Named => files.returns(&parcel.value)?,
-                Saving::AsPushed | Saving::All => pushed,
-            },
-            sent: if is_own { sent } else { BTreeMap::new() },
-            input: Some(Fingerprint::of(&parcel.value)),
-        })
+        let check = move |files: &Files| {
+            let brought = manifest.as_ref().filter(|_| is_own);
+            files.overlaps()?.add_stored(&value, brought, &wanted)?;
+            Ok(wanted)
+        };
+        Ok(self.on_disk(check).await?)
     }
 
-    /// Saves these files of an output, and no others.
+    /// Saves these files of an output, and no others. Returns its value, or why this machine cannot take the files.
     pub(crate) async fn unpack(
         &self,
         output: Parcel,
-        wanted: &Wanted,
-    ) -> Result<Unpacked, Unusable> {
-        let names = || output.manifest.iter().flat_map(|list| list.files.keys());
-        let is_unmatched = |pattern: &&FilePattern| !names().any(|name| pattern.covers(name));
-        if let Some(pattern) = wanted.patterns.iter().find(is_unmatched) {
+        wanted: &[Return],
+    ) -> Result<Result<Field, Failed>, Unusable> {
+        let Parcel { value, manifest } = output;
+        let covered = |wanted: &Return| {
+            let files = manifest.iter().flat_map(|list| &list.files);
+            let covered = files.filter(|(name, _)| wanted.pattern.covers(name));
+            covered.map(|(name, file)| (name.clone(), *file)).collect()
+        };
+        let returned: Vec<(&Return, BTreeMap<_, _>)> =
+            wanted.iter().map(|one| (one, covered(one))).collect();
+        let is_missing = |(wanted, files): &&(&Return, BTreeMap<_, _>)| {
+            wanted.need == Need::Required && files.is_empty()
+        };
+        if let Some((Return { pattern, .. }, _)) = returned.iter().find(is_missing) {
             return Err(Unusable::Defect(format!(
                 "it has not returned the file {pattern}: `bts tasks show` names those that it has"
             )));
         }
-        self.unpack_matches(output, wanted).await
-    }
-
-    /// Returns the output that a failed task has left, if it can be read. Saves its files only in a new directory.
-    pub(crate) async fn unpack_failure(
-        &self,
-        entry: &VersionId,
-        (form, input): (Form, &Field),
-        output: &Field,
-    ) -> Result<Option<Field>, Error> {
-        let Some(output) = if_usable(self.download_output(form, output).await)? else {
-            return Ok(None);
+        let outputs = match &self.files.saving {
+            Saving::Within(directory) => {
+                let files = returned.into_iter().flat_map(|(_, files)| files);
+                vec![result_directory(directory, &value, files)]
+            }
+            _ => {
+                let output = |(wanted, files)| self.named_output(wanted, files);
+                returned.into_iter().map(output).collect()
+            }
         };
-        let value = output.value.clone();
-        if self.files.saving == Saving::All
-            && let Some(wanted) = if_usable(self.wanted_files(entry, (form, input)).await)?
-            && let Err(unusable) = self.unpack_matches(output, &wanted).await
-        {
-            let why = unusable.into_defect()?;
-            tracing::warn!("cannot save the files of a failed task: {why}");
+        if outputs.is_empty() {
+            return Ok(Ok(value));
         }
-        Ok(Some(value).filter(|value| *value != false.into()))
+        let mut failed = match Box::pin(self.save(manifest.as_ref(), outputs)).await {
+            Ok(Ok(())) => return Ok(Ok(value)),
+            Ok(Err(failed)) => failed,
+            Err(Unusable::Failed(error @ Error::File { .. })) => Unsaved::Disk(error).into(),
+            Err(unusable) => return Err(unusable),
+        };
+        failed.output = Some(Box::new(value));
+        Ok(Err(failed))
     }
 
-    /// Warns of the files that earlier runs have left among those that wildcards or directories have returned. Removing them could
-    /// destroy the input or the output of something else.
-    pub(crate) async fn warn_of_leftovers(&self) -> Result<(), Error> {
-        if lock(&self.files.arrivals).is_empty() {
-            return Ok(());
-        }
-        let leftovers = self
-            .on_disk(|files| Ok(lock(&files.arrivals).leftovers()))
+    /// Writes all files of a parcel into a new directory.
+    pub(crate) async fn unpack_all(
+        &self,
+        manifest: &Manifest,
+        directory: &Path,
+    ) -> Result<(), Unusable> {
+        self.check_size(manifest.bytes(), Direction::Download)
             .await?;
-        if let Some(first) = leftovers.first() {
-            tracing::warn!(
-                files = leftovers.len(),
-                "files of earlier runs lie among the returned ones, for example {first:?}: remove them, or use --results, which replaces whole directories"
-            );
+        for (name, packed) in &manifest.files {
+            let path = directory.join(name.as_path());
+            let place = (directory.to_owned(), name.as_path().to_owned());
+            self.fetch_into((name, manifest, packed), place, &path)
+                .await?;
         }
         Ok(())
-    }
-
-    /// Writes all files of a parcel into the new directory of this handle.
-    pub(crate) async fn unpack_all(&self, input: Parcel) -> Result<(), Unusable> {
-        let names = input.manifest.iter().flat_map(|list| list.files.keys());
-        let wanted = Wanted {
-            patterns: names.cloned().map(FilePattern::from).collect(),
-            ..Wanted::default()
-        };
-        self.unpack_matches(input, &wanted).await.map(drop)
     }
 
     /// Writes a file of a parcel into an empty local one, which has this path in error messages.
@@ -195,123 +163,122 @@ impl Queue {
         Err(Unusable::Defect(why))
     }
 
-    async fn unpack_matches(&self, parcel: Parcel, wanted: &Wanted) -> Result<Unpacked, Unusable> {
-        let mut conflicts = Vec::new();
-        if let Some(manifest) = parcel.manifest.filter(|_| !wanted.patterns.is_empty()) {
-            let limit = self.space.size_limit();
-            manifest.check_size(limit).map_err(Unusable::Defect)?;
-            for (name, file) in &manifest.files {
-                match Box::pin(self.save((name, &manifest, file), wanted)).await? {
-                    Fate::Done => {}
-                    Fate::Conflict(why) => conflicts.push(format!("cannot replace {name}: {why}")),
-                }
-            }
+    fn named_output(&self, wanted: &Return, files: BTreeMap<FileName, Packed>) -> Output {
+        let base = wanted.pattern.base();
+        let within = |(name, packed): (FileName, Packed)| {
+            let within = name.as_path().iter().skip(base.iter().count()).collect();
+            (within, Content::Stored(name, packed))
+        };
+        Output {
+            path: self.files.path_of(&base),
+            files: files.into_iter().map(within).collect(),
         }
-        let value = parcel.value;
-        Ok(Unpacked { value, conflicts })
     }
 
-    /// Saves a file, if it is wanted.
-    async fn save(&self, item: Item<'_>, wanted: &Wanted) -> Result<Fate, Unusable> {
-        let (name, _, &packed) = item;
-        let covering = wanted
-            .patterns
-            .iter()
-            .filter(|pattern| pattern.covers(name));
-        let Some(named) = covering.map(|pattern| pattern.base()).max() else {
-            return Ok(Fate::Done);
+    async fn save(
+        &self,
+        manifest: Option<&Manifest>,
+        outputs: Vec<Output>,
+    ) -> Result<Result<(), Failed>, Unusable> {
+        let stage = |files: &Files| Ok(files.saver().stage(outputs));
+        let (staged, lacking) = match self.on_disk(stage).await? {
+            Ok(staged) => staged,
+            Err(unsaved) => return Ok(Err(unsaved.into())),
         };
-        let arrival = Arrival {
-            input: wanted.input,
-            sha256: packed.sha256,
-            is_named: named == name.as_path() && self.files.saving == Saving::Named,
-        };
-        let name = name.clone();
-        let path = self.files.directory.join(name.as_path());
-        let sent = wanted.sent.get(&name).map(|file| file.sha256);
-        let begin = move |files: &Files| files.begin_saving(&name, &named, &packed, arrival);
-        let (mut new, is_taken) = match self.on_disk(begin).await? {
-            Begun::Empty { new, is_taken } => (new, is_taken),
-            Begun::Ended(fate) => return Ok(fate),
-        };
-        new.file = self.fetch(item, (new.file, &path)).await?;
-        let finish = move |files: &Files| {
-            let finish = || {
-                write_attributes(&new.file, &packed)?;
-                if files.saving == Saving::All {
-                    return new.finish_new().map(|()| Fate::Done);
-                }
-                if is_taken {
-                    return Ok(Fate::Conflict(why_taken(&new.finish_beside()?)));
-                }
-                Ok(match new.finish(sent, files.overwrite)? {
-                    Saved::InPlace => Fate::Done,
-                    Saved::Beside(other) => Fate::Conflict(why_beside(&other)),
-                })
-            };
-            finish().map_err(Error::file::<std::io::Error>("write", &path))
-        };
-        self.on_disk(finish).await.map_err(Unusable::Failed)
+        let lengths = lacking.iter().map(|file| file.packed.root.length);
+        let bytes = lengths.fold(0, u64::saturating_add);
+        if let Err(unusable) = self.check_size(bytes, Direction::Download).await {
+            let why = unusable.into_defect()?;
+            return Ok(Err(Failed::new(FailureReason::NotSaved, why)));
+        }
+        for Lacking {
+            name,
+            packed,
+            place,
+        } in lacking
+        {
+            let manifest = manifest.expect("it has named the file");
+            self.fetch_into((&name, manifest, &packed), place, name.as_path())
+                .await?;
+        }
+        let committed = self.on_disk(|_| Ok(staged.commit())).await?;
+        Ok(committed.map_err(Failed::from))
     }
-}
 
-enum Begun {
-    /// The file is to be filled. `is_taken` says whether another task has returned its name.
-    Empty {
-        new: Returned,
-        is_taken: bool,
-    },
-    Ended(Fate),
+    /// Creates a file of a parcel under a name within a directory. It has this path in error messages.
+    async fn fetch_into(
+        &self,
+        item: Item<'_>,
+        (directory, name): (PathBuf, PathBuf),
+        path: &Path,
+    ) -> Result<(), Unusable> {
+        let packed = *item.2;
+        let client = &self.entries().shared;
+        let create = move || {
+            let directory = Confined::open(&directory)?;
+            if packed.is_directory() {
+                return directory.create_directory(&name).map(|()| None);
+            }
+            directory.create_file(&name).map(Some)
+        };
+        let failed = Error::file("write", path);
+        let Some(file) = client.blocking(create).await?.map_err(&failed)? else {
+            return Ok(());
+        };
+        let file = self.fetch(item, (file, path)).await?;
+        let finish = move || write_attributes(&file, &packed).and_then(|()| file.sync_all());
+        Ok(client.blocking(finish).await?.map_err(&failed)?)
+    }
 }
 
 impl Files {
-    /// `named` is the part of the name that the user has chosen. Blocks.
-    fn begin_saving(
+    /// Returns what this reader wants from a stored task, which has this input and has brought these files.
+    pub(crate) fn wanted_of(
         &self,
-        name: &FileName,
-        named: &Path,
-        packed: &Packed,
-        arrival: Arrival,
-    ) -> Result<Begun, Error> {
-        // A worker must not reach other directories through the user's links.
-        let is_obstacle = |directory: &FileName| {
-            let path = self.directory.join(directory.as_path());
-            if named.starts_with(directory.as_path()) && path.is_dir() {
-                return false;
+        input: &Field,
+        brought: Option<&Manifest>,
+    ) -> Result<Vec<Return>, Error> {
+        match &self.saving {
+            Saving::Named | Saving::Exactly(_) => self.returns(input),
+            Saving::Again(wanted) => {
+                let was_only_output = |one: &&Return| {
+                    brought.is_some_and(|list| {
+                        let is_sent = list.files.keys().any(|name| one.pattern.covers(name));
+                        !is_sent && list.returns.iter().any(|old| old.pattern == one.pattern)
+                    })
+                };
+                Ok(wanted.iter().filter(was_only_output).cloned().collect())
             }
-            path.symlink_metadata()
-                .is_ok_and(|metadata| !metadata.is_dir())
-        };
-        if let Some(obstacle) = name.directories().find(is_obstacle) {
-            let why = format!(
-                "{obstacle} is a file or a symbolic link here: remove it, or use --results"
-            );
-            return Ok(Begun::Ended(Fate::Conflict(why)));
-        }
-        let path = self.directory.join(name.as_path());
-        let failed = Error::file("write", &path);
-        if packed.is_directory() {
-            if path.symlink_metadata().is_ok() && !path.is_dir() {
-                return Ok(Begun::Ended(Fate::Conflict(
-                    "the task has returned an empty directory".into(),
-                )));
+            Saving::AsPushed | Saving::Within(_) => {
+                Ok(brought.map(|list| list.returns.clone()).unwrap_or_default())
             }
-            std::fs::create_dir_all(&path).map_err(failed)?;
-            return Ok(Begun::Ended(Fate::Done));
         }
-        let is_taken = !lock(&self.arrivals).admit(destination(&path), arrival);
-        if !is_taken && is_saved(&path, packed) {
-            update_attributes(&path, packed).map_err(failed)?;
-            return Ok(Begun::Ended(Fate::Done));
-        }
-        let new = Returned::begin(&path, packed.sha256).map_err(failed)?;
-        Ok(Begun::Empty { new, is_taken })
     }
 }
 
-/// Completes the sentence "cannot replace FILE:".
-fn why_taken(other: &Path) -> String {
-    format!(
-        "another input has returned it too; the new file is {other:?}, and --results gives each input a directory"
-    )
+fn result_directory(
+    directory: &ResultDirectory,
+    value: &Field,
+    returned: impl Iterator<Item = (FileName, Packed)>,
+) -> Output {
+    let mut files = BTreeMap::from([("stdout".into(), Content::Bytes(bytes_in(value)))]);
+    for (name, bytes) in &directory.description {
+        files.insert(name.into(), Content::Bytes(bytes.clone()));
+    }
+    for (name, packed) in returned {
+        let within = Path::new("files").join(name.as_path());
+        files.insert(within, Content::Stored(name, packed));
+    }
+    Output {
+        path: directory.path.clone(),
+        files,
+    }
+}
+
+/// Returns a text or bytes as they are, and anything else as JSON.
+pub(crate) fn bytes_in(field: &Field) -> Vec<u8> {
+    match &*untyped(field) {
+        field @ (Field::Text(_) | Field::Bytes(_)) => bytes_of(field).into(),
+        other => field_value(other).to_string().into(),
+    }
 }

@@ -3,11 +3,10 @@
 use bts_core::ids::VersionId;
 use tokio::time::Instant;
 
-use crate::error::{Error, Unusable};
+use crate::error::{Error, Unusable, if_usable};
 use crate::failed::Failed;
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
-use crate::tasks::store::unpack::Unpacked;
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
 use crate::tuple::Field;
 
@@ -43,9 +42,9 @@ pub(crate) async fn result_of(
     if let Some(reason) = task.failure_reason() {
         let mut failed = Failed::with_errors(reason, task.history.errors.clone());
         if task.output != false.into() {
-            let input = (task.terms.form, &task.input);
-            let left = Box::pin(queue.unpack_failure(entry, input, &task.output));
-            failed.output = left.await?.map(Box::new);
+            let left = Box::pin(queue.download_output(task.terms.form, &task.output));
+            let value = if_usable(left.await)?.map(|left| left.value);
+            failed.output = value.filter(|value| *value != false.into()).map(Box::new);
         }
         return Ok(Some(Err(failed)));
     }
@@ -56,7 +55,7 @@ pub(crate) async fn result_of(
         return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
     }
     let reason = match output_of(queue, entry, task).await {
-        Ok(output) => return Ok(Some(output.into_result())),
+        Ok(result) => return Ok(Some(result)),
         Err(unusable) => unusable.into_defect()?,
     };
     if queue.current(entry).await?.is_none() {
@@ -69,7 +68,11 @@ pub(crate) async fn result_of(
 }
 
 /// Reads the output of a task that is done, and saves its files.
-async fn output_of(queue: &Queue, entry: &VersionId, task: &Task) -> Result<Unpacked, Unusable> {
+async fn output_of(
+    queue: &Queue,
+    entry: &VersionId,
+    task: &Task,
+) -> Result<Result<Field, Failed>, Unusable> {
     let form = task.terms.form;
     let output = queue.download_output(form, &task.output).await;
     if let Err(Unusable::Failed(error)) = output {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::future::ready;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::template::{Origin, Template};
 use futures_util::future::BoxFuture;
+use futures_util::{Stream, TryStreamExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -18,21 +20,23 @@ use super::parts::PartCache;
 use super::scheduler::{Mode, Report, Settings};
 use super::workspace::Workspaces;
 use crate::error::Error;
-use crate::host;
 use crate::mutex::lock;
 use crate::tasks::record::parcel::Inventory;
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{Fingerprint, Form, Group, Limits};
+use crate::tasks::record::{Fingerprint, Form, Group, Limits, Task, hash_of};
 use crate::tasks::store::files::Scanned;
-use crate::tasks::store::presence::{Contact, WorkerInfo};
+use crate::tasks::store::presence::{Contact, Details, WorkerInfo};
 use crate::tasks::store::{Command, Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
+use crate::{host, large};
 
 /// How long a worker relies on having seen a heartbeat.
 const HEARTBEAT_SEEN_FOR: Duration = Duration::from_secs(5);
 /// Number of submitters that [`WorkerInfo::full_for`] names.
 const FULL_FOR_MAX: usize = 8;
+/// A worker that serves more submitters than this says that it serves all.
+const SERVED_MAX: usize = 64;
 
 /// What a worker gets from its queue.
 #[derive(Clone, Debug)]
@@ -51,14 +55,22 @@ pub(crate) enum Scope {
     All,
     /// Those that its own client has signed with this token.
     Heartbeat(u64),
-    /// Those that this submitter has pushed for this job, and that have one of these inputs, which are lines or not, and have files or not.
-    Job {
-        name: String,
-        submitter: PublicKey,
-        inputs: Arc<BTreeSet<Fingerprint>>,
-        are_lines: bool,
-        form: Form,
-    },
+    Job(Arc<JobScope>),
+}
+
+/// The tasks that a submitter has pushed for the inputs of one run of a job.
+#[derive(Debug)]
+pub(crate) struct JobScope {
+    pub(crate) name: String,
+    pub(crate) submitter: PublicKey,
+    /// The values of [`Recipe::input`](crate::tasks::record::Recipe::input).
+    pub(crate) recipes: BTreeSet<String>,
+    /// What the tasks must really have: one of these inputs, which are lines or not, and have files or not.
+    pub(crate) inputs: BTreeSet<Fingerprint>,
+    pub(crate) are_lines: bool,
+    pub(crate) form: Form,
+    /// Whether the job is known to have unfinished tasks for other inputs. No template can exclude these.
+    pub(crate) has_others: AtomicBool,
 }
 
 /// All that a worker knows about the tasks for which it executes [runs](crate::tasks::record::Parent::Task).
@@ -85,7 +97,10 @@ pub(crate) trait Runs: Debug + Send + Sync {
 /// The result of an attempt, as the task is to store it.
 pub(crate) struct Delivery {
     pub(crate) output: Field,
+    /// The files that the task has returned.
     pub(crate) files: Vec<Scanned>,
+    /// The list of these files that a run has signed.
+    pub(crate) list: Option<Scanned>,
     /// The signature of a run.
     pub(crate) answer: Option<String>,
 }
@@ -118,6 +133,10 @@ pub(super) struct Context {
     pub(super) parts: PartCache,
     pub(super) workspaces: Workspaces,
     pub(super) contact: Arc<Contact>,
+    /// The task whose attempt has failed last.
+    pub(super) latest_failure: Mutex<Option<Stored>>,
+    /// The submitter of each result that the worker is uploading.
+    storing: Mutex<Vec<PublicKey>>,
     /// The tokens of the claims that the worker tries to get or holds.
     tokens: Mutex<BTreeSet<u64>>,
     /// The heartbeats that it has seen lately.
@@ -131,6 +150,9 @@ pub(super) struct Token {
     pub(super) value: u64,
 }
 
+#[derive(Debug)]
+pub(super) struct Storing<'a>(&'a Context, PublicKey);
+
 impl Scope {
     /// Returns the template for the tasks and runs in this scope that have this field.
     pub(crate) fn template(&self, queue: &Queue, position: Position, field: Field) -> Template {
@@ -140,7 +162,7 @@ impl Scope {
         let origin = match self {
             Self::All => Origin::Any,
             Self::Heartbeat(_) => Origin::Creator(queue.me()),
-            Self::Job { submitter, .. } => Origin::Creator(*submitter),
+            Self::Job(job) => Origin::Creator(job.submitter),
         };
         queue
             .work(group.into_iter().chain([(position, field)]))
@@ -151,8 +173,32 @@ impl Scope {
         match self {
             Self::All => None,
             Self::Heartbeat(token) => Some(Group::Heartbeat(*token)),
-            Self::Job { name, .. } => Some(Group::Job(name.clone())),
+            Self::Job(job) => Some(Group::Job(job.name.clone())),
         }
+    }
+
+    /// Returns whether a task that matches a [template](Self::template) belongs to this scope.
+    pub(crate) fn includes(&self, task: &Task) -> bool {
+        match (self, &task.terms.recipe) {
+            (Self::Job(job), Some(recipe)) => job.recipes.contains(&recipe.input),
+            _ => true,
+        }
+    }
+
+    /// Lists the tasks and runs in this scope that have this field.
+    pub(crate) fn list(
+        &self,
+        queue: &Queue,
+        position: Position,
+        field: impl Into<Field>,
+    ) -> impl Stream<Item = Result<Stored, Error>> + Send {
+        let listed = queue.list(self.template(queue, position, field.into()));
+        listed.try_filter(|stored| ready(self.includes(&stored.task)))
+    }
+
+    /// Returns whether the templates of this scope are known to match other tasks too.
+    pub(super) fn has_others(&self) -> bool {
+        matches!(self, Self::Job(job) if job.has_others.load(Ordering::Relaxed))
     }
 }
 
@@ -176,6 +222,8 @@ impl Context {
             parts: PartCache::default(),
             workspaces: Workspaces::default(),
             contact: Arc::default(),
+            latest_failure: Mutex::default(),
+            storing: Mutex::default(),
             tokens: Mutex::default(),
             heartbeats: Mutex::default(),
         }
@@ -213,7 +261,34 @@ impl Context {
                 .map(|submitter| self.queue().name_of(submitter))
                 .collect(),
             group: self.setup.scope.group(),
+            details: self.details(),
         }
+    }
+
+    fn details(&self) -> Details {
+        let queue = self.queue();
+        let short = |key: &PublicKey| hash_of(key.0);
+        let served = match &self.setup.scope {
+            Scope::Job(job) => Some(std::slice::from_ref(&job.submitter)),
+            _ => queue.trusted.as_deref(),
+        };
+        let served = served.filter(|served| served.len() <= SERVED_MAX);
+        let mut stuck_for = BTreeSet::new();
+        if large::waits_for_room(queue.entries()) {
+            stuck_for.extend(lock(&self.storing).iter().map(short));
+        }
+        Details {
+            command: self.setup.command.as_ref().map(|command| command.latest()),
+            serves_only: served.map(|served| served.iter().map(short).collect()),
+            accepts_files: queue.trusted.is_some() || self.settings.files_from_anybody,
+            stuck_for: stuck_for.into_iter().take(FULL_FOR_MAX).collect(),
+        }
+    }
+
+    /// Notes that the worker uploads a result for this submitter, until the guard is dropped.
+    pub(super) fn begin_storing(&self, submitter: PublicKey) -> Storing<'_> {
+        lock(&self.storing).push(submitter);
+        Storing(self, submitter)
     }
 
     pub(super) fn report(&self) -> Report {
@@ -298,5 +373,14 @@ impl Context {
 impl Drop for Token {
     fn drop(&mut self) {
         lock(&self.worker.tokens).remove(&self.value);
+    }
+}
+
+impl Drop for Storing<'_> {
+    fn drop(&mut self) {
+        let mut all = lock(&self.0.storing);
+        if let Some(index) = all.iter().position(|submitter| *submitter == self.1) {
+            all.swap_remove(index);
+        }
     }
 }

@@ -2,21 +2,31 @@
 
 use std::future::ready;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bts_core::client::{Reserved, TakeCallback};
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Pattern, Template};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{Instant, sleep};
 
-use super::context::Context;
+use super::context::{Context, Scope};
 use super::scheduler::{Admitted, COUNTED_BY, Look, Search, Searched, Tidied, Tidy, Usage, key_in};
 use crate::access::now_ms;
 use crate::entries::TakeOutcome;
 use crate::error::Error;
+use crate::mutex::lock;
+use crate::tasks::record::Task;
 use crate::tasks::record::tuple::{self, Phase, Position, Stage, VERSION};
+use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{CONCURRENT, Queue, is_temporary, junk, patiently, presence};
 use crate::tuple::Field;
+
+/// A worker that has to list its tasks does so at most this often, and for at most about this part of its time.
+const LIST_EVERY: Duration = Duration::from_secs(1);
+const LISTING_DIVISOR: u32 = 10;
 
 /// Returns the answer, with the versions that it has reserved.
 pub(super) async fn search(
@@ -28,18 +38,16 @@ pub(super) async fn search(
         Search::Reserve {
             count,
             has_lost_a_race,
-        } => {
-            queue
-                .entries()
-                .reserve(claimable(worker), true, count, has_lost_a_race)
-                .await?
-        }
+        } => reserve(worker, claimable(worker), true, count, has_lost_a_race).await?,
         Search::ReserveFrom(sources) => Box::pin(reserve_from(worker, sources)).await?,
         Search::ListWorkers => {
             let workers = Box::pin(presence::list(&queue.space, Some(&queue.name))).await?;
-            let others = workers
-                .iter()
-                .filter(|other| other.name != worker.name && !other.is_failing);
+            let failed = lock(&worker.latest_failure);
+            let could_help = |other: &&WorkerInfo| {
+                let is_rival = other.name != worker.name && !other.is_failing;
+                is_rival && failed.as_ref().is_some_and(|task| other.could_run(task))
+            };
+            let others = workers.iter().filter(could_help);
             let finished = others
                 .map(|other| other.finished)
                 .reduce(u64::saturating_add);
@@ -77,11 +85,13 @@ pub(super) async fn tidy(worker: &Context, request: Tidy) -> Result<Tidied, Erro
 
 pub(super) async fn look(worker: &Context, look: Look) -> Result<bool, Error> {
     match look {
+        // A task escapes a listing if a worker claims it meanwhile.
+        Look::Unfinished if worker.setup.scope.has_others() => {
+            Ok(has_unfinished(worker).await? || has_unfinished(worker).await?)
+        }
         Look::Unfinished => {
-            worker
-                .queue()
-                .may_take_a_task(worker.in_scope(Position::Phase, Phase::Open))
-                .await
+            let unfinished = worker.in_scope(Position::Phase, Phase::Open);
+            worker.queue().may_take_a_task(unfinished).await
         }
         // The scheduler has heard of a task that the worker claims during the first look when the second one ends.
         Look::Claimable => Ok(has_claimable(worker).await? || has_claimable(worker).await?),
@@ -90,6 +100,50 @@ pub(super) async fn look(worker: &Context, look: Look) -> Result<bool, Error> {
 
 fn claimable(worker: &Context) -> Template {
     worker.in_scope(Position::Stage, Stage::Claimable)
+}
+
+/// Reserves up to `count` matches (R-4.3d). The local worker of a job touches no task of an input that its run lacks.
+async fn reserve(
+    worker: &Context,
+    template: Template,
+    waits: bool,
+    count: usize,
+    has_lost_a_race: bool,
+) -> Result<Reserved, Error> {
+    let entries = worker.queue().entries();
+    let scope = &worker.setup.scope;
+    let Scope::Job(job) = scope else {
+        return entries
+            .reserve(template, waits, count, has_lost_a_race)
+            .await;
+    };
+    // The claim removes junk.
+    let is_own = |found: &FoundVersion| {
+        Task::parse(&found.tuple)
+            .ok()
+            .is_none_or(|task| scope.includes(&task))
+    };
+    if !scope.has_others() {
+        let reserving = entries.reserve(template.clone(), waits, count, has_lost_a_race);
+        let reserved = reserving.await?;
+        if reserved.found.iter().all(is_own) {
+            return Ok(reserved);
+        }
+        job.has_others.store(true, Ordering::Relaxed);
+    }
+    loop {
+        let began = Instant::now();
+        let listed = entries.list(template.clone());
+        let own = listed.try_filter(|found| ready(entries.may_take(found) && is_own(found)));
+        let found: Vec<_> = Box::pin(own.take(count).try_collect()).await?;
+        if !found.is_empty() || !waits {
+            return Ok(Reserved {
+                found,
+                ..Reserved::default()
+            });
+        }
+        sleep(LIST_EVERY.max(LISTING_DIVISOR * began.elapsed())).await;
+    }
 }
 
 async fn reserve_from(
@@ -104,7 +158,7 @@ async fn reserve_from(
             source.patterns[Position::Submitter as usize] =
                 Pattern::Exact(Field::Bytes(submitter.0.into()));
         }
-        let reserved = queue.entries().reserve(source, false, 1, false).await?;
+        let reserved = reserve(worker, source, false, 1, false).await?;
         if !reserved.found.is_empty() {
             return Ok(reserved);
         }
@@ -154,9 +208,16 @@ async fn drop_oldest(worker: &Context, queue: &str, results: u64) -> Result<bool
 /// Returns whether the worker could claim a task that has not just been declined.
 async fn has_claimable(worker: &Context) -> Result<bool, Error> {
     let queue = worker.queue();
-    let listed = queue.list(claimable(worker));
+    let scope = &worker.setup.scope;
+    let listed = scope.list(queue, Position::Stage, Stage::Claimable);
     let mut offered = pin!(listed.try_filter(|stored| ready(queue.may_take(stored))));
     // Declined tasks come last.
     let first = offered.try_next().await?;
     Ok(first.is_some_and(|stored| !stored.task.is_declined_at(now_ms())))
+}
+
+async fn has_unfinished(worker: &Context) -> Result<bool, Error> {
+    let queue = worker.queue();
+    let listed = worker.setup.scope.list(queue, Position::Phase, Phase::Open);
+    Box::pin(listed.try_any(|stored| ready(queue.may_take(&stored)))).await
 }

@@ -1,10 +1,10 @@
 //! The directories in which tasks with files run.
 //!
-//! A directory is empty when the worker writes the submitter's files into it, and these are all regular files. So no name can lead
-//! outside. Afterwards the task may have made symbolic links, for example from an archive, and the worker follows none of them.
+//! The submitter chooses the names in a directory, and the task may make symbolic links, for example from an archive. So the worker
+//! reaches its files only through [`Confined`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,21 +13,19 @@ use std::sync::{Arc, Mutex};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
 
-use crate::error::Error;
+use crate::error::{Error, Unusable};
 use crate::host;
 use crate::large::reference::Reference;
 use crate::large::source::{Bytes, Directory};
 use crate::mutex::lock;
-use crate::tasks::record::names::{FileName, FilePattern};
-use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed, check_size};
+use crate::tasks::record::names::FileName;
+use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed};
 use crate::tasks::store::Queue;
-use crate::tasks::store::disk::{
-    Follow, check_count, create_parents, hash_of_opened, read_attributes, select, write_attributes,
-};
-use crate::tasks::store::files::Scanned;
-use crate::tasks::store::parcels::FILES_AT_ONCE;
+use crate::tasks::store::disk::{Confined, read_attributes, write_attributes};
+use crate::tasks::store::files::{Scanned, total_length};
+use crate::tasks::store::parcels::{Direction, FILES_AT_ONCE};
 
-/// A worker keeps this many shared files, as far as they fit into this many times its size limit.
+/// A worker keeps this many shared files, as far as they fit into this many times its size limit, or the files of its latest task.
 const CACHED_FILES_MAX: usize = 256;
 const CACHED_LIMITS_MAX: u64 = 4;
 /// A failed task keeps this many bytes of the files that it was to return.
@@ -70,9 +68,7 @@ struct Root {
 #[derive(Debug)]
 pub(super) struct Workspace {
     pub(super) directory: TaskDirectory,
-    /// The directory itself, whatever the task has done to its path.
-    #[cfg(unix)]
-    opened: File,
+    opened: Confined,
     pub(super) manifest: Manifest,
 }
 
@@ -104,9 +100,12 @@ impl Workspaces {
         manifest: Manifest,
         is_checked: bool,
     ) -> Result<Arc<Workspace>, Error> {
-        manifest
-            .check_size(queue.space.size_limit())
-            .map_err(Error::file("accept", Path::new("the task")))?;
+        let checked = queue
+            .check_size(manifest.bytes(), Direction::Download)
+            .await;
+        checked.map_err(|unusable| {
+            unusable.into_error(Error::file("accept", Path::new("the task")))
+        })?;
         let directories = self.directories.clone();
         let create = move || Workspace::create(&directories, manifest, is_checked).map(Arc::new);
         let created = queue.entries().shared.blocking(create).await?;
@@ -138,9 +137,9 @@ impl Workspaces {
             fetched.map_err(|unusable| unusable.into_error(Error::file("fetch", name.as_path())))
         };
         if packed.is_directory() {
-            let directory = path.clone();
-            let created = client.blocking(|| fs::create_dir_all(directory));
-            return created.await?.map_err(failed);
+            let (workspace, name) = (Arc::clone(workspace), name.clone());
+            let create = move || workspace.opened.create_directory(name.as_path());
+            return client.blocking(create).await?.map_err(failed);
         }
         let mut cached = None;
         if packed.is_shared {
@@ -181,8 +180,9 @@ impl Workspaces {
                 .map(|entry| entry.0.0.root.length)
                 .fold(0, u64::saturating_add)
         };
+        let limit = size_limit.max(manifest.bytes());
         while cached.len() > CACHED_FILES_MAX
-            || bytes(&cached) > size_limit.saturating_mul(CACHED_LIMITS_MAX)
+            || bytes(&cached) > limit.saturating_mul(CACHED_LIMITS_MAX)
         {
             cached.pop_front();
         }
@@ -198,6 +198,34 @@ impl Workspace {
             .keys()
             .map(|name| name.as_path().into())
             .collect()
+    }
+
+    /// Hashes the files that the task returns. Those of a checked task get keys. A defect says why the attempt has failed.
+    pub(super) async fn collect(
+        self: Arc<Self>,
+        queue: &Queue,
+        is_checked: bool,
+    ) -> Result<BTreeMap<FileName, Scanned>, Unusable> {
+        let client = &queue.entries().shared;
+        let workspace = Arc::clone(&self);
+        let select = move || workspace.opened.returned(&workspace.manifest);
+        let files = client.blocking(select).await?.map_err(Unusable::Defect)?;
+        let bytes = total_length(files.values());
+        queue.check_size(bytes, Direction::Upload).await?;
+        let scan = move |(name, metadata): (FileName, fs::Metadata)| {
+            if metadata.is_dir() {
+                return Ok((name, Scanned::empty_directory()));
+            }
+            let source = Bytes::Within(Arc::<Self>::clone(&self), name.as_path().into());
+            let mut scanned = Scanned::of(source, is_checked.then(host::random))?;
+            if !is_checked {
+                read_attributes(&mut scanned.packed, &metadata);
+            }
+            Ok((name, scanned))
+        };
+        let scanned = client.blocking(move || files.into_iter().map(scan).collect());
+        let scanned: Result<_, Error> = scanned.await?;
+        scanned.map_err(|error| Unusable::Defect(error.to_string()))
     }
 }
 
@@ -266,13 +294,13 @@ impl Workspace {
         is_checked: bool,
     ) -> io::Result<Self> {
         let directory = directories.create()?;
+        let opened = Confined::open(&directory.path)?;
         // The program of a checked task must see nothing but the inputs in its receipt.
         if !is_checked {
-            create_parents(&directory.path, &manifest);
+            opened.create_parents(&manifest);
         }
         Ok(Self {
-            #[cfg(unix)]
-            opened: File::open(&directory.path)?,
+            opened,
             directory,
             manifest,
         })
@@ -280,9 +308,7 @@ impl Workspace {
 
     /// Creates a file of the manifest: as a copy of `cached`, or else empty.
     fn create_file(&self, name: &FileName, cached: Option<&Mutex<File>>) -> io::Result<File> {
-        let path = self.directory.path.join(name.as_path());
-        fs::create_dir_all(path.parent().unwrap_or(&self.directory.path))?;
-        let mut file = File::create_new(path)?;
+        let mut file = self.opened.create_file(name.as_path())?;
         if let Some(cached) = cached {
             let mut cached = lock(cached);
             cached.rewind()?;
@@ -291,56 +317,15 @@ impl Workspace {
         Ok(file)
     }
 
-    /// Hashes the files that the task must return. Those of a checked task get keys. The error says why the attempt has failed.
-    pub(super) fn collect(
-        self: &Arc<Self>,
-        size_limit: u64,
-        is_checked: bool,
-    ) -> Result<BTreeMap<FileName, Scanned>, String> {
-        let mut names = BTreeSet::new();
-        for pattern in &self.manifest.returns {
-            let failed = |error| format!("the task cannot return {pattern}: {error}");
-            let selected = self.select(pattern).map_err(failed)?;
-            if selected.is_empty() {
-                return Err(format!("the task has not created the file {pattern}"));
-            }
-            names.extend(selected);
-            check_count(names.len()).map_err(failed)?;
-        }
-        let mut files = BTreeMap::new();
-        let mut bytes = 0u64;
-        for name in names {
-            let (_, metadata) = self.open_regular(&name).map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => format!("the task has not created the file {name}"),
-                _ => format!(
-                    "the task cannot return {name}, which must be a regular file, not behind a symbolic link: {error}"
-                ),
-            })?;
-            if metadata.is_dir() {
-                files.insert(name, Scanned::empty_directory());
-                continue;
-            }
-            bytes = bytes.saturating_add(metadata.len());
-            check_size(bytes, size_limit)?;
-            let source = Bytes::Within(Arc::<Self>::clone(self), name.as_path().into());
-            let scanned = Scanned::of(source, is_checked.then(host::random));
-            let mut scanned = scanned.map_err(|error| error.to_string())?;
-            if !is_checked {
-                read_attributes(&mut scanned.packed, &metadata);
-            }
-            files.insert(name, scanned);
-        }
-        Ok(files)
-    }
-
     /// Returns those files to return that a failed attempt has made, as far as they fit. It copies them, because a program that was
     /// stopped may still write.
     pub(super) fn remains(&self, size_limit: u64) -> Remains {
-        let patterns = self.manifest.returns.iter();
-        let names = patterns.flat_map(|pattern| self.select(pattern).unwrap_or_default());
+        let patterns = self.manifest.returns.iter().map(|wanted| &wanted.pattern);
+        let selected = patterns.flat_map(|pattern| self.opened.select(&self.manifest, pattern));
+        let names = selected.flatten();
         let mut bytes_left = REMAINS_BYTES_MAX.min(size_limit);
         let mut copy = |name: &FileName| {
-            let opened = self.open_regular(name).ok();
+            let opened = self.opened.open_regular(name).ok();
             let (file, metadata) = opened.filter(|(_, metadata)| metadata.is_file())?;
             bytes_left = bytes_left.checked_sub(metadata.len())?;
             let mut bytes = Vec::new();
@@ -360,61 +345,12 @@ impl Workspace {
         }
         remains
     }
-
-    fn select(&self, pattern: &FilePattern) -> io::Result<BTreeSet<FileName>> {
-        let mut names = select(&self.directory.path, pattern, Follow::None)?;
-        names.retain(|name| !pattern.has_wildcard() || !self.is_untouched(name));
-        Ok(names)
-    }
-
-    /// Returns whether the task has brought a file, and has left it as it was.
-    fn is_untouched(&self, name: &FileName) -> bool {
-        let (Some(brought), Ok((file, metadata))) =
-            (self.manifest.files.get(name), self.open_regular(name))
-        else {
-            return false;
-        };
-        let mut present = *brought;
-        if brought.modified_ns.is_some() {
-            read_attributes(&mut present, &metadata);
-        }
-        present == *brought && hash_of_opened(file).is_ok_and(|hash| hash == brought.sha256)
-    }
-
-    fn open_regular(&self, name: &FileName) -> io::Result<(File, Metadata)> {
-        let file = self.open(name.as_path())?;
-        let metadata = file.metadata()?;
-        if !metadata.is_file() && !metadata.is_dir() {
-            return Err(io::ErrorKind::InvalidInput.into());
-        }
-        Ok((file, metadata))
-    }
 }
 
+/// An upload keeps the workspace, and so its directory.
 impl Directory for Workspace {
-    /// Follows no symbolic link, and does not wait for the writer of a pipe.
-    #[cfg(unix)]
     fn open(&self, name: &Path) -> io::Result<File> {
-        use rustix::fs::{Mode, OFlags, openat};
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let mut opened = self.opened.try_clone()?;
-        for part in name {
-            opened = openat(&opened, part, flags, Mode::empty())?.into();
-        }
-        Ok(opened)
-    }
-
-    #[cfg(not(unix))]
-    fn open(&self, name: &Path) -> io::Result<File> {
-        let path = self.directory.path.join(name);
-        if path
-            .canonicalize()?
-            .starts_with(self.directory.path.canonicalize()?)
-        {
-            File::open(path)
-        } else {
-            Err(io::ErrorKind::PermissionDenied.into())
-        }
+        Directory::open(&self.opened, name)
     }
 }
 

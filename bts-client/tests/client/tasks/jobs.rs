@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bts_client::Error;
-use bts_client::tasks::{Cause, Outcome, Tasks};
+use bts_client::tasks::{Cause, Outcome, Reuse, Tasks};
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::*;
@@ -135,6 +135,18 @@ async fn job_runs_only_what_is_out_of_date() -> Tested {
         assert_eq!(run_job(&tasks, version, inputs).await?, expected);
         assert_eq!(listed(&tasks).await?, count, "{version} {inputs:?}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn job_says_what_it_cannot_notice_and_what_it_removes() -> Tested {
+    let tasks = queue::<u32, u32>("job-notes").await;
+    run_job(&tasks, 1, &[1, 2]).await?;
+    let trial = tasks.plan_job("night", [1], Reuse::UpToDate).await?;
+    let notes = trial.notes();
+    assert!(notes[0].contains("cannot notice") && notes[1].contains("1 further input"));
+    let plan = trial.prune().plan();
+    assert_eq!(plan.to_string(), "1 done; removes 1 earlier task");
     Ok(())
 }
 

@@ -272,7 +272,7 @@ async fn function_gives_up_or_chooses_the_time_of_its_retry() -> Tested {
 }
 
 #[tokio::test]
-async fn invalid_task_after_valid_ones_reports_their_effect() {
+async fn invalid_task_after_valid_ones_keeps_them_from_being_pushed() {
     let files = Files::default().returning("{}.out");
     let tasks = queue::<String, String>("half-valid")
         .await
@@ -285,5 +285,5 @@ async fn invalid_task_after_valid_ones_reports_their_effect() {
     let pushed = tasks.push_all(["valid".into(), invalid]).await;
     let second = pushed.expect_err("a bad name");
     assert_eq!(second.kind(), ErrorKind::Invalid);
-    assert_eq!(second.effect(), Effect::Possible);
+    assert_eq!(second.effect(), Effect::None);
 }

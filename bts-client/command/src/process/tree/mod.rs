@@ -20,19 +20,21 @@ pub(crate) enum Placement {
 
 #[cfg(unix)]
 mod unix {
+    use std::collections::HashSet;
     use std::fs::File;
     use std::io::{self, IsTerminal};
     use std::os::unix::process::ExitStatusExt;
     use std::time::{Duration, Instant};
 
     use rustix::process::{
-        Pid, Signal, kill_process, kill_process_group, test_kill_process, test_kill_process_group,
+        Pid, Signal, getpgrp, kill_process, kill_process_group, test_kill_process,
+        test_kill_process_group,
     };
     use tokio::process::{Child, Command};
     use tokio::signal::unix::signal;
 
     use super::Placement;
-    use super::watchdog::{Registration, children, terminate_groups};
+    use super::watchdog::{Registration, children, living_in, terminate_groups};
 
     /// How long descendants may clean up after a signal has ended the program.
     const GRACE: Duration = Duration::from_secs(10);
@@ -41,6 +43,8 @@ mod unix {
     pub(crate) struct ProcessTree {
         child: Child,
         root: Pid,
+        /// If the program shares the group of this process: the members that it had before.
+        neighbours: Option<HashSet<Pid>>,
         /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
         signalled: Vec<Pid>,
         was_signalled: bool,
@@ -70,10 +74,13 @@ mod unix {
             // A signal to a process group also reaches orphans. On a terminal, however, the program must stay in the foreground
             // group to read input and receive Ctrl-Z.
             let has_terminal = || io::stdin().is_terminal() || File::open("/dev/tty").is_ok();
+            let mut watch = Registration::begin(command);
+            let mut neighbours = None;
             if placement == Placement::Isolated || !has_terminal() {
                 command.process_group(0);
+            } else {
+                neighbours = Some(living_in(getpgrp()));
             }
-            let mut watch = Registration::begin(command);
             let child = command.spawn()?;
             let root = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
             let root = root.expect("a new process has an id");
@@ -81,6 +88,7 @@ mod unix {
             Ok(Self {
                 child,
                 root,
+                neighbours,
                 signalled: Vec::new(),
                 was_signalled: false,
                 placement,
@@ -90,6 +98,19 @@ mod unix {
 
         pub(crate) fn child(&mut self) -> &mut Child {
             &mut self.child
+        }
+
+        /// Waits until the children that a program has left in its process group have exited too.
+        pub(crate) async fn until_childless(&self) {
+            let has_children = || match &self.neighbours {
+                Some(neighbours) => !living_in(getpgrp()).is_subset(neighbours),
+                None if test_kill_process_group(self.root).is_err() => false,
+                // Without an init process, orphans stay in their group as zombies.
+                None => !cfg!(target_os = "linux") || !living_in(self.root).is_empty(),
+            };
+            while has_children() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
         }
 
         /// Waits for the program, and returns the exit code that a shell would show. Forwards SIGHUP and SIGQUIT, and sends
@@ -178,6 +199,8 @@ mod other {
         pub(crate) fn child(&mut self) -> &mut Child {
             &mut self.0
         }
+
+        pub(crate) async fn until_childless(&self) {}
 
         pub(crate) async fn wait(&mut self, _interrupted: impl Future) -> io::Result<u8> {
             let code = self.0.wait().await?.code();

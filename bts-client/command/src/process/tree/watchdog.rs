@@ -203,19 +203,44 @@ fn in_session(leader: Pid) -> Vec<Pid> {
 
 /// Finds nothing on a system without `/proc`.
 fn members(session: Option<u32>) -> impl Iterator<Item = Pid> {
+    processes(move |name| session_of(name) == session)
+}
+
+/// Returns the members of a process group that have not exited. Finds nothing on a system without `/proc`.
+pub(super) fn living_in(group: Pid) -> HashSet<Pid> {
+    let group = group.as_raw_nonzero().to_string();
+    let is_living = |name: &str| match status_of(name).as_deref() {
+        Some([state, _, own_group, ..]) => *own_group == group && !matches!(&**state, "Z" | "X"),
+        _ => false,
+    };
+    processes(is_living).collect()
+}
+
+fn processes(qualifies: impl Fn(&str) -> bool) -> impl Iterator<Item = Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(move |entry| {
         let name = entry.file_name().into_string().ok()?;
-        parse_pid(&name).filter(|_| session_of(&name) == session)
+        parse_pid(&name).filter(|_| qualifies(&name))
     })
 }
 
 /// rustix's `getsid` cannot return the session 0, which kernel threads and some processes in containers have.
 fn session_of(process: &str) -> Option<u32> {
+    status_of(process)?.get(3)?.parse().ok()
+}
+
+/// Returns the state, the parent, the group and the session of a process.
+fn status_of(process: &str) -> Option<Vec<String>> {
     let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     let (_, after_name) = stat.rsplit_once(')')?;
-    after_name.split_whitespace().nth(3)?.parse().ok()
+    Some(
+        after_name
+            .split_whitespace()
+            .take(4)
+            .map(String::from)
+            .collect(),
+    )
 }
 
 /// Refuses 1, because a signal to that group would reach all processes.

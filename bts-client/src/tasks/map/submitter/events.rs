@@ -1,11 +1,15 @@
 //! What the submitter learns, and what it decides.
 
+use std::collections::BTreeSet;
 use std::fmt;
+
+use bts_core::ids::PublicKey;
 
 use crate::failed::Failed;
 use crate::tasks::found::{Ended, Target};
 use crate::tasks::record::parts::Layout;
-use crate::tasks::record::{InputId, Recipe, Task};
+use crate::tasks::record::{Declared, InputId, Recipe, Task};
+use crate::tasks::store::charges::Stock;
 use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
 
@@ -66,14 +70,39 @@ pub(crate) struct Input {
     pub(crate) task: Option<Queued>,
     /// Outdated successes, which go once this input has succeeded.
     pub(crate) replaces: Vec<Queued>,
+    pub(crate) past: Past,
+}
+
+/// The result that an input of a job has had before this run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Past {
+    #[default]
+    None,
+    UpToDate,
+    /// It may have other outputs than those that this run saves.
+    OutOfDate,
+    /// It could not be read, so this run has pushed the input again.
+    Lost,
+}
+
+/// The workers that have no room for further results of a job.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Shortage {
+    pub(crate) workers: BTreeSet<PublicKey>,
+    /// Whether no other worker serves the job.
+    pub(crate) is_total: bool,
 }
 
 /// Where the result of a task goes on the disk.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Destination {
-    /// The input, if the task has files, because it may be a part of their names.
+    /// The input, if the task has or declares files, because it may be a part of their names.
     pub(crate) input: Field,
     pub(crate) directory: Option<String>,
+    /// What the declared files must still be, if the task may have read them during this run.
+    pub(crate) declared: Option<Declared>,
+    /// The older results whose outputs may be there.
+    pub(crate) replaces: Vec<Queued>,
 }
 
 /// The end of one input.
@@ -92,6 +121,8 @@ pub(crate) enum Report {
     Whole(Ended<Field>),
     /// It is an ordinary task that is done, with its output downloaded.
     Done(Box<Task>),
+    /// It is done, but its result cannot be read any more.
+    Lost(Ended<Field>),
 }
 
 #[derive(Debug)]
@@ -105,6 +136,10 @@ pub(crate) enum Event {
     Obsolete(Queued, Removal),
     /// The workers have this many slots.
     Slots(usize),
+    /// The driver has looked whether the tasks of a job wait for room.
+    Room(Option<Shortage>),
+    /// Answers [`Effect::Release`] with the number of results that had anything to release.
+    Released(u64),
     /// The error says why the task cannot be pushed, for example because a file is missing.
     Pushed(TaskNumber, Result<Queued, Failed>),
     /// A worker runs only this many inputs of the batch with this id.
@@ -127,6 +162,8 @@ pub(crate) enum Effect {
     Remove(TaskNumber, Queued, Removal),
     /// Removes a task unless a worker has it. An earlier [`Collect`](Self::Collect) of it gets no answer.
     Withdraw(TaskNumber, Queued),
+    /// Removes what these workers store for the finished tasks with these ids.
+    Release(BTreeSet<PublicKey>, Stock, BTreeSet<String>),
 }
 
 /// The state of a task may change before its removal.
@@ -159,6 +196,7 @@ impl From<Field> for Input {
             recipe: None,
             task: None,
             replaces: Vec::new(),
+            past: Past::None,
         }
     }
 }
@@ -174,6 +212,10 @@ impl fmt::Display for Effect {
             Self::Collect(_, task, _) => write!(f, "waits for task {}", task.id),
             Self::Remove(_, task, _) => write!(f, "removes task {}", task.id),
             Self::Withdraw(_, task) => write!(f, "tries to withdraw task {}", task.id),
+            Self::Release(_, Stock::Outputs, _) => {
+                f.write_str("releases the files that it has saved")
+            }
+            Self::Release(_, Stock::Result, ids) => write!(f, "gives up {} results", ids.len()),
         }
     }
 }

@@ -6,13 +6,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `events` | the inputs and outputs |
-//! | `memory` | how many bytes it holds |
+//! | `memory`, `room` | how many bytes it holds, and what a job gives up when workers lack room |
 //! | `pushes`, `outcomes`, `withdrawals` | the rules: which task to push next, what follows from the end of one, and how an input is taken back |
 
 mod events;
 mod memory;
 mod outcomes;
 mod pushes;
+mod room;
 #[cfg(test)]
 mod tests;
 mod withdrawals;
@@ -23,8 +24,8 @@ use rand::rngs::StdRng;
 
 pub use events::Batching;
 pub(super) use events::{
-    Destination, Effect, Event, Input, Lifetime, Order, Output, Plan, Queued, Removal, Report,
-    TaskNumber,
+    Destination, Effect, Event, Input, Lifetime, Order, Output, Past, Plan, Queued, Removal,
+    Report, Shortage, TaskNumber,
 };
 pub(super) use withdrawals::Whereabouts;
 
@@ -32,6 +33,7 @@ use crate::failed::Failed;
 use crate::tasks::found::failure;
 use crate::tasks::record::{Form, Task};
 use memory::Memory;
+use room::Room;
 
 /// Number of inputs that are read at once.
 pub(super) const CHUNK: usize = 1024;
@@ -64,6 +66,7 @@ pub(super) struct Submitter {
     pub(super) done: u64,
     pub(super) failed: u64,
     memory: Memory,
+    room: Room,
     /// An input is in one of these four, in this order.
     unsent: VecDeque<Placed>,
     /// Inputs that need a task of their own, each with this task.
@@ -134,6 +137,7 @@ impl Submitter {
             done: 0,
             failed: 0,
             memory: Memory::default(),
+            room: Room::default(),
             unsent: VecDeque::new(),
             singles: VecDeque::new(),
             sent: BTreeMap::new(),
@@ -154,6 +158,8 @@ impl Submitter {
             Event::Unwanted(position) => self.on_unwanted(position),
             Event::Obsolete(task, removal) => self.outdated.push_back((task, removal)),
             Event::Slots(slots) => self.slots = slots,
+            Event::Room(shortage) => self.plan.effects.extend(self.room.on_look(shortage)),
+            Event::Released(results) => self.room.on_released(results),
             Event::Pushed(number, pushed) => self.on_pushed(number, pushed),
             Event::Cut(id, kept) => self.on_cut(&id, kept),
             Event::Collected(number, report) => self.on_collected(now, number, report),
@@ -205,6 +211,25 @@ impl Submitter {
         tasks
     }
 
+    /// Returns where the result of a task goes that has not ended.
+    pub(super) fn destination_of(&self, number: TaskNumber) -> Destination {
+        let (_, first) = &self.sent[&number].inputs[0];
+        let is_running = matches!(first.past, Past::None | Past::Lost);
+        let recipe = first.recipe.as_ref().filter(|_| is_running);
+        let declared = recipe.and_then(|recipe| recipe.declared.clone());
+        let has_files = self.template.terms.form == Form::Files || declared.is_some();
+        Destination {
+            input: if has_files {
+                first.value.clone()
+            } else {
+                false.into()
+            },
+            directory: first.directory.clone(),
+            declared,
+            replaces: first.replaces.clone(),
+        }
+    }
+
     pub(super) fn has_tasks(&self) -> bool {
         !self.sent.is_empty()
     }
@@ -239,6 +264,7 @@ impl Submitter {
             Err(failed) => return self.add_output(position, failure(failed), None),
         };
         self.memory.add_input(&mut input);
+        self.room.add_input(position, &input);
         let Some(queued) = input.task.take() else {
             return self.unsent.push_back((position, input));
         };
@@ -255,6 +281,7 @@ impl Submitter {
         match pushed {
             Ok(queued) => {
                 let sent = self.sent.get_mut(&number).expect("it was being pushed");
+                self.room.forget_outdated(&queued.id);
                 sent.queued = Some(queued);
                 self.uncollected.insert(sent.inputs[0].0, number);
             }
@@ -277,22 +304,31 @@ impl Submitter {
     }
 
     fn collect(&mut self) {
-        while let Some((&position, &number)) = self.uncollected.first_key_value()
-            && let Some(reason) = self.reason_to_collect(position)
+        while let Some((position, reason)) = self.next_to_collect()
+            && let Some(number) = self.uncollected.remove(&position)
         {
-            self.uncollected.remove(&position);
-            let sent = &self.sent[&number];
-            let queued = sent.queued.clone().expect("its push has ended");
-            let (_, first) = &sent.inputs[0];
-            let destination = Destination {
-                input: match self.template.terms.form {
-                    Form::Files => first.value.clone(),
-                    _ => false.into(),
-                },
-                directory: first.directory.clone(),
-            };
+            self.room.uncollected.remove(&position);
+            let queued = self.sent[&number].queued.clone();
+            let queued = queued.expect("its push has ended");
+            let destination = self.destination_of(number);
             self.emit(Effect::Collect(number, queued, destination), reason);
         }
+    }
+
+    fn next_to_collect(&self) -> Option<(u64, &'static str)> {
+        let (&first, _) = self.uncollected.first_key_value()?;
+        if let Some(reason) = self.reason_to_collect(first) {
+            return Some((first, reason));
+        }
+        let has_room =
+            self.memory.bytes < HELD_BYTES_MAX && self.collecting() < COLLECTED_MAX + AT_ONCE;
+        let later = self.room.uncollected.first();
+        let later = later.filter(|_| self.room.is_stalled() && has_room)?;
+        Some((*later, "earlier tasks need its room"))
+    }
+
+    fn collecting(&self) -> usize {
+        self.sent.len() - self.uncollected.len() - self.load.removing
     }
 
     /// A slow task of a job does not keep the later ones from being collected, as long as the memory holds their results.
@@ -303,10 +339,9 @@ impl Submitter {
         if !self.has_submitted {
             return None;
         }
-        let collecting = self.sent.len() - self.uncollected.len() - self.load.removing;
         let is_near = position < self.passed + AT_ONCE as u64;
         let has_room = is_near || self.memory.bytes < HELD_BYTES_MAX;
-        (has_room && collecting < (AT_ONCE + self.slots).min(COLLECTED_MAX))
+        (has_room && self.collecting() < (AT_ONCE + self.slots).min(COLLECTED_MAX))
             .then_some("its turn has come")
     }
 
@@ -315,7 +350,7 @@ impl Submitter {
             && let Some((task, removal)) = self.outdated.pop_front()
         {
             let reason = match removal {
-                Removal::Always => "its replacement has succeeded",
+                Removal::Always => "no later run can use it",
                 Removal::UnlessDone => "no input has its recipe today",
                 Removal::IfFailed => "its input is to run again",
             };

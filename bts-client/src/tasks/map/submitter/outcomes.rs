@@ -5,7 +5,7 @@
 
 use rand::RngExt;
 
-use super::{Lifetime, Output, Placed, Queued, Removal, Report, Submitter, TaskNumber};
+use super::{Lifetime, Output, Past, Placed, Queued, Removal, Report, Submitter, TaskNumber};
 use crate::failed::Failed;
 use crate::tasks::found::{Ended, failure};
 use crate::tasks::record::{
@@ -16,7 +16,7 @@ use crate::tuple::Field;
 impl Submitter {
     pub(super) fn on_collected(&mut self, now: u64, number: TaskNumber, report: Report) {
         let sent = self.sent.get_mut(&number).expect("each task ends once");
-        let inputs = std::mem::take(&mut sent.inputs);
+        let mut inputs = std::mem::take(&mut sent.inputs);
         self.load.batches -= usize::from(std::mem::take(&mut sent.is_batch));
         let queued = sent.queued.take().expect("its push has ended");
         let lasting_id = match self.lifetime {
@@ -26,12 +26,22 @@ impl Submitter {
             }
             Lifetime::Job => {
                 self.forget(number);
+                let may_repeat =
+                    |(_, input): &mut Placed| input.recipe.is_some() && input.past != Past::Lost;
+                if let Report::Lost(_) = report
+                    && let Some((position, mut input)) = inputs.pop_if(may_repeat)
+                {
+                    // The new task will have its id.
+                    self.outdated.push_back((queued, Removal::Always));
+                    input.past = Past::Lost;
+                    return self.unsent.push_back((position, input));
+                }
                 Some(queued.id)
             }
         };
         match report {
             Report::Done(task) => self.on_done(now, inputs, *task),
-            Report::Whole(ended) => self.on_whole(inputs, ended, lasting_id),
+            Report::Whole(ended) | Report::Lost(ended) => self.on_whole(inputs, ended, lasting_id),
         }
     }
 
@@ -137,12 +147,19 @@ impl Submitter {
         if self.unwanted.remove(&position) {
             self.plan.not_withdrawn.push(position);
         }
-        if ended.result.is_ok() {
-            // The push may have found that one of them has today's recipe after all.
-            let is_other = |older: &Queued| Some(&older.id) != task.as_ref();
-            let replaced = input.replaces.into_iter().filter(is_other);
-            self.outdated
-                .extend(replaced.map(|older| (older, Removal::Always)));
+        match (&ended.result, &task) {
+            (Ok(_), Some(id)) if input.past != Past::OutOfDate => self.room.add_success(id),
+            // A result that could not be saved exists nowhere else.
+            (Err(failed), Some(id)) if failed.reason.is_of_attempt() => self.room.add_failure(id),
+            _ => {}
+        }
+        // The push may have found that one of them has today's recipe after all.
+        let is_other = |older: &Queued| Some(&older.id) != task.as_ref();
+        for older in input.replaces.into_iter().filter(is_other) {
+            self.room.forget_outdated(&older.id);
+            if ended.result.is_ok() {
+                self.outdated.push_back((older, Removal::Always));
+            }
         }
         self.add_output(position, ended, task);
     }

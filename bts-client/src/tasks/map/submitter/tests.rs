@@ -4,7 +4,9 @@ use rand::SeedableRng;
 
 use super::*;
 use crate::tasks::found::{Ended, Target};
-use crate::tasks::record::{Failure, FailureKind, FailureReason, InputId, Status, Terms, batch};
+use crate::tasks::record::{
+    Failure, FailureKind, FailureReason, InputId, Recipe, Status, Terms, batch,
+};
 use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
 
@@ -72,7 +74,7 @@ fn settle(submitter: &mut Submitter) -> Vec<(TaskNumber, Task)> {
                     pushed.push((number, *task));
                 }
                 Effect::Remove(number, ..) => submitter.handle(0, Event::Removed(number)),
-                Effect::Collect(..) | Effect::Withdraw(..) => {}
+                Effect::Collect(..) | Effect::Withdraw(..) | Effect::Release(..) => {}
             }
         }
     }
@@ -241,6 +243,74 @@ fn submitter_removes_a_success_only_after_its_replacement_has_succeeded() {
         let output = submitter.next_output().expect("it has ended");
         assert_eq!(output.task.as_deref(), Some("0"));
     }
+}
+
+#[test]
+fn submitter_pushes_the_input_of_a_lost_result_again_but_only_once() {
+    let mut submitter = new(Lifetime::Job);
+    let input = Input {
+        task: Some(queued("old")),
+        recipe: Some(Recipe {
+            input: "a".into(),
+            command: None,
+            declared: None,
+            round: 0,
+        }),
+        past: Past::UpToDate,
+        ..Field::from(0).into()
+    };
+    submitter.handle(0, Event::Input(Ok(input)));
+    submitter.handle(0, Event::InputsEnded);
+    settle(&mut submitter);
+    let unreadable = || Report::Lost(failure(Failed::unreadable(String::new())));
+    submitter.handle(0, Event::Collected(TaskNumber(0), unreadable()));
+    assert_eq!(told(&mut submitter), ["removes task old"]);
+    submitter.handle(0, Event::Removed(TaskNumber(1)));
+    let (number, _) = settle(&mut submitter).remove(0);
+    submitter.handle(0, Event::Collected(number, unreadable()));
+    assert_eq!(told(&mut submitter), [""; 0]);
+    assert_eq!(outputs(&mut submitter), [(0, Some(FailureReason::Invalid))]);
+}
+
+#[test]
+fn submitter_gives_up_results_only_after_releasing_files_has_not_helped() {
+    let mut submitter = new(Lifetime::Job);
+    for number in 0..100 {
+        let input = Input {
+            task: Some(queued(number)),
+            replaces: (number == 2).then(|| queued("old")).into_iter().collect(),
+            past: if number < 99 {
+                Past::None
+            } else {
+                Past::UpToDate
+            },
+            ..Field::from(number).into()
+        };
+        submitter.handle(0, Event::Input(Ok(input)));
+    }
+    submitter.handle(0, Event::InputsEnded);
+    settle(&mut submitter);
+    let unsaved = Failed::new(FailureReason::FileExists, String::new());
+    submitter.handle(0, Event::Collected(TaskNumber(0), ended(Ok(0.into()))));
+    submitter.handle(0, Event::Collected(TaskNumber(1), ended(Err(unsaved))));
+    settle(&mut submitter);
+    let mut look = |is_total| {
+        let workers = [bts_core::ids::PublicKey([1; 32])].into();
+        submitter.handle(0, Event::Room(Some(Shortage { workers, is_total })));
+        let describe = |effect| match effect {
+            Effect::Release(_, stock, ids) => format!("{stock:?} {ids:?}"),
+            other => other.to_string(),
+        };
+        let told: Vec<_> = effects(&mut submitter).into_iter().map(describe).collect();
+        submitter.handle(0, Event::Released(0));
+        told.join(", ")
+    };
+    let files = r#"Outputs {"0"}"#;
+    assert!((0..20).all(|_| look(false) == files));
+    assert_eq!(look(true), format!("{files}, waits for task 99"));
+    assert!((0..4).all(|_| look(true) == files));
+    let results = [look(true), look(true), look(true)];
+    assert_eq!(results, [r#"Result {"old"}"#, r#"Result {"0"}"#, ""]);
 }
 
 /// Returns a map whose inputs have not ended.

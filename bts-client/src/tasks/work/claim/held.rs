@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::file::Root;
+use bts_core::ids::{ContentHash, VersionId};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -13,12 +14,14 @@ use super::take::Taken;
 use crate::access::millis;
 use crate::clock::uptime;
 use crate::error::{Error, ErrorKind, Unusable};
-use crate::large::{self, Attached, transfer};
+use crate::large::{self, Attached, Upload, transfer};
+use crate::mutex::lock;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Activity, Event, Failure, FailureKind, FailureReason, Parent, Renewal, Step, Success, Task,
-    batch, step,
+    Activity, Event, Failure, FailureKind, FailureReason, Group, Parent, Renewal, Step, Success,
+    Task, batch, step,
 };
+use crate::tasks::store::charges::{self, Stock};
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
 use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
 use crate::tasks::work::context::Context;
@@ -41,6 +44,8 @@ pub(super) struct Held {
     sent_at: Duration,
     /// Steps take turns.
     state: Mutex<State>,
+    /// The charges that this claim has written, each with its bytes.
+    charges: Mutex<Vec<(VersionId, ContentHash, u64)>>,
 }
 
 #[derive(Debug)]
@@ -66,11 +71,15 @@ impl Held {
             is_doubtful: taken.is_doubtful,
             sent_at: taken.sent_at,
             state: Mutex::new(State::Holding(taken.stored)),
+            charges: Mutex::default(),
         }
     }
 
-    pub(super) fn into_state(self) -> State {
-        self.state.into_inner()
+    /// Also returns the bytes of its charges.
+    pub(super) fn into_state(self) -> (State, u64) {
+        let charges = self.charges.into_inner();
+        let bytes = charges.iter().map(|(.., bytes)| bytes).sum();
+        (self.state.into_inner(), bytes)
     }
 
     /// Returns the time since the client began to write the claim.
@@ -121,20 +130,27 @@ impl Held {
         !matches!(*self.state.lock().await, State::Holding(_) | State::Lost(_))
     }
 
-    /// Notes that the worker pays for files of the task. The scheduler knows only the quota for tuples. So files that use a tenth
-    /// of the quota for files count as a tenth of that for tuples.
+    /// Notes that the worker pays for files of the task.
     pub(super) async fn add_files(&self, files: &[Root]) -> Result<(), Error> {
-        if !files.is_empty() {
-            let quota = transfer::quota(self.worker.queue().entries()).await?;
-            let bytes = files
-                .iter()
-                .map(|file| file.charged_bytes())
-                .fold(0, u64::saturating_add);
-            let part = bytes.min(quota) as f64 / quota as f64;
-            self.add_extra_bytes((part * self.worker.report().quota as f64) as u64)
-                .await;
-        }
+        self.add_extra_bytes(self.cost_of(files).await?).await;
         Ok(())
+    }
+
+    /// The scheduler knows only the quota for tuples. So files that use a tenth of the quota for files count as a tenth of that for tuples.
+    async fn cost_of(&self, files: &[Root]) -> Result<u64, Error> {
+        if files.is_empty() {
+            return Ok(0);
+        }
+        let quota = transfer::quota(self.worker.queue().entries()).await?;
+        let charged = files.iter().map(|file| file.charged_bytes());
+        let bytes = charged.fold(0, u64::saturating_add);
+        let part = bytes.min(quota) as f64 / quota as f64;
+        Ok((part * self.worker.report().quota as f64) as u64)
+    }
+
+    /// Tells the worker which task its latest failure concerns.
+    pub(super) fn note_failure(&self) {
+        *lock(&self.worker.latest_failure) = Some(self.claimed.clone());
     }
 
     pub(super) async fn add_extra_bytes(&self, bytes: u64) {
@@ -150,6 +166,7 @@ impl Held {
         mut failure: Failure,
         workspace: Option<Arc<Workspace>>,
     ) -> Result<Worked, Error> {
+        self.note_failure();
         let output = failure.output.take();
         let limits = self.worker.setup.limits;
         let event = |failure| Event::Fail(failure, self.execution.reported(), limits);
@@ -198,11 +215,10 @@ impl Held {
         let delivery = Delivery {
             output,
             files: files.into_values().collect(),
+            list: None,
             answer: None,
         };
-        let (output, files) = self.store(&delivery).await?;
-        self.add_files(&Vec::from_iter(files.iter().map(|file| file.root)))
-            .await?;
+        let (output, _) = self.store(&delivery).await?;
         Ok(Some(output))
     }
 
@@ -278,14 +294,11 @@ impl Held {
         let mut delivery = Delivery {
             output,
             files: Vec::new(),
+            list: None,
             answer: None,
         };
         if let Some(workspace) = means.workspace {
-            let size_limit = queue.space.size_limit();
-            let is_checked = means.input.is_some();
-            let collect = move || workspace.collect(size_limit, is_checked);
-            let files = queue.entries().shared.blocking(collect).await?;
-            let files = files.map_err(Unusable::Defect)?;
+            let files = Box::pin(workspace.collect(queue, means.input.is_some())).await?;
             delivery.output = queue
                 .manifest_of(&files, Vec::new())
                 .with_value(delivery.output);
@@ -369,8 +382,6 @@ impl Held {
         } else {
             (None, Vec::new())
         };
-        self.add_files(&Vec::from_iter(files.iter().map(|file| file.root)))
-            .await?;
         let sign = || {
             self.worker
                 .queue()
@@ -391,19 +402,55 @@ impl Held {
         };
         if !files.is_empty() && is_unused(&*self.state.lock().await) {
             files.into_iter().for_each(Attached::discard_in_background);
+            self.remove_charges().await;
         }
         delivered.map_err(Unusable::Failed)
     }
 
     /// Uploads the returned files and a large output. They end with the task.
     async fn store(&self, delivery: &Delivery) -> Result<(Field, Vec<Attached>), Error> {
+        let _storing = self.worker.begin_storing(self.claimed.submitter());
+        self.remove_charges().await;
         let queue = self.worker.queue();
         let access = &self.claimed.access;
         let mut output = delivery.output.clone();
         let mut uploads = queue.upload_files(&delivery.files, &access.read).await?;
-        uploads.extend(queue.upload(&mut output, OUTPUT_BYTES_MAX, access).await?);
+        let list = delivery.list.as_slice();
+        let mut rest = queue.upload_files(list, &access.read).await?;
+        rest.extend(queue.upload(&mut output, OUTPUT_BYTES_MAX, access).await?);
+        if let Some(Group::Job(_)) = self.claimed.task.terms.group {
+            let mut files = Box::pin(self.charge(Stock::Outputs, uploads)).await?;
+            files.extend(Box::pin(self.charge(Stock::Result, rest)).await?);
+            return Ok((output, files));
+        }
+        uploads.extend(rest);
+        let roots: Vec<_> = uploads.iter().map(Upload::root).collect();
         let files = large::attach_all(uploads, &self.claimed.version.at(u64::MAX)).await?;
+        self.add_files(&roots).await?;
         Ok((output, files))
+    }
+
+    /// Lets uploads end with a new [charge](charges).
+    async fn charge(&self, stock: Stock, uploads: Vec<Upload>) -> Result<Vec<Attached>, Error> {
+        if uploads.is_empty() {
+            return Ok(Vec::new());
+        }
+        let roots: Vec<_> = uploads.iter().map(Upload::root).collect();
+        let bytes = self.cost_of(&roots).await?;
+        let queue = self.worker.queue();
+        let (entry, hash) = charges::write(queue, &self.claimed, stock, bytes).await?;
+        let parent = entry.at(u64::MAX);
+        self.charges.lock().await.push((entry, hash, bytes));
+        let uploads = uploads.into_iter().map(Upload::ending_with_parent);
+        large::attach_all(uploads.collect(), &parent).await
+    }
+
+    /// Removes the charges for files to which no result refers. If this fails, they end with the task.
+    async fn remove_charges(&self) {
+        let entries = self.worker.queue().entries();
+        for (entry, hash, _) in std::mem::take(&mut *self.charges.lock().await) {
+            let _ = Box::pin(entries.compare_and_swap(&entry, hash, None)).await;
+        }
     }
 
     async fn have_all_declined(&self) -> Result<bool, Error> {

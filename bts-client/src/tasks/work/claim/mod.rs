@@ -134,15 +134,15 @@ impl ClaimDriver {
             }
             Take::Nothing => return Ok(()),
         };
-        let state = match taken.stored.task.claim_token() {
+        let (state, charged) = match taken.stored.task.claim_token() {
             Some(value) if value == token.value => self.hold(taken).await?,
             // The task belongs to an earlier claim of this worker again.
             Some(_) => return Ok(()),
-            None => State::Ended(taken.stored),
+            None => (State::Ended(taken.stored), 0),
         };
         // The outcome is recorded. What is left undone here expires, or is done by another worker.
         match Box::pin(tidy_up(worker.queue(), state)).await {
-            Ok(size) => self.end.size = size,
+            Ok(size) => self.end.size = size.map(|size| size + charged),
             Err(error) => tracing::warn!(%error, "cannot tell the dependants of a task"),
         }
         Ok(())
@@ -168,11 +168,12 @@ impl ClaimDriver {
         let _ = self.mailbox.send(Message::Event(event));
     }
 
-    /// Keeps the claim until it ends.
-    async fn hold(&mut self, taken: Taken) -> Result<State, Error> {
+    /// Keeps the claim until it ends. Also returns the bytes of its charges.
+    async fn hold(&mut self, taken: Taken) -> Result<(State, u64), Error> {
         let was_declined = taken.was_declined;
         let held = Held::new(&self.worker, taken);
         let won = Won {
+            submitter: Some(held.claimed.submitter()),
             round_trip: held.age(),
             is_suspect: held.claimed.task.lost_claims() >= LOST_BEFORE_ALONE,
             was_declined,
@@ -365,6 +366,9 @@ impl ClaimDriver {
             Left::Dropped => ran(held, &ending),
             Left::Recalled | Left::TimeLimit | Left::Unwanted => Ran::Other,
         };
+        if ran == Ran::Failure {
+            held.note_failure();
+        }
         self.tell(scheduler::Event::Ran(self.id, ran));
         if let Left::Unwanted = left {
             self.end.worked = Worked {

@@ -155,20 +155,13 @@ pub(super) async fn has_program_changed(worker: &Context, task: &Task) -> Result
 
 /// The local worker of a job runs only its inputs.
 fn is_in_scope(worker: &Context, claimed: &Stored, input: &Parcel) -> bool {
-    let Scope::Job {
-        submitter,
-        inputs,
-        are_lines,
-        form,
-        ..
-    } = &worker.setup.scope
-    else {
+    let Scope::Job(job) = &worker.setup.scope else {
         return true;
     };
     let terms = &claimed.task.terms;
-    let is_alike = terms.form == *form && terms.is_line == *are_lines;
-    let belongs = claimed.submitter() == *submitter;
-    belongs && is_alike && inputs.contains(&Fingerprint::of(&input.value))
+    let is_alike = terms.form == job.form && terms.is_line == job.are_lines;
+    let belongs = claimed.submitter() == job.submitter;
+    belongs && is_alike && job.inputs.contains(&Fingerprint::of(&input.value))
 }
 
 async fn workspace_for(

@@ -63,7 +63,7 @@ impl Scheduler {
         if ran != Ran::Failure {
             return self.set_stage(id, Stage::Recording);
         }
-        self.health.note_failure();
+        self.health.note_failure(self.won(id).submitter);
         self.claims
             .entry(id)
             .and_modify(|claim| claim.has_failed = true);
@@ -97,7 +97,8 @@ impl Scheduler {
         if end.worked.finished > 0 {
             self.health.note_success();
         } else if end.worked.failed > 0 && !claim.has_failed {
-            self.health.note_failure();
+            self.health
+                .note_failure(claim.won.and_then(|won| won.submitter));
         }
         // A program that claims by itself learns the errors of a started task from its claim.
         if let Some(error) = end

@@ -127,7 +127,8 @@ pub(crate) enum Searched {
         count: usize,
         was_contended: bool,
     },
-    /// How many inputs those other workers have finished that are not failing. `None` if there are none.
+    /// How many inputs those other workers have finished that are not failing, and could run the latest task that has failed here.
+    /// `None` if there are none.
     Workers(Option<u64>),
 }
 
@@ -162,6 +163,7 @@ pub(crate) enum Look {
 /// The worker holds the claim.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Won {
+    pub(crate) submitter: Option<PublicKey>,
     pub(crate) round_trip: Duration,
     /// Whether so many workers have died with the task that it must run alone.
     pub(crate) is_suspect: bool,

@@ -1,7 +1,11 @@
-//! Whether a worker's host seems broken. Its tasks would fail fast, so it would use up the attempts of all. Such a worker pauses before
-//! each search, if another one is not failing.
+//! Whether a worker's host seems broken. Its tasks would fail fast, so it would use up the attempts of all. If another worker could run
+//! them and is not failing, such a worker pauses before each of them. The tasks themselves may be bad, so meanwhile it serves the
+//! submitters whose tasks have not failed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use bts_core::ids::PublicKey;
 
 use super::events::Time;
 use crate::tasks::record::doubled;
@@ -19,10 +23,14 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 pub(super) struct Health {
     /// The attempts that have failed since the last success.
     failures: u32,
+    /// The submitters of these attempts.
+    submitters: BTreeSet<PublicKey>,
     /// How many inputs the other workers had finished when this one first looked.
     finished_by_others: Option<u64>,
     /// When the pause before the next search began.
     pausing_since: Option<Time>,
+    /// When the worker searches or asks again.
+    pausing_until: Time,
     /// Whether the end of this pause is settled.
     has_asked: bool,
 }
@@ -33,15 +41,25 @@ impl Health {
     }
 
     /// Returns whether the worker must ask how the others fare before it searches.
-    pub(super) fn must_ask(&self) -> bool {
-        self.is_failing() && !self.has_asked
+    pub(super) fn must_ask(&self, now: Time) -> bool {
+        self.is_failing() && !self.has_asked && self.pause_left(now).is_zero()
+    }
+
+    pub(super) fn pause_left(&self, now: Time) -> Duration {
+        self.pausing_until.saturating_sub(now)
+    }
+
+    /// Returns whether the worker leaves the tasks of this submitter to others for now.
+    pub(super) fn avoids(&self, now: Time, submitter: &PublicKey) -> bool {
+        now < self.pausing_until && self.submitters.contains(submitter)
     }
 
     pub(super) fn note_success(&mut self) {
         *self = Self::default();
     }
 
-    pub(super) fn note_failure(&mut self) {
+    pub(super) fn note_failure(&mut self, submitter: Option<PublicKey>) {
+        self.submitters.extend(submitter);
         self.failures = self.failures.saturating_add(1);
     }
 
@@ -50,13 +68,15 @@ impl Health {
         self.has_asked = false;
     }
 
-    /// Returns how long the worker pauses, before it searches or asks again.
-    pub(super) fn on_workers(&mut self, now: Time, finished_by_others: Option<u64>) -> Duration {
+    pub(super) fn on_workers(&mut self, now: Time, finished_by_others: Option<u64>) {
+        if !self.is_failing() {
+            return;
+        }
         let since = *self.pausing_since.get_or_insert(now);
         let pause = finished_by_others.map_or(Duration::ZERO, |finished| self.pause(finished));
         let left = pause.saturating_sub(now - since);
         self.has_asked = left <= CHECK_EVERY;
-        left.min(CHECK_EVERY)
+        self.pausing_until = now + left.min(CHECK_EVERY);
     }
 
     fn pause(&mut self, finished_by_others: u64) -> Duration {

@@ -41,7 +41,7 @@ impl Scheduler {
             return Err(reason);
         }
         let (search, reason) = self.next_search(count)?;
-        if search != Search::ListWorkers {
+        if search != Search::ListWorkers && self.health.pause_left(self.now).is_zero() {
             self.health.note_search();
         }
         self.searching.current = Some((search.clone(), self.now));
@@ -61,10 +61,7 @@ impl Scheduler {
                 self.claim(count, matches!(search, Search::Reserve { .. }));
                 self.pause_after(&search, began, count, was_contended);
             }
-            Ok(Searched::Workers(finished)) => {
-                let pause = self.health.on_workers(self.now, finished);
-                self.pause(pause, "all its attempts fail, so other workers go first");
-            }
+            Ok(Searched::Workers(finished)) => self.health.on_workers(self.now, finished),
             Err(error) => self.fail(error),
         }
     }
@@ -105,11 +102,12 @@ impl Scheduler {
     }
 
     fn next_search(&mut self, count: usize) -> Result<(Search, &'static str), &'static str> {
-        if self.health.must_ask() {
+        if self.health.must_ask(self.now) {
             return Ok((Search::ListWorkers, "all its attempts fail"));
         }
         let claims = self.claims.len() as u64;
-        if self.room.is_known() && !self.room.is_limited(claims + count as u64 - 1) {
+        let is_pausing = !self.health.pause_left(self.now).is_zero();
+        if self.room.is_known() && !self.room.is_limited(claims + count as u64 - 1) && !is_pausing {
             let has_lost_a_race = std::mem::take(&mut self.searching.has_lost_a_race);
             return Ok((
                 Search::Reserve {
@@ -121,13 +119,16 @@ impl Scheduler {
         }
         let sources = self.room.sources(self.now, claims);
         let mut sources = sources.ok_or("it counts what is left of its quota")?;
+        sources.retain(|(submitter, _)| !self.health.avoids(self.now, submitter));
         sources.shuffle(&mut self.random);
         sources.truncate(SUBMITTERS_MAX);
         // Each claim changes the room for the next, so this reserves only one task.
-        Ok((
-            Search::ReserveFrom(sources),
-            "it has room only for some submitters",
-        ))
+        let reason = if is_pausing {
+            "it leaves the submitters whose tasks fail here to other workers"
+        } else {
+            "it has room only for some submitters"
+        };
+        Ok((Search::ReserveFrom(sources), reason))
     }
 
     fn claim(&mut self, reserved: usize, assumes_room: bool) {
@@ -156,8 +157,15 @@ impl Scheduler {
             has_lost_a_race,
         } = *search
         else {
-            if reserved == 0 {
-                self.pause(SURVEY_EVERY, "no submitter for whom it has room has a task");
+            match (reserved, self.health.pause_left(began)) {
+                (0, Duration::ZERO) => {
+                    self.pause(SURVEY_EVERY, "no submitter for whom it has room has a task");
+                }
+                (0, _) => {
+                    let pause = self.health.pause_left(self.now).min(SURVEY_EVERY);
+                    self.pause(pause, "all its attempts fail, so other workers go first");
+                }
+                _ => {}
             }
             return;
         };

@@ -290,10 +290,14 @@ fn scheduler_counts_a_failure_only_if_the_worker_lives_on() {
 }
 
 #[test]
-fn scheduler_lets_others_go_first_while_all_its_attempts_fail() {
+fn scheduler_lets_others_go_first_while_all_its_attempts_fail_but_serves_other_submitters() {
+    let (failing, other) = (PublicKey([7; 32]), PublicKey([8; 32]));
     let mut worker = Worker::new(settings());
     for failures in 1..=3 {
-        let claim = worker.start();
+        let (claim, _) = worker.prepare(Won {
+            submitter: Some(failing),
+            ..Won::default()
+        });
         worker.on(Event::Ran(claim, Ran::Failure));
         worker.wakes_after(100 * MS);
         worker.on(Event::Ended(claim, ended(0, 4000)));
@@ -304,10 +308,15 @@ fn scheduler_lets_others_go_first_while_all_its_attempts_fail() {
         };
         assert_eq!(worker.free_slot(), [search]);
     }
+    let workers = Event::Searched(Ok(Searched::Workers(Some(7))));
+    assert_eq!(worker.on(workers), [Effect::Tidy(Tidy::Survey)]);
+    let surveyed = Tidied::Surveyed(usage(tuple::Stage::Held, 0, 0), vec![failing, other]);
+    let search = Search::ReserveFrom(vec![(other, Admitted::All)]);
     assert_eq!(
-        worker.on(Event::Searched(Ok(Searched::Workers(Some(7))))),
-        []
+        worker.on(Event::Tidied(Ok(surveyed))),
+        [Effect::Search(search)]
     );
+    assert_eq!(worker.on(reserved(0)), []);
     assert_eq!(worker.wakes_after(250 * MS), [reserve(1)]);
 }
 

@@ -1,0 +1,623 @@
+//! Saves the outputs of a task without destroying a file of the user. These functions block.
+//!
+//! An *output* is a file or a directory whose path the submitter has chosen. It is filled in a hidden directory beside this path, and
+//! then renamed. So it is replaced whole, and a worker chooses names only within it. [`decide`] is the whole rule.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use bts_link::hex;
+use sha2::{Digest as _, Sha256};
+use walkdir::WalkDir;
+
+use super::disk::{self, Confined, hash_of_file};
+use super::ledger::{Digest, Ledger};
+use crate::error::Error;
+use crate::failed::{Failed, FailureReason};
+use crate::scratch::{ScratchDirectory, directory_of, remove_abandoned};
+use crate::tasks::record::names::FileName;
+use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Packed};
+
+/// The hidden directory that has the unfinished outputs of its parent, each below a name with this prefix.
+const UNFINISHED: &str = ".bts-unfinished";
+const SCRATCH_PREFIX: &str = "task-";
+/// Stands for the hash of a symbolic link, of a file that cannot be read, and the like. No output has these.
+const OTHER: Hash = [0xff; 32];
+
+type Hash = [u8; 32];
+
+/// What an output may replace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Overwrite {
+    /// What BTS has saved under this name, if it is unchanged.
+    #[default]
+    Unchanged,
+    /// Anything but a directory that BTS has not saved.
+    Changed,
+}
+
+/// Who owns a file or directory that the ledger lacks, if it equals the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Equal {
+    /// The name may be mistyped. A worker that knows the contents must not be able to wipe them with its next result.
+    OfUser,
+    /// This client has asked for the name in its push. So BTS has saved this, on another host or before the ledger has lost it.
+    Adopted,
+}
+
+/// What a path is to hold.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub(crate) path: PathBuf,
+    /// By their names within the output. The empty name is the output itself. Without any, the path is to be free.
+    pub(crate) files: BTreeMap<PathBuf, Content>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Content {
+    Bytes(Vec<u8>),
+    /// The file of a parcel with this name.
+    Stored(FileName, Packed),
+}
+
+/// Why outputs were not saved.
+#[derive(Debug)]
+pub(crate) enum Unsaved {
+    Conflict(PathBuf, Conflict),
+    /// An [`Error::File`].
+    Disk(Error),
+}
+
+/// What has the name of an output, and has to stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Conflict {
+    #[error("BTS has not saved it, or it has changed since: move it away, or use --overwrite")]
+    Changed,
+    #[error(
+        "it is a directory that BTS has not saved: move it away, or give the output another name"
+    )]
+    ForeignDirectory,
+    #[error("it is a symbolic link to a directory: name an output within it")]
+    LinkToDirectory,
+}
+
+/// The hashes of the files and empty directories at a path, by their names within it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Tree(BTreeMap<PathBuf, Hash>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Keep,
+    Replace,
+}
+
+/// How a user saves outputs.
+#[derive(Clone, Debug)]
+pub(crate) struct Saver {
+    /// The directory of the ledger.
+    pub(super) ledger: PathBuf,
+    pub(super) overwrite: Overwrite,
+    pub(super) equal: Equal,
+}
+
+/// The new outputs of one task, before they get their names. Dropping it removes them.
+#[derive(Debug)]
+pub(super) struct Staged {
+    saver: Saver,
+    /// Each with its path, and its place in a scratch directory.
+    outputs: Vec<(PathBuf, Tree, PathBuf)>,
+    /// By the directory that contains the outputs.
+    scratches: BTreeMap<PathBuf, ScratchDirectory>,
+}
+
+/// A file that the caller has to fetch into a [`Staged`] output.
+#[derive(Debug)]
+pub(super) struct Lacking {
+    pub(super) name: FileName,
+    pub(super) packed: Packed,
+    /// A scratch directory, and the name of the file within it.
+    pub(super) place: (PathBuf, PathBuf),
+}
+
+/// Decides whether `new` replaces what is `present`. `saved` has the digests that the ledger knows for their path.
+fn decide(
+    present: &Tree,
+    new: &Tree,
+    saved: &[Digest],
+    overwrite: Overwrite,
+) -> Result<Action, Conflict> {
+    let is_saved = |tree: &Tree| tree.digest().is_some_and(|digest| saved.contains(&digest));
+    let was_directory = saved.iter().any(|old| matches!(old, Digest::Directory(_)));
+    if present == new || (is_saved(new) && present.includes(new) && !is_saved(present)) {
+        return Ok(Action::Keep);
+    }
+    let loses_nothing = present.is_vacant() || (was_directory && new.includes(present));
+    match (present.digest(), overwrite) {
+        _ if loses_nothing || is_saved(present) => Ok(Action::Replace),
+        (Some(Digest::Directory(_)), _) if !was_directory => Err(Conflict::ForeignDirectory),
+        (_, Overwrite::Changed) => Ok(Action::Replace),
+        (_, Overwrite::Unchanged) => Err(Conflict::Changed),
+    }
+}
+
+impl Saver {
+    /// Fails unless any output could replace what this path holds now.
+    pub(crate) fn check(&self, path: &Path) -> Result<(), Unsaved> {
+        if path.symlink_metadata().is_err() {
+            return Ok(());
+        }
+        let ledger = Ledger::lock(&self.ledger, [path].into_iter());
+        self.decide(&ledger, path, &Tree::default()).map(drop)
+    }
+
+    /// Saves outputs that have no [stored](Content::Stored) files.
+    pub(crate) fn save(&self, outputs: Vec<Output>) -> Result<(), Unsaved> {
+        let (staged, _) = self.stage(outputs)?;
+        staged.commit()
+    }
+
+    /// Prepares the outputs that are not here yet. Changes none of them.
+    pub(super) fn stage(&self, outputs: Vec<Output>) -> Result<(Staged, Vec<Lacking>), Unsaved> {
+        let mut staged = Staged {
+            saver: self.clone(),
+            outputs: Vec::new(),
+            scratches: BTreeMap::new(),
+        };
+        let mut lacking = Vec::new();
+        for output in outputs {
+            let path = output.path.clone();
+            let new = output.tree();
+            let mut ledger = Ledger::lock(&self.ledger, [path.as_path()].into_iter());
+            let (action, present) = self.decide(&ledger, &path, &new)?;
+            let digests: Vec<_> = new.digest().into_iter().collect();
+            if self.equal == Equal::Adopted && present == new && ledger.get(&path) != digests {
+                ledger.set(&path, digests);
+            }
+            drop(ledger);
+            let prepared = match action {
+                Action::Keep => output.refresh(),
+                Action::Replace => staged.add(output, new, &present, &mut lacking),
+            };
+            prepared.map_err(Unsaved::writing(&path))?;
+        }
+        Ok((staged, lacking))
+    }
+
+    /// Also returns what the path holds.
+    fn decide(&self, ledger: &Ledger, path: &Path, new: &Tree) -> Result<(Action, Tree), Unsaved> {
+        if path.is_symlink() && path.is_dir() {
+            return Err(Unsaved::Conflict(path.into(), Conflict::LinkToDirectory));
+        }
+        let present = Tree::read(path).map_err(Unsaved::writing(path))?;
+        match decide(&present, new, ledger.get(path), self.overwrite) {
+            Ok(action) => Ok((action, present)),
+            Err(conflict) => Err(Unsaved::Conflict(path.into(), conflict)),
+        }
+    }
+}
+
+impl Staged {
+    /// Gives all outputs their names. After a conflict, none has changed. A crash may leave some missing, but no old one beside a new one.
+    pub(super) fn commit(self) -> Result<(), Unsaved> {
+        let paths = self.outputs.iter().map(|(path, ..)| path.as_path());
+        let mut ledger = Ledger::lock(&self.saver.ledger, paths);
+        let mut changes = Vec::new();
+        // The user may have worked here during the transfer.
+        for (path, new, place) in &self.outputs {
+            if let (Action::Replace, _) = self.saver.decide(&ledger, path, new)? {
+                finish(place, path).map_err(Unsaved::writing(path))?;
+                changes.push((path, new, place));
+            }
+        }
+        let mut removed = Vec::new();
+        for (index, (path, new, place)) in changes.iter().enumerate() {
+            let both = ledger.get(path).iter().cloned().chain(new.digest());
+            ledger.set(path, both.collect());
+            // A file can take the place of another one in one step, so that its readers never miss it.
+            let is_atomic = index == 0 && place.is_file() && path.is_file();
+            if is_atomic || path.symlink_metadata().is_err() {
+                continue;
+            }
+            let old = place.with_extension("old");
+            make_removable(path);
+            if let Err(error) = fs::rename(path, &old) {
+                for (old, path) in removed {
+                    let _ = fs::rename(old, path);
+                }
+                return Err(Unsaved::writing(path)(error));
+            }
+            removed.push((old, path));
+        }
+        for (path, new, place) in changes {
+            if new.digest().is_some() {
+                fs::rename(place, path).map_err(Unsaved::writing(path))?;
+            }
+            ledger.set(path, new.digest().into_iter().collect());
+        }
+        drop(ledger);
+        for parent in self.scratches.keys() {
+            sync_directory(parent);
+        }
+        Ok(())
+    }
+
+    /// Writes the files of an output that need no transfer, and notes the others.
+    fn add(
+        &mut self,
+        output: Output,
+        new: Tree,
+        present: &Tree,
+        lacking: &mut Vec<Lacking>,
+    ) -> io::Result<()> {
+        let scratch = match self.scratches.entry(directory_of(&output.path).into()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(vacant) => {
+                let scratch = create_scratch(vacant.key())?;
+                vacant.insert(scratch)
+            }
+        };
+        let directory = Confined::open(scratch.path())?;
+        let root = PathBuf::from(self.outputs.len().to_string());
+        for (within, content) in output.files {
+            let place = join(&root, &within);
+            match content {
+                Content::Bytes(bytes) => {
+                    let mut file = directory.create_file(&place)?;
+                    file.write_all(&bytes)?;
+                    file.sync_all()?;
+                }
+                Content::Stored(_, packed) if packed.is_directory() => {
+                    directory.create_directory(&place)?;
+                }
+                Content::Stored(_, packed) if present.0.get(&within) == Some(&packed.sha256) => {
+                    let mut file = directory.create_file(&place)?;
+                    io::copy(&mut File::open(join(&output.path, &within))?, &mut file)?;
+                    disk::write_attributes(&file, &packed)?;
+                    file.sync_all()?;
+                }
+                Content::Stored(name, packed) => lacking.push(Lacking {
+                    name,
+                    packed,
+                    place: (scratch.path().into(), place),
+                }),
+            }
+        }
+        self.outputs
+            .push((output.path, new, scratch.path().join(root)));
+        Ok(())
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        for (parent, scratch) in std::mem::take(&mut self.scratches) {
+            drop(scratch);
+            let _ = fs::remove_dir(parent.join(UNFINISHED));
+        }
+    }
+}
+
+impl Output {
+    fn tree(&self) -> Tree {
+        let hash_of = |content: &Content| match content {
+            Content::Bytes(bytes) => Sha256::digest(bytes).into(),
+            Content::Stored(_, packed) => packed.sha256,
+        };
+        let files = self.files.iter();
+        let hashes = files.map(|(name, content)| (name.clone(), hash_of(content)));
+        Tree(hashes.collect())
+    }
+
+    /// Brings an output up to date that has the right bytes already, and removes what a killed process has left beside it.
+    fn refresh(&self) -> io::Result<()> {
+        let unfinished = directory_of(&self.path).join(UNFINISHED);
+        remove_abandoned(&unfinished, SCRATCH_PREFIX);
+        let _ = fs::remove_dir(unfinished);
+        for (name, content) in &self.files {
+            if let Content::Stored(_, packed) = content {
+                disk::update_attributes(&join(&self.path, name), packed)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Tree {
+    /// Follows no link. Ends early if there are more files than any output has.
+    fn read(root: &Path) -> io::Result<Self> {
+        let mut tree = BTreeMap::new();
+        match root.symlink_metadata() {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self(tree)),
+            other => other?,
+        };
+        for entry in WalkDir::new(root).follow_root_links(false) {
+            let entry = entry?;
+            let name = entry.path().strip_prefix(root).map_err(io::Error::other)?;
+            if let Some(parent) = name.parent() {
+                tree.remove(parent);
+            }
+            let hash = match entry.file_type() {
+                _ if tree.len() > 2 * FILES_MAX => {
+                    tree.insert(name.into(), OTHER);
+                    break;
+                }
+                kind if kind.is_dir() => EMPTY_DIRECTORY,
+                kind if kind.is_file() => hash_of_file(entry.path()).unwrap_or(OTHER),
+                _ => OTHER,
+            };
+            tree.insert(name.into(), hash);
+        }
+        Ok(Self(tree))
+    }
+
+    /// Returns `None` if the path is free.
+    fn digest(&self) -> Option<Digest> {
+        let (first, hash) = self.0.first_key_value()?;
+        if first == Path::new("") && *hash != EMPTY_DIRECTORY {
+            return Some(Digest::File(hex(hash)));
+        }
+        let mut digest = Sha256::new();
+        for (name, hash) in &self.0 {
+            for part in name {
+                digest.update(part.as_encoded_bytes());
+                digest.update(b"/");
+            }
+            digest.update([0]);
+            digest.update(hash);
+        }
+        Some(Digest::Directory(hex(&digest.finalize())))
+    }
+
+    /// Returns whether there is nothing, or only an empty directory.
+    fn is_vacant(&self) -> bool {
+        let is_empty_root =
+            |(name, hash): (&PathBuf, &Hash)| name == "" && *hash == EMPTY_DIRECTORY;
+        self.0.iter().all(is_empty_root)
+    }
+
+    /// Returns whether this tree has all files and directories of the other one.
+    fn includes(&self, other: &Self) -> bool {
+        other.0.iter().all(|(name, hash)| {
+            let next = self.0.range::<PathBuf, _>(name..).next();
+            match next {
+                Some((own_name, own_hash)) if own_name == name => {
+                    own_hash == hash && *hash != OTHER
+                }
+                Some((own_name, _)) => *hash == EMPTY_DIRECTORY && own_name.starts_with(name),
+                None => false,
+            }
+        })
+    }
+}
+
+impl Unsaved {
+    pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |error| Self::Disk(Error::file("write", path)(error))
+    }
+}
+
+impl From<Unsaved> for Error {
+    fn from(unsaved: Unsaved) -> Self {
+        match unsaved {
+            Unsaved::Conflict(path, conflict) => Self::file("replace", &path)(conflict),
+            Unsaved::Disk(error) => error,
+        }
+    }
+}
+
+impl From<Unsaved> for Failed {
+    fn from(unsaved: Unsaved) -> Self {
+        let reason = match unsaved {
+            Unsaved::Conflict(..) => FailureReason::FileExists,
+            Unsaved::Disk(_) => FailureReason::NotSaved,
+        };
+        Self::new(reason, Error::from(unsaved).to_string())
+    }
+}
+
+/// [`Path::join`] would append a slash for the empty name.
+fn join(root: &Path, name: &Path) -> PathBuf {
+    root.components().chain(name.components()).collect()
+}
+
+fn create_scratch(parent: &Path) -> io::Result<ScratchDirectory> {
+    let unfinished = parent.join(UNFINISHED);
+    loop {
+        fs::create_dir_all(parent)?;
+        // Another task removes this directory when it finds it empty.
+        match fs::create_dir(&unfinished) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            _ if unfinished.is_symlink() => return Err(ErrorKind::NotADirectory.into()),
+            _ => {}
+        }
+        match ScratchDirectory::create(&unfinished, SCRATCH_PREFIX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            created => return created,
+        }
+    }
+}
+
+/// Makes a new output durable, and gives it the permissions of the one at `path`, which the user may have hidden from others.
+fn finish(new: &Path, path: &Path) -> io::Result<()> {
+    let Ok(metadata) = new.metadata() else {
+        return Ok(());
+    };
+    #[cfg(unix)]
+    if let Ok(older) = path.symlink_metadata()
+        && older.file_type() == metadata.file_type()
+    {
+        use std::os::unix::fs::PermissionsExt;
+        let opened = File::open(new)?;
+        let mode = older.permissions().mode();
+        if metadata.is_dir() {
+            opened.set_permissions(fs::Permissions::from_mode(mode | 0o700))?;
+        } else {
+            opened.set_permissions(fs::Permissions::from_mode(mode & 0o666))?;
+            disk::set_executable(&opened, disk::is_executable(&metadata))?;
+        }
+    }
+    let _ = (path, metadata);
+    for entry in WalkDir::new(new) {
+        let entry = entry?;
+        if entry.file_type().is_dir() {
+            sync_directory(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// The user may have made directories read-only.
+fn make_removable(tree: &Path) {
+    #[cfg(unix)]
+    for entry in WalkDir::new(tree)
+        .follow_root_links(false)
+        .into_iter()
+        .flatten()
+    {
+        use std::os::unix::fs::PermissionsExt;
+        if let Some(directory) = entry.metadata().ok().filter(fs::Metadata::is_dir) {
+            let mode = directory.permissions().mode() | 0o700;
+            let _ = fs::set_permissions(entry.path(), fs::Permissions::from_mode(mode));
+        }
+    }
+    let _ = tree;
+}
+
+/// Some file systems cannot do this.
+fn sync_directory(path: &Path) {
+    let _ = File::open(path).and_then(|directory| directory.sync_all());
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Files of one byte, by their names within an output.
+    type Files = BTreeMap<&'static str, u8>;
+
+    /// What happens to one output.
+    #[derive(Clone, Debug)]
+    enum Event {
+        UserWrites(Files),
+        LedgerIsLost,
+        TaskReturns(Files, Overwrite),
+    }
+
+    fn any_files() -> impl Strategy<Value = Files> {
+        let name = prop_oneof![Just("a"), Just("b/c"), Just("b/d")];
+        prop_oneof![
+            btree_map(Just(""), 0..3u8, 1),
+            btree_map(name, 0..2u8, 0..3)
+        ]
+    }
+
+    fn any_event() -> impl Strategy<Value = Event> {
+        let overwrite = prop_oneof![3 => Just(Overwrite::Unchanged), 1 => Just(Overwrite::Changed)];
+        prop_oneof![
+            3 => any_files().prop_map(Event::UserWrites),
+            1 => Just(Event::LedgerIsLost),
+            6 => (any_files(), overwrite).prop_map(|(files, overwrite)| Event::TaskReturns(files, overwrite)),
+        ]
+    }
+
+    fn output(path: &Path, files: &Files) -> Output {
+        let content = |(name, byte): (&&str, &u8)| (name.into(), Content::Bytes(vec![*byte]));
+        Output {
+            path: path.into(),
+            files: files.iter().map(content).collect(),
+        }
+    }
+
+    fn is_directory(files: &Files) -> bool {
+        files.keys().any(|name| !name.is_empty())
+    }
+
+    fn includes(all: &Files, some: &Files) -> bool {
+        some.iter().all(|(name, byte)| all.get(name) == Some(byte))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(96))]
+
+        #[test]
+        fn output_is_replaced_whole_and_destroys_nothing_of_the_user(events in vec(any_event(), 1..12)) {
+            let directory = tempfile::tempdir()?;
+            let parent = directory.path().join("parent");
+            let path = parent.join("out");
+            let ledger = directory.path().join("ledger");
+            let mut present = Files::new();
+            let mut saved = Files::new();
+            for event in events {
+                match event {
+                    Event::UserWrites(files) => {
+                        let _ = fs::remove_dir_all(&parent);
+                        for (name, byte) in &files {
+                            let file = join(&path, name.as_ref());
+                            fs::create_dir_all(directory_of(&file))?;
+                            fs::write(file, [*byte])?;
+                        }
+                        // The ledger forgets an output that it finds missing.
+                        if files.is_empty() {
+                            let _ = fs::remove_dir_all(&ledger);
+                            saved.clear();
+                        }
+                        present = files;
+                    }
+                    Event::LedgerIsLost => {
+                        let _ = fs::remove_dir_all(&ledger);
+                        saved.clear();
+                    }
+                    Event::TaskReturns(new, overwrite) => {
+                        let saver = Saver { ledger: ledger.clone(), overwrite, equal: Equal::OfUser };
+                        let was_predicted = saver.check(&path).is_ok();
+                        let is_saved = saver.save(vec![output(&path, &new)]).is_ok();
+                        let is_free = present.is_empty() || present == saved;
+                        let may_overwrite = overwrite == Overwrite::Changed && (!is_directory(&present) || is_directory(&saved));
+                        let has_only_additions = !new.is_empty() && new == saved && includes(&present, &new);
+                        let is_kept = present == new || has_only_additions;
+                        let loses_nothing = is_directory(&saved) && includes(&new, &present);
+                        prop_assert_eq!(was_predicted, is_free || may_overwrite);
+                        prop_assert_eq!(is_saved, was_predicted || is_kept || loses_nothing);
+                        if is_saved && !is_kept {
+                            present = new.clone();
+                            saved = new;
+                        }
+                    }
+                }
+                prop_assert_eq!(Tree::read(&path)?, output(&path, &present).tree());
+                prop_assert!(!parent.join(UNFINISHED).exists());
+            }
+        }
+    }
+
+    #[test]
+    fn conflict_of_one_output_leaves_the_others_as_they_were() -> Result<(), Error> {
+        let directory = tempfile::tempdir().expect("disk space");
+        let paths = ["a", "b"].map(|name| directory.path().join(name));
+        let saver = Saver {
+            ledger: directory.path().join("ledger"),
+            overwrite: Overwrite::Unchanged,
+            equal: Equal::OfUser,
+        };
+        let both = |byte| {
+            paths
+                .each_ref()
+                .map(|path| output(path, &[("", byte)].into()))
+        };
+        saver.save(both(1).into())?;
+        let (staged, _) = saver.stage(both(2).into())?;
+        fs::write(&paths[1], [7]).expect("disk space");
+        assert!(matches!(staged.commit(), Err(Unsaved::Conflict(..))));
+        assert_eq!(
+            paths.map(|path| fs::read(path).ok()),
+            [Some(vec![1]), Some(vec![7])]
+        );
+        Ok(())
+    }
+}

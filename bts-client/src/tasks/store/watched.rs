@@ -1,0 +1,239 @@
+//! The digest of a program or a declared file, which is read again only after it has changed. These functions block.
+
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use sha2::{Digest, Sha256};
+use walkdir::WalkDir;
+
+use super::disk::{hash_of_file, is_executable, modified_ns};
+use crate::mutex::lock;
+use crate::scratch::directory_of;
+
+/// A file that is younger than this may change again without getting a new time.
+const TIME_RESOLUTION: Duration = Duration::from_secs(2);
+
+/// Linux follows at most this many links in one path.
+const LINKS_MAX: usize = 40;
+
+type Hash = [u8; 32];
+
+/// What changes whenever the bytes behind a path change. The length and the time alone do not suffice: programs can set the time, and
+/// package stores give all files the same one. Git compares the same values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    length: u64,
+    modified_ns: u64,
+    /// The time of the latest change of the inode, which no program can set.
+    changed: Duration,
+    /// The device and the inode.
+    identity: (u64, u64),
+}
+
+/// A file, or a directory with all that it contains. Symbolic links are followed.
+#[derive(Debug)]
+pub(crate) struct Watched {
+    pub(super) path: PathBuf,
+    latest: Mutex<Option<Reading>>,
+}
+
+/// What a [`Watched`] path holds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Digests {
+    /// The hash of the names, bytes and executable bits.
+    pub(super) contents: Hash,
+    /// A hash that differs after each change, also after one that was undone. It is the same on all hosts that share the file system.
+    pub(super) stamps: Hash,
+}
+
+#[derive(Debug)]
+struct Reading {
+    began: Instant,
+    digests: Digests,
+    /// The files whose stamps will show their next change.
+    files: BTreeMap<PathBuf, (Stamp, Hash)>,
+}
+
+impl Stamp {
+    pub(super) fn of(metadata: &Metadata) -> Self {
+        #[cfg(unix)]
+        let (changed, identity) = {
+            use std::os::unix::fs::MetadataExt;
+            let seconds = metadata.ctime().try_into().unwrap_or(0);
+            let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or(0);
+            let changed = Duration::new(seconds, nanoseconds);
+            (changed, (metadata.dev(), metadata.ino()))
+        };
+        #[cfg(not(unix))]
+        let (changed, identity) = (Duration::from_nanos(modified_ns(metadata)), (0, 0));
+        Self {
+            length: metadata.len(),
+            modified_ns: modified_ns(metadata),
+            changed,
+            identity,
+        }
+    }
+
+    fn add_to(self, stamps: &mut Sha256) {
+        stamps.update(self.changed.as_nanos().to_be_bytes());
+        stamps.update(self.identity.1.to_be_bytes());
+    }
+
+    fn is_settled(self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        now.is_ok_and(|now| now.saturating_sub(self.changed) > TIME_RESOLUTION)
+    }
+}
+
+impl Watched {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            latest: Mutex::default(),
+        }
+    }
+
+    /// Returns the digests as they were at some time after `since`. So callers that wait for each other share one reading.
+    pub(super) fn digests(&self, since: Instant) -> io::Result<Digests> {
+        let mut latest = lock(&self.latest);
+        if let Some(reading) = latest.as_ref().filter(|reading| reading.began >= since) {
+            return Ok(reading.digests);
+        }
+        let known = latest.take().map(|reading| reading.files);
+        let reading = read(&self.path, &known.unwrap_or_default())?;
+        Ok(latest.insert(reading).digests)
+    }
+}
+
+fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Reading> {
+    let began = Instant::now();
+    let mut files = BTreeMap::new();
+    let mut digest = Sha256::new();
+    let mut stamps = Sha256::new();
+    root.metadata()?;
+    for entry in WalkDir::new(root).follow_links(true).sort_by_file_name() {
+        let entry = match entry {
+            Err(error) if leads_nowhere(&error) => continue,
+            entry => entry?,
+        };
+        let name = entry.path().strip_prefix(root).map_err(io::Error::other)?;
+        let metadata = entry.metadata()?;
+        digest.update(name.as_os_str().as_encoded_bytes());
+        digest.update([0, metadata.is_file().into()]);
+        Stamp::of(&metadata).add_to(&mut stamps);
+        if entry.depth() == 0 || entry.path_is_symlink() {
+            stamp_links(entry.path(), &mut stamps)?;
+        }
+        if metadata.is_file() {
+            let stamp = Stamp::of(&metadata);
+            let is_settled = stamp.is_settled();
+            let hash = match known.get(name) {
+                Some((earlier, hash)) if *earlier == stamp => *hash,
+                _ => hash_of_file(entry.path())?,
+            };
+            digest.update([is_executable(&metadata).into()]);
+            digest.update(hash);
+            files.extend(is_settled.then(|| (name.into(), (stamp, hash))));
+        } else if !metadata.is_dir() && entry.depth() == 0 {
+            let why = "it is neither a regular file nor a directory";
+            return Err(io::Error::other(why));
+        }
+    }
+    Ok(Reading {
+        began,
+        digests: Digests {
+            contents: digest.finalize().into(),
+            stamps: stamps.finalize().into(),
+        },
+        files,
+    })
+}
+
+/// Adds the stamps of all symbolic links on the way to a file.
+fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<()> {
+    // A slash at the end would hide a link.
+    let mut way: PathBuf = path.components().collect();
+    for _ in 0..=LINKS_MAX {
+        let Some(link) = way.ancestors().filter(|part| part.is_symlink()).last() else {
+            return Ok(());
+        };
+        Stamp::of(&link.symlink_metadata()?).add_to(stamps);
+        let rest = way.strip_prefix(link).map_err(io::Error::other)?;
+        let next = directory_of(link).join(link.read_link()?).join(rest);
+        way = next.components().collect();
+    }
+    Err(io::Error::other("it is behind too many symbolic links"))
+}
+
+/// Returns whether a link is dangling, or leads to a directory that contains it. It then adds no bytes to its tree.
+fn leads_nowhere(error: &walkdir::Error) -> bool {
+    let is_absent = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    error.loop_ancestor().is_some() || error.io_error().is_some_and(is_absent)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::fs::{self, File};
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn digest_notices_other_bytes_with_the_same_length_and_time() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let path = |name| directory.path().join(name);
+        let write = |name, text| {
+            fs::write(path(name), text)?;
+            File::open(path(name))?.set_modified(UNIX_EPOCH + Duration::from_secs(1))
+        };
+        write("v1", "one")?;
+        write("v2", "two")?;
+        fs::create_dir(path("tree"))?;
+        symlink("../v1", path("tree/tool"))?;
+        symlink(".", path("tree/loop"))?;
+        symlink("absent", path("tree/dangling"))?;
+        std::thread::sleep(TIME_RESOLUTION + Duration::from_millis(50));
+        let watched = Watched::new(path("tree"));
+        let mut digests = vec![watched.digests(Instant::now())?];
+        fs::remove_file(path("tree/tool"))?;
+        symlink("../v2", path("tree/tool"))?;
+        digests.push(watched.digests(Instant::now())?);
+        write("v2", "one")?;
+        digests.push(watched.digests(Instant::now())?);
+        assert_ne!(digests[0].contents, digests[1].contents);
+        assert_eq!(digests[0].contents, digests[2].contents);
+        assert_ne!(digests[0].stamps, digests[2].stamps);
+        Ok(())
+    }
+
+    #[test]
+    fn stamps_show_undone_changes_of_directories_and_links() -> io::Result<()> {
+        let cases = [
+            ("v1", "touch v1/extra; rm v1/extra"),
+            ("v1", "mv v1 away; mv away v1"),
+            ("current/", "ln -sfn v2 current; ln -sfn v1 current"),
+            ("current/model", "ln -sfn v2 current; ln -sfn v1 current"),
+            ("alias/model", "ln -sfn v2 current; ln -sfn v1 current"),
+        ];
+        for (declared, change) in cases {
+            let directory = tempfile::tempdir()?;
+            let run = |script: &str| {
+                let mut shell = std::process::Command::new("sh");
+                shell.args(["-c", script]).current_dir(&directory).status()
+            };
+            // File systems take their times from a coarse clock.
+            run("mkdir v1 v2; touch v1/model; ln -s v1 current; ln -s current alias; sleep 0.05")?;
+            let watched = Watched::new(directory.path().join(declared));
+            let before = watched.digests(Instant::now())?;
+            run(change)?;
+            let after = watched.digests(Instant::now())?;
+            assert_eq!(before.contents, after.contents);
+            assert_ne!(before.stamps, after.stamps, "{declared}: {change}");
+        }
+        Ok(())
+    }
+}
