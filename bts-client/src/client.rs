@@ -142,7 +142,7 @@ impl Client {
         let within = config.connect_timeout;
         let in_a_pause = match config.timeout {
             Timeout::Total(total) => total,
-            Timeout::ExceptWaiting(_) | Timeout::Never => Duration::MAX,
+            Timeout::ExceptWaiting(_) | Timeout::ExceptPauses(_) | Timeout::Never => Duration::MAX,
         };
         let client = Self::start(config)?;
         client.wait_for_quorum(within, in_a_pause).await?;
@@ -489,8 +489,11 @@ impl Shared {
             return std::future::pending().await;
         };
         let call = CallState::current();
-        while self.check_process().is_ok() && !call.left_of(after).is_zero() {
-            self.sleep(call.left_of(after)).await;
+        while self.check_process().is_ok()
+            && let Some(left) = self.connections.left_of(timeout, &call)
+            && !left.is_zero()
+        {
+            self.sleep(left).await;
         }
         let (sender, mut explained) = oneshot::channel();
         self.send(Command::Explain(work.clone(), after, sender));

@@ -27,6 +27,11 @@ pub(crate) fn uptime() -> Duration {
     host::simulated().map_or_else(system_uptime, |host| host.uptime())
 }
 
+/// Returns how much time passes at least on this clock, while this much does on that of a replica. Clocks may drift by a tenth.
+pub(crate) fn at_least(at_replica: Duration) -> Duration {
+    at_replica - at_replica / 10
+}
+
 /// Returns the wall clock.
 pub(crate) fn since_1970() -> Duration {
     let of_system = || UNIX_EPOCH.elapsed().unwrap_or_default();

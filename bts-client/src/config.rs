@@ -22,9 +22,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
     /// The operation fails after this time. An operation that waits for a match fails only if no quorum was reachable for this
-    /// time.
+    /// time. A pause of the cluster does not count.
     ExceptWaiting(Duration),
-    /// The operation fails after this time, even if it waits for a match.
+    /// Like `ExceptWaiting`, but the wait for a match counts.
+    ExceptPauses(Duration),
+    /// The operation fails after this time, even if it waits for a match or for the end of a pause.
     Total(Duration),
     Never,
 }
@@ -32,8 +34,18 @@ pub(crate) enum Timeout {
 impl Timeout {
     pub(crate) fn duration(self) -> Option<Duration> {
         match self {
-            Self::ExceptWaiting(duration) | Self::Total(duration) => Some(duration),
+            Self::ExceptWaiting(duration)
+            | Self::ExceptPauses(duration)
+            | Self::Total(duration) => Some(duration),
             Self::Never => None,
+        }
+    }
+
+    /// Returns the same timeout, in which the wait for a match counts.
+    pub(crate) fn including_waits(self) -> Self {
+        match self {
+            Self::ExceptWaiting(duration) => Self::ExceptPauses(duration),
+            other => other,
         }
     }
 }

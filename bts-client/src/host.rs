@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bts_core::ids::{ClientId, ReplicaId};
-use bts_core::message::{ClientRequest, Reply};
+use bts_core::message::{Attestation, ClientRequest, Pause, Reply};
 use bts_link::Exchange;
 use bts_link::cluster::Cluster;
 use futures_util::future::Either;
@@ -60,6 +60,13 @@ pub enum LinkEvent {
     Connected(ReplicaId),
     Disconnected(ReplicaId),
     Reply(ReplicaId, Box<Reply>),
+    /// The reply to a question about a pause, which was sent at this uptime.
+    Paused {
+        replica: ReplicaId,
+        pause: Pause,
+        attestation: Option<Attestation>,
+        asked_at: Duration,
+    },
     /// All connections have ended, because the cluster has this new configuration.
     Reconfigured(Cluster),
 }

@@ -1,6 +1,7 @@
 //! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for a new
 //! version with the same tuple. The replicas start the TTL when they store a version, so a version lives for at least one TTL
-//! after it is sent.
+//! after it is sent. While the cluster pauses, no renewal succeeds, and the [attestations](crate::driver::attestations) of the
+//! replicas extend the lease instead.
 //!
 //! See Gray and Cheriton, "Leases", SOSP 1989. Fencing tokens are the sequencers of Chubby (Burrows, OSDI 2006).
 
@@ -8,30 +9,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::content::NewTuple;
-use bts_core::expiry::CLOCK_SKEW_MAX;
+use bts_core::expiry::{self, CLOCK_SKEW_MAX};
 use bts_core::ids::{ContentHash, VersionId};
 use bts_core::key;
+use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use tokio::sync::{oneshot, watch};
 
+use crate::access::millis;
 use crate::calls::CallState;
 use crate::client::Shared;
-use crate::clock::uptime;
+use crate::clock::{at_least, uptime};
 use crate::config::Timeout;
+use crate::driver::attestations::Attestations;
 use crate::entries::{Entries, Rights};
 use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
-/// The tolerated drift between the clocks of the holder and the replicas. The holder relies on a version only for `ttl * (1 -
-/// CLOCK_DRIFT_MAX)`.
-const CLOCK_DRIFT_MAX: f64 = 0.1;
 /// Timers stop while the computer is suspended, so the renewal also reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
 /// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another client key can
-/// remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
+/// remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL). A pause of the cluster
+/// for a change or a checkpoint does not count, as long as the client reaches a quorum.
 ///
 /// [`Space::with_lease_ttl`](crate::Space::with_lease_ttl) changes the TTL. Dropping a lease releases it in the background, and
 /// [`Client::close`](crate::Client::close) waits for that.
@@ -49,7 +51,7 @@ pub struct Lease {
     /// The steps of the renewals and of the release.
     work: CallState,
     /// How long a caller waits for the release.
-    timeout: Duration,
+    timeout: Timeout,
 }
 
 impl Lease {
@@ -96,7 +98,7 @@ impl Lease {
     ///
     /// Once the call has begun, it finishes in the background if the future is dropped.
     pub async fn release(self) -> Result<(), Error> {
-        let timeout = Timeout::Total(self.timeout);
+        let timeout = self.timeout;
         CallState::begin().scope(self.end(None, timeout)).await
     }
 
@@ -213,6 +215,8 @@ impl Held {
         if self.until_renewal().is_zero() && !self.write_next().await? {
             return Ok(None);
         }
+        let connections = &self.entries.shared.connections;
+        connections.ask_every(self.grace() / RENEWALS);
         let (until_sender, held_until) = watch::channel(self.held_until());
         let (release, release_receiver) = oneshot::channel();
         let (released_sender, released) = oneshot::channel();
@@ -223,7 +227,10 @@ impl Held {
             released,
             shared: Arc::clone(&self.entries.shared),
             work: CallState::begin(),
-            timeout: timeout.duration().unwrap_or(self.ttl).min(self.ttl),
+            timeout: match timeout {
+                Timeout::Total(total) => Timeout::Total(total.min(self.ttl)),
+                other => Timeout::ExceptPauses(other.duration().unwrap_or(self.ttl).min(self.ttl)),
+            },
         };
         let keeping = self.keep(until_sender, release_receiver, released_sender);
         lease.shared.spawn(lease.work.clone().scope(keeping))?;
@@ -254,19 +261,22 @@ impl Held {
             if !self.until_renewal().is_zero() {
                 continue;
             }
-            let deadline = self.held_until();
+            let deadline = *held_until.borrow();
             if uptime() >= deadline {
                 return;
             }
+            let attestations = self.entries.shared.connections.attestations();
+            let lost = until_lost(&held_until, attestations, self.held_until(), self.grace());
             let mut renewal = Box::pin(self.write_next());
             let in_time = tokio::select! {
                 biased;
-                () = sleep_until(deadline) => None,
+                () = lost => None,
                 renewed = &mut renewal => Some(renewed),
             };
             if let Some(Ok(true)) = in_time {
                 drop(renewal);
-                held_until.send_replace(self.held_until());
+                // A renewal that has waited for a pause was sent long ago, and the next one is due at once.
+                held_until.send_modify(|until| *until = self.held_until().max(*until));
                 continue;
             }
             // The holder must learn of the loss first, because logging may block.
@@ -311,15 +321,35 @@ impl Held {
         (self.sent_at + self.ttl / RENEWALS).saturating_sub(uptime())
     }
 
+    /// Returns the uptime until which this version lasts, even if no replica pauses.
     fn held_until(&self) -> Duration {
-        self.sent_at + self.ttl.mul_f64(1.0 - CLOCK_DRIFT_MAX)
+        self.sent_at + at_least(self.ttl)
+    }
+
+    fn grace(&self) -> Duration {
+        let grace = expiry::grace(Span::from_millis(millis(self.ttl)));
+        Duration::from_micros(grace.as_micros())
     }
 }
 
-/// Sleeps until this uptime, even if the computer is suspended meanwhile.
-async fn sleep_until(deadline: Duration) {
-    while uptime() < deadline {
-        let left = deadline.saturating_sub(uptime());
-        tokio::time::sleep(left.min(CLOCK_CHECK)).await;
+/// Extends a lease while the replicas pause, and ends at its deadline, even if the computer is suspended meanwhile. `unextended` is
+/// the deadline of its current version.
+async fn until_lost(
+    held_until: &watch::Sender<Duration>,
+    mut attestations: watch::Receiver<Attestations>,
+    unextended: Duration,
+    grace: Duration,
+) {
+    loop {
+        let paused_at = attestations.borrow_and_update().paused_at(unextended);
+        // After its deadline, the lease may have expired in a generation of which the attestations say nothing.
+        let left = held_until.borrow().saturating_sub(uptime());
+        if left.is_zero() {
+            return;
+        }
+        if let Some(paused_at) = paused_at {
+            held_until.send_modify(|until| *until = (paused_at + at_least(grace)).max(*until));
+        }
+        let _ = tokio::time::timeout(left.min(CLOCK_CHECK), attestations.changed()).await;
     }
 }

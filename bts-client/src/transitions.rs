@@ -5,10 +5,16 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::reconfiguration::Transition;
 use bts_link::cluster::Cluster;
+
+/// How long a client waits until a transition is in its file.
+const SAVE_TIME: Duration = Duration::from_secs(1);
 
 /// A verified transition, and the configuration after it.
 #[derive(Debug)]
@@ -52,10 +58,8 @@ impl Follower {
             shown = checkpoints.max_by_key(|renewal| renewal.transition.generation)?;
         }
         self.checkpoints.clear();
-        if let Some(file) = &self.file
-            && let Err(error) = file.add(&shown.transition)
-        {
-            tracing::info!("cannot write {}: {error}", file.path.display());
+        if let Some(file) = &self.file {
+            file.clone().save(shown.transition.clone());
         }
         Some(shown)
     }
@@ -65,6 +69,18 @@ impl TransitionFile {
     /// Returns the newest configuration that the file proves.
     pub(crate) fn newest(&self) -> Cluster {
         self.retain_valid(&mut self.read())
+    }
+
+    /// Adds a transition, but does not wait long for the disk. The caller's thread also keeps the leases of its client.
+    fn save(self, new: Transition) {
+        let (saving, saved) = mpsc::channel::<()>();
+        let _ = thread::Builder::new().spawn(move || {
+            if let Err(error) = self.add(&new) {
+                tracing::info!("cannot write {}: {error}", self.path.display());
+            }
+            drop(saving);
+        });
+        let _ = saved.recv_timeout(SAVE_TIME);
     }
 
     fn add(&self, new: &Transition) -> io::Result<()> {
@@ -189,6 +205,20 @@ mod tests {
             assert_eq!(file.newest().configuration().generation().number, newest);
         }
         assert_eq!(file.read().len(), 1);
+        Ok(())
+    }
+
+    /// Reading a pipe blocks, as a hung network file system does.
+    #[cfg(unix)]
+    #[test]
+    fn follower_does_not_wait_for_a_hung_disk() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().join("transitions");
+        std::process::Command::new("mkfifo").arg(&path).status()?;
+        let given = first();
+        let mut follower = Follower::new(Some(TransitionFile { path, given }));
+        follower.on_shown("s0", checkpoint(2));
+        assert!(follower.on_shown("s1", checkpoint(2)).is_some());
         Ok(())
     }
 }

@@ -46,6 +46,14 @@ impl Attributes {
         attributes.is_some_and(|attributes| attributes.is_anonymous)
     }
 
+    /// Returns whether a content is a *lease*: only its author may take it, and it disappears soon unless the author renews it.
+    pub(crate) fn are_of_lease(author: PublicKey, attributes: Option<&Self>) -> bool {
+        attributes.is_some_and(|attributes| {
+            let is_short = attributes.expiry.as_ref().is_some_and(Expiry::is_short);
+            is_short && attributes.patch.is_none() && attributes.take.as_deref() == Some(&[author])
+        })
+    }
+
     pub fn is_permanent(&self) -> bool {
         self.read.is_none() && self.take == Self::PERMANENT.take && self.expiry.is_none()
     }

@@ -12,6 +12,15 @@ use crate::tuple::Field;
 /// The tolerated difference between the wall clocks of authors and replicas. TTLs up to this length do not depend on wall clocks.
 pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
 
+/// The longest [grace] of a lease.
+pub const GRACE_MAX: Span = Span::from_millis(15_000);
+
+/// Returns the *grace* of a lease with this TTL: for how long after it begins to serve a replica does not announce its expiry
+///
+pub fn grace(ttl: Span) -> Span {
+    ttl.min(GRACE_MAX)
+}
+
 /// The time after which the replicas remove a content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expiry {

@@ -178,7 +178,7 @@ impl WalVerdict {
             | Input::PeerDisconnected(_)
             | Input::Peer(..)
             | Input::Prechecked(_)
-            | Input::ResumeTtls(_)
+            | Input::Serve(_)
             | Input::Tick => self == Self::Accepted,
         }
     }

@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{IsTerminal, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -15,10 +15,9 @@ use bts_core::reconfiguration::{DataDirectory, Preparation};
 use bts_link::toml_file::TomlFile;
 use bts_link::{Role, data_dir, xdg};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::log;
+pub use crate::log::{Log, log_to_stderr};
 use crate::monitor::{self, HealthError};
 use crate::stopped_dir::StoppedDir;
 use crate::{Durability, Settings, replica, serve};
@@ -92,6 +91,7 @@ enum Purpose {
 pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = Cli::command().bin_name(name).get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let _log = cli.command.is_none().then(log_to_stderr);
     let done = match cli.command {
         Some(Command::Check { dir, config }) => check(dir.as_deref(), config.as_deref()),
         Some(Command::Health { config }) => health(config),
@@ -103,7 +103,7 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
         None => start(cli),
     };
     done.unwrap_or_else(|(code, error)| {
-        eprintln!("{name}: {error}");
+        log::print(&format!("{name}: {error}"));
         ExitCode::from(code)
     })
 }
@@ -228,7 +228,6 @@ fn health(config: Option<PathBuf>) -> Result<ExitCode, Failed> {
 fn start(cli: Cli) -> Result<ExitCode, Failed> {
     let path = or_joined(cli.config)?;
     let settings = settings_of(&path, cli.data_dir.as_deref())?;
-    log_to_stderr();
     if cli.end_with_stdin {
         end_with_stdin();
     }
@@ -263,17 +262,4 @@ fn describe(settings: &Settings) -> String {
         settings.identity.identity(),
         settings.listen,
     )
-}
-
-/// Sends diagnostic output to standard error. `RUST_LOG` sets the level, which is `info` by default.
-pub fn log_to_stderr() {
-    let set = std::env::var("RUST_LOG")
-        .ok()
-        .and_then(|set| set.parse().ok());
-    let filter = set.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
-    let format = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    tracing_subscriber::registry()
-        .with(format.with_ansi(std::io::stderr().is_terminal()))
-        .with(filter)
-        .init();
 }

@@ -295,7 +295,7 @@ async fn refuse(shared: &Shared, identity: &Identity, link: Link, reply: HelloRe
         HelloReply::Ack { .. }
         | HelloReply::Ended(_)
         | HelloReply::Changing
-        | HelloReply::Paused(_) => String::new(),
+        | HelloReply::Paused(..) => String::new(),
     };
     shared.record_sent_reason(EventKind::ConnectionRefused, key, identity, &why);
     reply_and_close(link, &reply, &why).await;

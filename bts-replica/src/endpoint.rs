@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bts_core::codec;
 use bts_core::ids::{ClientId, PublicKey};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
-use bts_core::message::{Hello, HelloReply, HelloRole};
+use bts_core::message::{Hello, HelloReply, HelloRole, PauseQuestion};
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest, Condition, Transitions};
 use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::condition::condition;
 use crate::connection::{HELLO_BYTES_MAX, NoHello, Waiting, read_hello, reply_and_close, serve};
+use crate::estimate::estimate;
 use crate::event_log::EventKind;
 use crate::files::Files;
 use crate::handshake::{CHANGING, check_cluster};
@@ -30,8 +31,10 @@ use crate::shared::{STOPPED, Shared};
 /// How long a Hello waits while no replica runs, unless it is that of a client during a pause. Then its sender is told to try
 /// again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How often a replica tells waiting clients about its pause.
-const PAUSED_INTERVAL: Duration = Duration::from_secs(1);
+/// The least and the most time that a replica lets pass before it answers a [`PauseQuestion`].
+const QUESTION_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// How long a client may take to ask again.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nobody can make a generation shorter than this, so that the operations of the previous one can end before they become old.
 const GENERATION_MIN: Duration = Duration::from_secs(5);
 
@@ -64,6 +67,13 @@ impl ServerState {
                 began.elapsed() < GENERATION_MIN.min(self.history.settings.generation)
             }
         }
+    }
+
+    /// Returns whether the replica serves this generation, or knows its end. The other side may have learnt of a light change a
+    /// moment earlier.
+    fn can_answer(&self, generation: u64) -> bool {
+        let has_begun = self.running.is_some() && self.history.generation() >= generation;
+        has_begun || self.history.transitions.after(generation).is_some()
     }
 
     pub(crate) fn condition(&self, monitor: &Monitor) -> Condition {
@@ -169,21 +179,14 @@ impl Endpoint {
         let generation = hello.configuration.generation;
         let mut handshake = Waiting::Handshake { _guard: handshake };
         // Many processes may share a key, and the limit on its handshakes is low.
-        if let Some(_guard) = self.begin_waiting(key, &hello) {
+        if let Some(_guard) = self.await_replica_or_pause(key, &hello).await {
             handshake = Waiting::Session { _guard };
-            if !self.wait_out_pause(&peer.link, generation).await {
+            if !self.wait_out_pause(&mut peer.link, generation).await {
                 return closer.close(CHANGING);
             }
+            let is_ready = self.state.wait_for(|state| state.can_answer(generation));
+            drop(timeout(CHANGE_TIMEOUT, is_ready).await);
         }
-        let has_ended = |state: &ServerState| state.history.transitions.after(generation).is_some();
-        // The other side may have learnt of a light change a moment earlier.
-        let has_begun = |state: &ServerState| {
-            state.running.is_some() && state.history.generation() >= generation
-        };
-        let is_ready = self
-            .state
-            .wait_for(|state| has_begun(state) || has_ended(state));
-        drop(timeout(CHANGE_TIMEOUT, is_ready).await);
         let ServerState {
             history, running, ..
         } = self.state.borrow().clone();
@@ -217,6 +220,29 @@ impl Endpoint {
         )
     }
 
+    /// Waits until a Hello can be answered, or for too long. Returns a session if its sender may wait for the end of a pause, of
+    /// which a replica on standby may learn only meanwhile.
+    async fn await_replica_or_pause(&self, key: PublicKey, hello: &Hello) -> Option<SessionGuard> {
+        let (mut state, mut pauses) = (self.state.clone(), self.monitor.pauses.subscribe());
+        let waiting = async {
+            loop {
+                let session = self.begin_waiting(key, hello);
+                if session.is_some()
+                    || state
+                        .borrow_and_update()
+                        .can_answer(hello.configuration.generation)
+                {
+                    return session;
+                }
+                tokio::select! {
+                    changed = state.changed() => changed.ok()?,
+                    changed = pauses.changed() => changed.ok()?,
+                }
+            }
+        };
+        timeout(CHANGE_TIMEOUT, waiting).await.ok()?
+    }
+
     /// Lets an admitted client wait for the end of a pause, within the limits on sessions.
     fn begin_waiting(&self, key: PublicKey, hello: &Hello) -> Option<SessionGuard> {
         let HelloRole::Client { session } = hello.role else {
@@ -234,32 +260,37 @@ impl Endpoint {
         })?
     }
 
-    /// Tells a client about the pause, until it is over or the client's generation has ended. Returns false if the connection
-    /// or the process ends first.
-    async fn wait_out_pause(&mut self, link: &Link, generation: u64) -> bool {
+    /// Answers a client's Hello and its further questions, until the pause is over or the client's generation has ended. The last
+    /// one is left for the caller to answer. Returns false if the connection or the process ends first.
+    async fn wait_out_pause(&mut self, link: &mut Link, generation: u64) -> bool {
         let mut pauses = self.monitor.pauses.subscribe();
+        let has_ended = |state: &ServerState| state.history.transitions.after(generation).is_some();
+        let mut asked_at = Instant::now();
         loop {
-            let has_ended =
-                |state: &ServerState| state.history.transitions.after(generation).is_some();
-            let Some(pause) = pauses
-                .borrow()
-                .current()
-                .filter(|_| !has_ended(&self.state.borrow()))
-            else {
+            let paused = {
+                let pauses = pauses.borrow();
+                let reply = |pause| HelloReply::Paused(pause, pauses.attest(asked_at));
+                pauses.current().map(reply)
+            };
+            let Some(paused) = paused.filter(|_| !has_ended(&self.state.borrow())) else {
                 return true;
             };
-            if link
-                .writer
-                .try_send(codec::encode(&HelloReply::Paused(pause)))
-                .is_err()
-            {
+            if link.writer.try_send(codec::encode(&paused)).is_err() {
                 return false;
             }
+            let Ok(Ok(Some(frame))) = timeout(QUESTION_TIMEOUT, link.reader.next()).await else {
+                return false;
+            };
+            let Ok(PauseQuestion { wait_ms }) = codec::decode_client(&frame) else {
+                return false;
+            };
+            asked_at = Instant::now();
+            let wait = Duration::from_millis(wait_ms).clamp(QUESTION_WAIT.0, QUESTION_WAIT.1);
             tokio::select! {
                 ended = self.state.wait_for(has_ended) => return ended.is_ok(),
                 _ = pauses.wait_for(|pauses| pauses.current().is_none()) => {}
                 _ = link.closer.closed() => return false,
-                () = sleep(PAUSED_INTERVAL) => {}
+                () = sleep(wait) => {}
             }
         }
     }
@@ -290,13 +321,22 @@ impl Endpoint {
         from: PublicKey,
         request: ChangeRequest,
     ) -> Option<ChangeReply> {
+        let history = Arc::clone(&self.state.borrow().history);
+        let operators = &history.settings.cluster.configuration().policy().operators;
+        let is_running = self.state.borrow().running.is_some();
+        if request == ChangeRequest::Estimate && operators.contains(&from) && is_running {
+            return Some(estimate(&history.settings, &self.monitor).await);
+        }
         let about = match request {
             ChangeRequest::Status(of)
             | ChangeRequest::Approve(of, _)
             | ChangeRequest::Wish(of, _)
             | ChangeRequest::Approval(of, _)
             | ChangeRequest::Backup(of) => Some(of),
-            ChangeRequest::Fetch { .. } | ChangeRequest::Snapshot(_) => None,
+            ChangeRequest::Fetch { .. }
+            | ChangeRequest::Snapshot(_)
+            | ChangeRequest::Estimate
+            | ChangeRequest::Padding(_) => None,
         };
         let find = match request {
             ChangeRequest::Wish(..) => Transitions::next_after,

@@ -151,7 +151,7 @@ impl Handshake {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
             HelloReply::WalRejected(reason) => Err(HelloError::RejectedOurWal(reason)),
-            HelloReply::Changing | HelloReply::Paused(_) => {
+            HelloReply::Changing | HelloReply::Paused(..) => {
                 Err(HelloError::RefusedUs(CHANGING.into()))
             }
             HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),

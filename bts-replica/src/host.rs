@@ -34,6 +34,8 @@ pub(crate) struct Host {
     pub(crate) lacks_room_for_change: bool,
     pub(crate) is_disk_filling: bool,
     pub(crate) is_disk_failing: bool,
+    /// When the last test write ended.
+    probed_at: Option<Instant>,
     /// Since when the thread has been waiting for the disk.
     pub(crate) busy_since: Option<Instant>,
 }
@@ -73,6 +75,7 @@ impl Host {
             lacks_room_for_change: false,
             is_disk_filling: false,
             is_disk_failing: false,
+            probed_at: None,
             busy_since: None,
         }
     }
@@ -85,10 +88,16 @@ impl Host {
             tracing::info!("using the renewed certificate");
         }
         self.renewal_error = renewed.err().map(|error| error.to_string());
-        if let Durability::Sync(dir) = &settings.durability {
+        let is_due = self
+            .probed_at
+            .is_none_or(|at| at.elapsed() >= settings.disk_check);
+        if let Durability::Sync(dir) = &settings.durability
+            && (is_due || self.is_disk_failing)
+        {
             // An idle replica writes nothing else. The store deals with a full disk.
             let is_full = |error: &io::Error| matches!(error.kind(), StorageFull | QuotaExceeded);
             self.is_disk_failing = LockedDir::probe(dir).is_err_and(|error| !is_full(&error));
+            self.probed_at = Some(Instant::now());
         }
         let sizes = history.sizes();
         let limit = history.dir().map(|dir| dir.store_limit(settings));

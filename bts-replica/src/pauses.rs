@@ -1,8 +1,10 @@
-//! The pauses of a replica for changes and checkpoints: the current one, the last one, and an estimate of the next.
+//! The pauses of a replica for changes and checkpoints: the current one, what the replica attests about it, and the last one.
 
 use std::time::{Duration, Instant};
 
-use bts_core::message::{Pause, PauseCause};
+use bts_core::message::{Attestation, Pause, PauseCause};
+use bts_core::reconfiguration::{PauseWitness, Reconfigurer};
+use bts_core::time::Time;
 
 /// The part of a pause that does not depend on the size of the store.
 const FIXED: Duration = Duration::from_millis(500);
@@ -20,11 +22,40 @@ pub(crate) struct Pauses {
     /// The number and the duration of all pauses that have ended.
     pub(crate) count: u64,
     pub(crate) total: Duration,
+    /// With its time 0. `None` without a reconfigurer.
+    witness: Option<(PauseWitness, Instant)>,
 }
 
 impl Pauses {
+    /// See [`PauseWitness::follow`].
+    pub(crate) fn follow(&mut self, reconfigurer: &Reconfigurer) {
+        let new = || PauseWitness::new(reconfigurer, rand::random(), Time::ZERO);
+        let (witness, _) = self.witness.get_or_insert_with(|| (new(), Instant::now()));
+        witness.follow(reconfigurer);
+        if let Some(cause) = reconfigurer.pause_cause() {
+            self.begin(cause);
+        }
+    }
+
+    pub(crate) fn on_serving(&mut self, initial_generation: u64) {
+        if let Some((witness, _)) = &mut self.witness {
+            witness.on_serving(initial_generation);
+        }
+    }
+
+    pub(crate) fn on_stopped(&mut self) {
+        if let Some((witness, zero)) = &mut self.witness {
+            witness.on_stopped(time_of(Instant::now(), *zero));
+        }
+    }
+
+    pub(crate) fn attest(&self, asked_at: Instant) -> Option<Attestation> {
+        let (witness, zero) = self.witness?;
+        witness.attest(time_of(asked_at, zero), time_of(Instant::now(), zero))
+    }
+
     /// Begins a pause, or updates the cause of the current one.
-    pub(crate) fn begin(&mut self, cause: PauseCause) {
+    fn begin(&mut self, cause: PauseCause) {
         let began = self.current.map_or_else(Instant::now, |(_, began)| began);
         self.current = Some((cause, began));
     }
@@ -48,15 +79,20 @@ impl Pauses {
         Some(Pause { cause, duration_ms })
     }
 
-    /// Estimates the next pause for a log of this length.
-    pub(crate) fn expected(&self, log_bytes: u64) -> Duration {
+    /// Estimates the next pause for a log of this length, if it spends the time `on_links` waiting for peers.
+    pub(crate) fn expected(&self, log_bytes: u64, on_links: Duration) -> Duration {
+        let assumed = on_links + Duration::from_secs_f64(log_bytes as f64 / BYTES_PER_SECOND);
         let measured = self.last.filter(|_| self.last_bytes >= MEASURED_BYTES_MIN);
-        let seconds_per_byte = measured.map_or(1.0 / BYTES_PER_SECOND, |last| {
+        let scaled = measured.map(|last| {
             let variable = Duration::from_millis(last.duration_ms).saturating_sub(FIXED);
-            variable.as_secs_f64() / self.last_bytes as f64
+            variable.mul_f64(log_bytes as f64 / self.last_bytes as f64)
         });
-        FIXED + Duration::from_secs_f64(seconds_per_byte * log_bytes as f64)
+        FIXED + scaled.map_or(assumed, |scaled| scaled.max(on_links))
     }
+}
+
+fn time_of(instant: Instant, zero: Instant) -> Time {
+    Time::from_micros(u64::try_from((instant - zero).as_micros()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -73,7 +109,8 @@ mod tests {
             last_bytes,
             ..Pauses::default()
         };
-        assert_eq!(after(64 << 20).expected(128 << 20).as_secs(), 16);
-        assert_eq!(after(1 << 20).expected(128 << 20).as_secs(), 7);
+        let on_links = Duration::from_secs(3);
+        assert_eq!(after(64 << 20).expected(128 << 20, on_links).as_secs(), 16);
+        assert_eq!(after(1 << 20).expected(128 << 20, on_links).as_secs(), 10);
     }
 }

@@ -37,8 +37,8 @@ use crate::threads::Threads;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const CONDITION_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs a replica until `shutdown` completes or the replica fails. After `shutdown`, this function closes the store and then,
-/// within a second, all connections.
+/// Runs a replica until `shutdown` completes or the replica fails. After `shutdown`, this function closes the store, and
+/// within a further second all connections.
 ///
 /// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead log, and is called again in
 /// each new configuration and after the disk was full. Pass [`crate::replica`], or another machine for tests. Call this function
@@ -102,7 +102,7 @@ async fn run_on<M: StateMachine>(
         reconfiguration: endpoint.reconfiguration.clone(),
         tasks,
         threads,
-        paused_ttls: None,
+        paused_ttls: RemainingTtls::default(),
     };
     process.tasks.spawn(endpoint.accept(listener));
     let instructions = Instructions {
@@ -190,7 +190,7 @@ struct Process {
     tasks: JoinSet<()>,
     threads: Threads,
     /// The timers of the replica that has stopped last.
-    paused_ttls: Option<RemainingTtls>,
+    paused_ttls: RemainingTtls,
 }
 
 /// The instructions of the reconfigurer, until the process shuts down.
@@ -246,6 +246,8 @@ impl Process {
                     false
                 }
             };
+            self.threads.before_blocking().await;
+            drop(stopped);
             while self.tasks.try_join_next().is_some() {}
         }
     }
@@ -275,6 +277,7 @@ impl Process {
         instructions: &mut Instructions<'_, impl Future<Output = ()> + Unpin>,
     ) -> Result<(Option<Instruction>, M), RunError> {
         self.enter(Phase::Replaying);
+        self.threads.before_blocking().await;
         let history = Arc::clone(&self.state.borrow().history);
         let mut settings = history.settings.clone();
         let opened = open_store(&mut settings, &history)?;
@@ -288,7 +291,7 @@ impl Process {
         options.roots = shared.roots.clone();
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
-        driver.paused_ttls = self.paused_ttls.take();
+        driver.paused_ttls = std::mem::take(&mut self.paused_ttls);
         driver.files = Some(Arc::clone(&self.state.borrow().files));
         self.state.send_modify(|state| {
             state.running = Some(shared.clone());
@@ -330,7 +333,8 @@ impl Process {
         self.enter(Phase::Stopping);
         let closed = match ended {
             Ok(ended) => driver.close().await.map_err(RunError::from).map(|machine| {
-                self.paused_ttls = machine.replica().map(Replica::remaining_ttls);
+                let ttls = machine.replica().map(Replica::remaining_ttls);
+                self.paused_ttls = ttls.unwrap_or_default();
                 (ended, machine)
             }),
             Err(error) => Err(error),
@@ -397,16 +401,12 @@ pub fn serve<M: StateMachine>(
         .enable_all()
         .build()
         .map_err(RunError::Process)?;
-    let threads = Threads::default();
+    let threads = Threads::new();
     let serving = async {
         let signal = signal().map_err(RunError::Process)?;
         run_on(threads.clone(), settings, make, signal).await
     };
-    if std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1) {
-        threads.block_on(&runtime, serving)
-    } else {
-        runtime.block_on(serving)
-    }
+    threads.block_on(&runtime, serving)
 }
 
 /// Raises the limit on open files as far as the process may, because each connection through TCP needs one.

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crate::reconfiguration::History;
+use crate::settings::Settings;
 use crate::store::{DurableLog, StoreError};
 
 /// A scrub reads this many bytes, and then pauses for this time. That makes at most 16 MiB a second.
 pub(crate) const STEP: (u64, Duration) = (1 << 20, Duration::from_millis(63));
-const PAUSE_MIN: Duration = Duration::from_secs(10);
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The reconfigurer changes its files a moment before the history. So damage in them counts only if it is still there after this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(2);
@@ -33,8 +34,8 @@ struct Scrubber<H> {
 }
 
 /// Returns the pause after a pass that took this long.
-pub(crate) fn pause_after(took: Duration) -> Duration {
-    (took * 50).clamp(PAUSE_MIN, PAUSE_MAX)
+pub(crate) fn pause_after(took: Duration, settings: &Settings) -> Duration {
+    (took * 50).min(PAUSE_MAX).max(5 * settings.disk_check)
 }
 
 impl Scrub {
@@ -56,12 +57,12 @@ impl Scrub {
 
 impl<H: Fn() -> Arc<History>> Scrubber<H> {
     fn run(&self) -> ControlFlow<()> {
-        let mut took = Duration::ZERO;
+        let mut pause = FIRST_PAUSE;
         loop {
-            self.wait(pause_after(took))?;
+            self.wait(pause)?;
             let began = Instant::now();
             let verified = self.verify();
-            took = began.elapsed();
+            pause = pause_after(began.elapsed(), &(self.history)().settings);
             // After the replica has stopped, its files may be deleted.
             self.wait(Duration::ZERO)?;
             match verified {

@@ -54,6 +54,7 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// ballot_timeout_ms = 200                   # time until recovery of an undecided take; split votes start it at once
 /// reservation_ms = 50                       # minimum time for a client to take a version that is reserved for it
 /// generation_ms = 1200000                   # minimum time between two checkpoints, in which the replicas forget
+/// disk_check_ms = 60000                     # time between two test writes; scrubs are at least five times as far apart
 /// ```
 #[allow(missing_docs)]
 #[derive(Clone, Debug)]
@@ -79,6 +80,8 @@ pub struct Settings {
     pub reservation: Span,
     /// How long this replica serves in a generation before it may wish for a checkpoint.
     pub generation: Duration,
+    /// How often an idle replica touches its disk, to notice that it has failed.
+    pub disk_check: Duration,
 }
 
 /// Where a replica stores its log.
@@ -169,6 +172,7 @@ impl Settings {
             reservation: Span::from_millis(50),
             // A replica that restarts during a checkpoint restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX` (R-8.4).
             generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
+            disk_check: Duration::from_secs(60),
         };
         content.limits.apply(file, &mut settings)?;
         content.timing.apply(file, &mut settings)?;
@@ -249,6 +253,7 @@ struct TimingFile {
     ballot_timeout_ms: Option<Spanned<u64>>,
     reservation_ms: Option<Spanned<u64>>,
     generation_ms: Option<Spanned<u64>>,
+    disk_check_ms: Option<Spanned<u64>>,
 }
 
 impl SettingsFile {
@@ -385,6 +390,9 @@ impl TimingFile {
         }
         if let Some(millis) = within(file, &self.generation_ms, 100..=u32::MAX.into())? {
             settings.generation = Duration::from_millis(millis);
+        }
+        if let Some(millis) = within(file, &self.disk_check_ms, 2_000..=u32::MAX.into())? {
+            settings.disk_check = Duration::from_millis(millis);
         }
         Ok(())
     }

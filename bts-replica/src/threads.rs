@@ -28,9 +28,26 @@ pub(crate) struct Threads(Arc<State>);
 struct State {
     load: Notify,
     has_network_thread: AtomicBool,
+    has_one_core: bool,
 }
 
 impl Threads {
+    /// Works like `default`, but load starts no second thread if the host has only one core.
+    pub(crate) fn new() -> Self {
+        let has_several = thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+        Self(Arc::new(State {
+            has_one_core: !has_several,
+            ..State::default()
+        }))
+    }
+
+    /// Moves the connections to the second thread, at least until the driver's next `await`. The driver may then block, while
+    /// waiting clients still get the attestations that keep their leases.
+    pub(crate) async fn before_blocking(&self) {
+        self.0.load.notify_one();
+        tokio::task::yield_now().await;
+    }
+
     /// Returns whether the connections have a thread of their own now.
     pub(crate) fn has_network_thread(&self) -> bool {
         self.0.has_network_thread.load(Ordering::Relaxed)
@@ -38,7 +55,7 @@ impl Threads {
 
     /// Notes how many inputs wait for the driver.
     pub(crate) fn on_waiting(&self, inputs: usize) {
-        if inputs >= WAITING_INPUTS_MIN {
+        if inputs >= WAITING_INPUTS_MIN && !self.0.has_one_core {
             self.0.load.notify_one();
         }
     }
@@ -143,6 +160,19 @@ mod tests {
     fn is_ready(future: Pin<&mut impl Future>) -> bool {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         future.poll(&mut context).is_ready()
+    }
+
+    #[test]
+    fn threads_run_tasks_while_the_driver_blocks() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().expect("a runtime");
+        let threads = Threads::default();
+        threads.block_on(&runtime, async {
+            threads.before_blocking().await;
+            let (sender, has_run) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            assert!(has_run.recv_timeout(Duration::from_secs(30)).is_ok());
+        });
     }
 
     #[test]

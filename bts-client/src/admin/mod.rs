@@ -60,7 +60,6 @@ pub struct Operator {
     change_timeout: Duration,
     /// The replicas that report too little disk space for a change.
     lacking_resources: Vec<String>,
-    expected_pause: Option<Duration>,
     /// The wait for the copies of files after the last change, if it needs one.
     copies: Option<CopyProgress>,
     /// The claims of the replicas that have dissented, by their names.
@@ -247,7 +246,6 @@ impl Operator {
                 connect_timeout: config.connect_timeout,
                 change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
                 lacking_resources: Vec::new(),
-                expected_pause: None,
                 copies: None,
                 dissents: BTreeMap::new(),
                 overruled: BTreeSet::new(),
@@ -257,14 +255,6 @@ impl Operator {
                 matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
             };
             let mut replies = operator.catch_up(config.connect_timeout, is_known).await?;
-            let estimates = replies.values().filter_map(|reply| match reply {
-                Ok(ChangeReply::Serving {
-                    expected_pause_ms, ..
-                }) => Some(*expected_pause_ms),
-                _ => None,
-            });
-            let weak_quorum = operator.cluster.configuration().size().weak_quorum();
-            operator.expected_pause = reached_by(weak_quorum, estimates).map(Duration::from_millis);
             replies.retain(|_, reply| {
                 matches!(
                     reply,
@@ -309,10 +299,45 @@ impl Operator {
             .ok_or(InvalidChange::OtherConfiguration.into())
     }
 
-    /// Returns the replicas' estimate of how long clients wait during a change that does more than add clients or rights. There is
-    /// none while the cluster pauses.
-    pub fn expected_pause(&self) -> Option<Duration> {
-        self.expected_pause
+    /// Lets the replicas measure their links, and returns how long clients would wait during a change. Returns
+    /// `None` if too few answer, or if this client is no operator.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Link`] if no socket can be opened.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    #[doc(hidden)]
+    pub async fn expected_pause(
+        &self,
+        change: &ConfigurationChange,
+    ) -> Result<Option<Duration>, AdminError> {
+        in_runtime(async {
+            let mut asking = JoinSet::new();
+            for (_, replica) in self.cluster.replicas() {
+                let mut poller = Poller::new(&self.identity, &self.cluster, replica.clone())?;
+                let key = replica.key;
+                asking.spawn(async move { (key, poller.request(&ChangeRequest::Estimate).await) });
+            }
+            let mut estimates = BTreeMap::new();
+            for (key, reply) in asking.join_all().await {
+                if let Ok(ChangeReply::Estimate { pause_ms, copy_ms }) = reply {
+                    estimates.insert(key, (pause_ms, copy_ms));
+                }
+            }
+            // The cluster serves again once `n-f` replicas have the data.
+            let next = change.replicas.iter();
+            let staying = next.filter(|replica| estimates.contains_key(&replica.key));
+            let waits_for_copy = staying.count() + change.faults < change.replicas.len();
+            let totals = estimates.values().map(|(pause_ms, copy_ms)| {
+                pause_ms.saturating_add(if waits_for_copy { *copy_ms } else { 0 })
+            });
+            let weak_quorum = self.cluster.configuration().size().weak_quorum();
+            Ok(reached_by(weak_quorum, totals).map(Duration::from_millis))
+        })
+        .await
     }
 
     /// Returns the claims, by the names of their replicas, that more than `f` others have lost records. If one is true, the cluster

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
-use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
+use bts_core::message::{Hello, HelloReply, HelloRole, PauseQuestion, Reply};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use tokio::sync::mpsc;
@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::process::Process;
 use super::replicas::ConnectionTable;
+use crate::access::millis;
+use crate::clock::uptime;
 use crate::error::{LinkState, Pause};
 use crate::host::{self, LinkEvent, SimulatedHost};
 use crate::transitions::Shown;
@@ -24,6 +26,8 @@ use crate::transitions::Shown;
 const EVENTS_MAX: usize = 64;
 /// How long a replica may take to answer the Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The least time between two questions about a pause.
+const QUESTION_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The first pause before a reconnect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause before a reconnect, without jitter. A connection that lasts longer than this resets the backoff.
@@ -175,6 +179,15 @@ async fn pass_on(
                 Event::Disconnected(replica)
             }
             LinkEvent::Reply(replica, reply) => Event::Replies(replica, vec![*reply]),
+            LinkEvent::Paused {
+                replica,
+                pause,
+                attestation,
+                asked_at,
+            } => {
+                table.on_paused(replica, pause, attestation, asked_at);
+                Event::Paused
+            }
             LinkEvent::Reconfigured(next) => Event::Followed(Box::new(next)),
         };
         if driver.send(event).await.is_err() {
@@ -243,28 +256,31 @@ impl Connection {
     async fn connect(&self) -> Result<(FrameReader, FrameWriter), LinkState> {
         let of = |error: LinkError| LinkState::of(&error);
         let handshakes = Process::current().handshakes_with(&self.info.address);
-        let _permit = handshakes.acquire().await;
+        let mut permit = Some(handshakes.acquire().await);
         let cluster = self.table.cluster();
         let peer = self.dialer.connect(&self.info, &cluster).await;
         let (mut reader, writer, closer) = peer.map_err(of)?.link.split();
         self.table.set_route(self.replica, closer.route());
-        writer
-            .try_send(codec::encode(&self.hello))
-            .map_err(|error| LinkState::Unreachable(error.to_string()))?;
+        let mut frame = codec::encode(&self.hello);
         loop {
-            match self.hello_reply(&mut reader).await? {
-                HelloReply::Paused(pause) => {
-                    self.table
-                        .set_state(self.replica, LinkState::Paused(Pause(pause)));
-                    let _ = self.events.send(Event::Paused).await;
-                }
-                reply => {
-                    return self
-                        .check_hello_reply(reply)
-                        .await
-                        .map(|()| (reader, writer));
-                }
-            }
+            let asked_at = uptime();
+            writer
+                .try_send(frame)
+                .map_err(|error| LinkState::Unreachable(error.to_string()))?;
+            let reply = self.hello_reply(&mut reader).await?;
+            let HelloReply::Paused(pause, attestation) = reply else {
+                self.check_hello_reply(reply).await?;
+                return Ok((reader, writer));
+            };
+            // The other clients of this process need attestations too.
+            drop(permit.take());
+            self.table
+                .on_paused(self.replica, pause, attestation, asked_at);
+            let _ = self.events.send(Event::Paused).await;
+            // A faulty replica may reply at once.
+            sleep((asked_at + QUESTION_INTERVAL_MIN).saturating_sub(uptime())).await;
+            let wait_ms = millis(self.table.question_interval());
+            frame = codec::encode(&PauseQuestion { wait_ms });
         }
     }
 
@@ -293,7 +309,7 @@ impl Connection {
             HelloReply::Refused(reason) | HelloReply::WalRejected(reason) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
-            HelloReply::Paused(pause) => Err(LinkState::Paused(Pause(pause))),
+            HelloReply::Paused(pause, _) => Err(LinkState::Paused(Pause(pause))),
             HelloReply::Changing => Err(LinkState::Unreachable(
                 "it waits for a change of the configuration".into(),
             )),

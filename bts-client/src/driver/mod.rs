@@ -2,6 +2,7 @@
 //! executes the outputs. The driver runs on a thread of the library. So callers can use any async runtime, and a busy program
 //! does not delay the protocol.
 
+pub(crate) mod attestations;
 pub(crate) mod connection;
 pub(crate) mod operation;
 mod pacer;
@@ -316,13 +317,14 @@ impl Driver {
             let _ = answer.send(Ended::Closed(Effect::None));
             return;
         }
-        let timeout = match timeout {
-            Timeout::ExceptWaiting(duration) if !op.waits() => Timeout::Total(duration),
-            timeout => timeout,
+        let timeout = if op.waits() {
+            timeout
+        } else {
+            timeout.including_waits()
         };
         let left = match timeout {
-            Timeout::Total(total) => Some(call.left_of(total)),
-            other => other.duration(),
+            Timeout::ExceptWaiting(duration) => Some(duration),
+            other => self.table.left_of(other, &call),
         };
         if left == Some(Duration::ZERO) {
             let overdue = self.overdue(None, timeout.duration().unwrap_or_default());

@@ -7,13 +7,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_core::ids::ReplicaId;
-use bts_core::message::Pause;
+use bts_core::message::{Attestation, Pause};
 use bts_link::Route;
 use bts_link::cluster::Cluster;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
+use super::attestations::Attestations;
+use crate::calls::CallState;
 use crate::clock::uptime;
-use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
+use crate::config::Timeout;
+use crate::error::{self, LinkState, MissingAnswer, ReplicaAnswers};
 use crate::mutex::lock;
 
 /// Number of consecutive refusals after which the client considers a replica's refusal persistent. A replica that is starting may
@@ -21,6 +24,8 @@ use crate::mutex::lock;
 const PERSISTENT_REFUSALS_MIN: u32 = 2;
 /// After a sleep of this length, the connections prove nothing about the configuration. A generation lasts longer.
 const SLEEP_MIN: Duration = Duration::from_secs(3);
+/// How often the client asks about a pause, unless it holds a short lease.
+const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
@@ -29,6 +34,10 @@ pub(crate) struct ConnectionTable {
     /// The uptime until which the configuration counts as current.
     current_until: Mutex<Duration>,
     links: Mutex<Vec<Link>>,
+    attestations: watch::Sender<Attestations>,
+    question_interval: Mutex<Duration>,
+    /// The uptime at which a quorum has last said that it pauses.
+    paused_at: Mutex<Option<Duration>>,
     closing: AtomicBool,
     reconnected: Notify,
     pub(crate) received_bytes: AtomicU64,
@@ -47,6 +56,9 @@ impl ConnectionTable {
     pub(crate) fn new(cluster: Cluster) -> Self {
         Self {
             links: Mutex::new(new_links(&cluster)),
+            attestations: watch::Sender::new(Attestations::new(cluster.configuration())),
+            question_interval: Mutex::new(QUESTION_INTERVAL),
+            paused_at: Mutex::default(),
             cluster: Mutex::new(Arc::new(cluster)),
             current_until: Mutex::default(),
             closing: AtomicBool::new(false),
@@ -87,6 +99,8 @@ impl ConnectionTable {
     /// Drops the state of the connections to the replicas of the old configuration.
     pub(crate) fn reconfigure(&self, next: Cluster) {
         *lock(&self.links) = new_links(&next);
+        self.attestations
+            .send_replace(Attestations::new(next.configuration()));
         *lock(&self.cluster) = Arc::new(next);
     }
 
@@ -154,6 +168,57 @@ impl ConnectionTable {
             .iter()
             .filter(|link| link.refusals >= PERSISTENT_REFUSALS_MIN)
             .count()
+    }
+
+    /// Notes the reply of a replica that pauses, to a question that was sent at this uptime or later.
+    pub(crate) fn on_paused(
+        &self,
+        replica: ReplicaId,
+        pause: Pause,
+        attestation: Option<Attestation>,
+        asked_at: Duration,
+    ) {
+        self.set_state(replica, LinkState::Paused(error::Pause(pause)));
+        let now = uptime();
+        if let Some(attestation) = attestation {
+            self.attestations
+                .send_modify(|all| all.add(replica, attestation, asked_at, now));
+        }
+        let states = self.states().into_iter();
+        let pausing = states.filter(|state| matches!(state, LinkState::Paused(_)));
+        if pausing.count() >= self.cluster().configuration().size().quorum() {
+            *lock(&self.paused_at) = Some(now);
+        }
+    }
+
+    pub(crate) fn attestations(&self) -> watch::Receiver<Attestations> {
+        self.attestations.subscribe()
+    }
+
+    /// Makes the client ask about pauses at least this often from now on.
+    pub(crate) fn ask_every(&self, interval: Duration) {
+        let mut shortest = lock(&self.question_interval);
+        *shortest = interval.min(*shortest);
+    }
+
+    pub(crate) fn question_interval(&self) -> Duration {
+        *lock(&self.question_interval)
+    }
+
+    /// Returns how much of its timeout a call has left, or `None` if it has no timeout.
+    pub(crate) fn left_of(&self, timeout: Timeout, call: &CallState) -> Option<Duration> {
+        let left = call.left_of(timeout.duration()?);
+        Some(left.max(self.left_after_pause(timeout)))
+    }
+
+    /// A timeout that the program has not chosen begins anew when a pause ends. Returns how much is left of it then.
+    pub(crate) fn left_after_pause(&self, timeout: Timeout) -> Duration {
+        match (timeout, *lock(&self.paused_at)) {
+            (Timeout::ExceptWaiting(total) | Timeout::ExceptPauses(total), Some(at)) => {
+                total.saturating_sub(uptime().saturating_sub(at))
+            }
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns the pause of the cluster, if `f+1` replicas pause, and a quorum answers. Such a pause ends by itself.

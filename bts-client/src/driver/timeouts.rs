@@ -71,12 +71,16 @@ impl Driver {
             return false;
         };
         let until = match waiting.timeout {
-            Timeout::Total(total) => now + span(waiting.call.left_of(total)),
+            Timeout::Total(total) | Timeout::ExceptPauses(total) => {
+                now + span(waiting.call.left_of(total))
+            }
             Timeout::ExceptWaiting(timeout) if is_answered => {
                 self.no_quorum_since.unwrap_or(now) + span(timeout)
             }
-            Timeout::ExceptWaiting(_) | Timeout::Never => return false,
+            Timeout::ExceptWaiting(_) => now,
+            Timeout::Never => return false,
         };
+        let until = until.max(now + span(self.table.left_after_pause(waiting.timeout)));
         let may_wait = until > now;
         if may_wait {
             waiting.deadline = Some(until);

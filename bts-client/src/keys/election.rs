@@ -62,7 +62,7 @@ impl Election {
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
         let (Key(keys), mut last) = (self.0.clone(), None);
         let values = self.0.watch_stored().await?.map_ok(|change| change.value);
-        // Each renewal is a new version with the same value.
+        // After a gap, the watch reports the current version, which may be a renewal.
         let changes = values
             .try_filter(move |value| ready(last.replace(value.clone()).as_ref() != Some(value)));
         Ok(ResultStream::new(changes.map(move |value| {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bts_core::client::KeyVersion;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::key;
+use bts_core::message::JournalChange;
 use bts_core::tuple::Field;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
@@ -46,7 +47,7 @@ pub struct Versioned<T> {
 pub struct KeyChange<T> {
     /// The new value, or `None` if the key has none.
     pub value: Option<T>,
-    /// The new version.
+    /// The new version. The renewals of a [held](Key::hold) key also count as versions, but a watch does not report them.
     pub version: u64,
     /// The number of versions that the watch skipped just before this one, because it fell behind.
     pub missed: u64,
@@ -259,7 +260,8 @@ impl Key {
             let watch = self.0.watch().await?;
             let current = self.current().await?;
             let next = current.id.version();
-            let arrived = BTreeMap::from([(next, current.value().cloned())]);
+            let arrived =
+                BTreeMap::from([(next, (current.value().cloned(), JournalChange::Written))]);
             let versions = Versions {
                 key: self.clone(),
                 watch,
@@ -313,11 +315,21 @@ struct Versions {
     next: u64,
     /// Whether the last reported version has a value.
     has_value: bool,
-    arrived: BTreeMap<u64, Option<Field>>,
+    arrived: BTreeMap<u64, (Option<Field>, JournalChange)>,
 }
 
 impl Versions {
+    /// Skips the renewals of a version that was reported.
     async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
+        loop {
+            let (version, change) = self.next_version().await?;
+            if change != JournalChange::Renewed || version.missed > 0 {
+                return Ok(version);
+            }
+        }
+    }
+
+    async fn next_version(&mut self) -> Result<(KeyChange<Field>, JournalChange), Error> {
         let shared = Arc::clone(&self.key.0.entries.shared);
         // The timer starts when `select!` first polls it.
         let mut overdue = pin!(shared.sleep(REORDER_WAIT));
@@ -327,37 +339,44 @@ impl Versions {
                 () = &mut overdue, if !self.arrived.is_empty() => break,
             }
         }
-        let (version, value) = self
+        let (version, (value, change)) = self
             .arrived
             .pop_first()
             .expect("the loop ends after a version has arrived");
         self.has_value = value.is_some();
         let missed = version - std::mem::replace(&mut self.next, version + 1);
-        Ok(KeyChange {
-            value,
-            version,
-            missed,
-        })
+        Ok((
+            KeyChange {
+                value,
+                version,
+                missed,
+            },
+            change,
+        ))
     }
 
     async fn on_event(&mut self, event: Observed) -> Result<(), Error> {
-        let (id, value) = match event {
-            Observed::Event(change) => (
-                change.id,
-                key::parse(&change.tuple).and_then(|(_, value)| value.cloned()),
-            ),
+        let (id, value, change) = match event {
+            Observed::Event(event) => {
+                let value = key::parse(&event.tuple).and_then(|(_, value)| value.cloned());
+                (event.id, value, event.change)
+            }
             Observed::Missed => {
                 let current = self.key.current().await?;
                 if current.content.is_none() && !self.has_value && self.arrived.is_empty() {
                     // Only the version of the unwritten key has moved.
                     self.next = self.next.max(current.id.version() + 1);
                 }
-                (current.id.clone(), current.value().cloned())
+                (
+                    current.id.clone(),
+                    current.value().cloned(),
+                    JournalChange::Written,
+                )
             }
         };
         // A malicious client can write other keys with the same name.
         if id.at(0) == self.key.0.id(0) && id.version() >= self.next {
-            self.arrived.insert(id.version(), value);
+            self.arrived.insert(id.version(), (value, change));
         }
         Ok(())
     }

@@ -12,7 +12,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::group::KeyGroup;
 use crate::access::now_us;
-use crate::config::Timeout;
 use crate::error::Error;
 use crate::lease::Lease;
 
@@ -100,8 +99,7 @@ impl KeyGroup {
 
     /// Joins the wait queue to replace the first key, and returns its version. If the client may not replace it, returns it at once.
     pub(super) async fn await_turn(&self, place: Place) -> Result<KeyVersion, Error> {
-        let limit = self.entries.timeout.duration();
-        let wait_queue = self.with_timeout(limit.map_or(Timeout::Never, Timeout::Total));
+        let wait_queue = self.with_timeout(self.entries.timeout.including_waits());
         let offered = wait_queue
             .entries
             .turn((self.id(0), 1), self.template(), place.since_us);

@@ -32,7 +32,6 @@ use super::source::{Source, apply_key};
 use crate::calls::{self, CallState};
 use crate::client::Shared;
 use crate::clock::uptime;
-use crate::config::Timeout;
 use crate::driver::operation::Overdue;
 use crate::entries::Entries;
 use crate::error::{Effect, Error};
@@ -161,12 +160,10 @@ async fn run<T: Send + 'static>(
 /// Fails if the current call has used up its timeout. `answers` has one element for each replica.
 fn check_timeout(entries: &Entries, answers: impl Iterator<Item = Answer>) -> Result<(), Error> {
     let shared = &entries.shared;
-    if matches!(entries.timeout, Timeout::ExceptWaiting(_)) && shared.connections.pause().is_some()
-    {
-        calls::note_progress();
-    }
-    let is_over = |timeout: &Duration| CallState::current().left_of(*timeout).is_zero();
-    let Some(after) = entries.timeout.duration().filter(is_over) else {
+    let left = shared
+        .connections
+        .left_of(entries.timeout, &CallState::current());
+    let (Some(after), Some(Duration::ZERO)) = (entries.timeout.duration(), left) else {
         return Ok(());
     };
     let answered = |(replica, answer): (u16, Answer)| match answer {

@@ -164,12 +164,14 @@ impl<M: Mode> Space<M> {
     /// Fails if an operation of several steps has used up its time.
     pub(super) fn check_timeout(&self, began: Instant, wait: bool) -> Result<(), Error> {
         let after = match self.entries.timeout {
-            Timeout::Total(after) => after,
+            Timeout::Total(after) | Timeout::ExceptPauses(after) => after,
             Timeout::ExceptWaiting(after) if !wait => after,
             Timeout::ExceptWaiting(_) | Timeout::Never => return Ok(()),
         };
         let name = format!("the matching tuples in {}", self.name());
-        if began.elapsed() < after {
+        let connections = &self.entries.shared.connections;
+        let after_pause = connections.left_after_pause(self.entries.timeout);
+        if began.elapsed() < after || !after_pause.is_zero() {
             Ok(())
         } else {
             Err(Error::Contended { name, after })

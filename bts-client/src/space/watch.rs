@@ -1,5 +1,6 @@
 //! Watches: streams of the tuples that clients write and take.
 
+use bts_core::message::JournalChange;
 use futures_util::stream;
 
 use super::convert::read_tuple;
@@ -12,7 +13,7 @@ use crate::watch::{Observed, Watch, WatchOptions};
 /// An event of [`Space::watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<T> {
-    /// A client wrote this tuple, by `out` or by a swap.
+    /// A client wrote this tuple, by `out` or by a swap. The renewal of a [held](Space::hold) tuple is no event.
     Written(T),
     /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
     Taken(T),
@@ -73,8 +74,12 @@ impl<M: Mode> Space<M> {
         watch: &mut Watch,
         template: &Template,
     ) -> Result<Event<Q::Found>, Error> {
-        let Observed::Event(event) = watch.next().await? else {
-            return Ok(Event::Missed);
+        let event = loop {
+            match watch.next().await? {
+                Observed::Event(event) if event.change == JournalChange::Renewed => {}
+                Observed::Event(event) => break event,
+                Observed::Missed => return Ok(Event::Missed),
+            }
         };
         let author = event.author();
         // If a large tuple was taken long before the program reads the event, the replicas have removed its files.
@@ -84,7 +89,7 @@ impl<M: Mode> Space<M> {
         else {
             return Ok(Event::Missed);
         };
-        let kind = if event.is_taken {
+        let kind = if event.change == JournalChange::Taken {
             Event::Taken
         } else {
             Event::Written

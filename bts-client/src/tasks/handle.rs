@@ -440,7 +440,7 @@ impl<R> Clone for Handle<R> {
 pub(super) fn for_waiting(queue: &Queue) -> Queue {
     match queue.entries().timeout {
         Timeout::ExceptWaiting(_) | Timeout::Never => queue.without_timeout(),
-        Timeout::Total(_) => queue.clone(),
+        Timeout::Total(_) | Timeout::ExceptPauses(_) => queue.clone(),
     }
 }
 

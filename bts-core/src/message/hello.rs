@@ -60,7 +60,34 @@ pub enum HelloReply {
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The replica is starting, or on standby. The connecting side should try again.
     Changing,
-    /// The replica has stopped for a change or a checkpoint. It repeats this reply to a client every second, and sends another one
-    /// after the pause.
-    Paused(Pause),
+    /// The replica pauses for a change or a checkpoint. Only clients get this reply. The client sends a [`PauseQuestion`], which
+    /// gets a further `HelloReply`.
+    Paused(Pause, Option<Attestation>),
+}
+
+/// A client's next frame after [`HelloReply::Paused`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PauseQuestion {
+    /// How long the replica should wait for the end of its pause before it replies `Paused` again, in milliseconds.
+    pub wait_ms: u64,
+}
+
+/// A replica's promise to the holders of leases: it does not serve now, has given no commit vote that could end this
+/// initial generation, and will announce the expiry of no further lease within its [grace](crate::expiry::grace).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attestation {
+    pub initial_generation: u64,
+    /// How long before this promise the Hello or the question arrived, in milliseconds.
+    pub held_ms: u64,
+    /// `None` if the replica has never served from this initial state.
+    pub idle: Option<Idle>,
+}
+
+/// The time since a replica has last served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Idle {
+    /// Stays the same until the replica serves again, and never returns.
+    pub id: u64,
+    /// A lower bound, in milliseconds.
+    pub duration_ms: u64,
 }

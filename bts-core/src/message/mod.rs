@@ -30,11 +30,11 @@ use crate::tuple::Tuple;
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use count::{CountPage, CountRequest};
 pub use disclosed::Disclosed;
-pub use hello::{Hello, HelloReply, HelloRole};
+pub use hello::{Attestation, Hello, HelloReply, HelloRole, Idle, PauseQuestion};
 pub(crate) use properties::{BuiltBy, Leaves};
 pub use report::{NearLimit, Pause, PauseCause, Problem, ReportedWaiter, StatusReport};
 pub use spaces::{SpaceUsage, SpacesPage};
-pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
+pub use watch::{Cursor, JournalChange, JournalEvent, JournalPage, Position, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -383,7 +383,11 @@ pub enum PeerMessage {
     /// The sender considers this content expired.
     Expired(VersionId, ContentHash),
     /// The sender's wall clock, in milliseconds since 1970. Only drivers use it, to warn of wrong clocks.
-    Clock { now_ms: u64 },
+    Clock {
+        now_ms: u64,
+        /// By how much the receiver's clock was at least ahead in its last such message. A delay makes a clock only seem behind.
+        your_lead_ms: u64,
+    },
 }
 
 /// A proposal with the promises that justify it.

@@ -88,8 +88,17 @@ pub struct JournalEvent {
     pub signer: PublicKey,
     pub is_anonymous: bool,
     pub tuple: Tuple,
-    /// Whether the tuple was taken, replaced or has expired. Otherwise it was written.
-    pub is_taken: bool,
+    pub change: JournalChange,
+}
+
+/// What has happened to the tuple of a [`JournalEvent`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum JournalChange {
+    Written,
+    /// It was taken or replaced, or has expired.
+    Taken,
+    /// The holder of a lease has written it again, with a later expiry. No event reports the end of the previous version.
+    Renewed,
 }
 
 impl JournalEvent {

@@ -43,6 +43,10 @@ pub enum ChangeRequest {
     /// An operator asks for the last approval of the operator with this public key. The replica replies `Approval`, or as it does
     /// to `Status`.
     Approval(ConfigurationId, PublicKey),
+    /// An operator asks how long a full change would take. The process measures its links, and replies `Estimate`.
+    Estimate,
+    /// A replica that measures a link asks for a `Part` of up to this many bytes.
+    Padding(u64),
 }
 
 /// What a replica wishes for. This is the payload of a wish.
@@ -84,6 +88,10 @@ pub enum Obstacle {
         "the replica still lacks files from before the last change: keep the previous replicas running, and see `bts status`"
     )]
     CopyingFiles,
+    #[error(
+        "the replica first catches up with its peers, and lets dead locks expire, for at most a minute"
+    )]
+    CatchingUp,
 }
 
 /// What operators should know about past stops. A restart loses it.
@@ -104,8 +112,6 @@ pub enum ChangeReply {
         approvals: u16,
         /// Whether it has the disk space for a change.
         has_capacity: bool,
-        /// For how many milliseconds it expects to pause in a full change.
-        expected_pause_ms: u64,
     },
     /// The replica has stopped. Only its peers get the details, and also while it agrees on a light change.
     Stopped(Option<Box<StoppedStatus>>),
@@ -132,6 +138,13 @@ pub enum ChangeReply {
     Approval(Option<Box<SignedChange>>),
     /// The replica answers each request so, until operators act.
     Abstains(Abstention),
+    /// How long a full change would take, in milliseconds.
+    Estimate {
+        /// The pause of a replica that stays.
+        pause_ms: u64,
+        /// The further time in which a new replica with the same links fetches the data.
+        copy_ms: u64,
+    },
 }
 
 /// Everything that a replica tells its peers in the agreement. The replica stores it before it sends it.
@@ -208,8 +221,8 @@ pub struct Condition {
     pub wants_checkpoint: bool,
     /// The replica runs, and operations of the previous generation have had time to end.
     pub allows_stop: bool,
-    /// For how many milliseconds the replica expects to pause in a full change.
-    pub expected_pause_ms: u64,
+    /// The replica [is catching up](crate::replica::Replica::is_catching_up). It delays its wish for a stop, for at most a minute.
+    pub is_catching_up: bool,
 }
 
 /// A task for the driver. The driver completes each before it passes the next input.

@@ -34,6 +34,7 @@ mod initial_state;
 mod light;
 mod merge;
 mod merge_error;
+mod pause_witness;
 mod reconfigurer;
 mod rescue;
 mod restore;
@@ -63,6 +64,7 @@ pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PartLength,
 pub use initial_state::read_initial_state;
 pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;
+pub use pause_witness::PauseWitness;
 pub use reconfigurer::Reconfigurer;
 pub use rescue::{
     ClusterFile, DataDirectory, Doubts, Finding, NoState, Rescue, RescueError, RescuedState,

@@ -48,6 +48,8 @@ use crate::verified::Verifier;
 const POLL_PAUSE: Span = Span::from_millis(20);
 /// A replica gives up if it starts more often during one stop. The merge may be what kills it, and each start renews the budget.
 const STARTS_MAX: u8 = 3;
+/// A replica that is catching up delays its wish at most this long, so that nobody can prevent a change by slowing it down.
+const CATCH_UP_MAX: Span = Span::from_millis(60_000);
 
 /// Moves one replica through the configurations of its cluster.
 #[derive(Debug)]
@@ -67,6 +69,8 @@ pub struct Reconfigurer {
     /// The header of the snapshot for the last backup, and the configuration that began with it. Light changes keep it.
     saved: Option<(ConfigurationId, SignedBytes)>,
     condition: Condition,
+    /// Since when the replica has had a reason to stop.
+    wants_stop_since: Option<Time>,
     report: StopReport,
     /// The id of the disk, if it was prepared for a repair.
     prepared_disk: Option<DiskId>,
@@ -117,6 +121,7 @@ impl Reconfigurer {
             saved: None,
             report: StopReport::default(),
             condition: Condition::default(),
+            wants_stop_since: None,
             prepared_disk: None,
             wals: None,
             dissent: None,
@@ -196,6 +201,26 @@ impl Reconfigurer {
         } else {
             PauseCause::Checkpoint
         })
+    }
+
+    /// Returns the initial generation whose pause the replica may attest. After its commit vote, the replicas of the successor
+    /// may start without its knowledge.
+    pub(super) fn attested_generation(&self) -> Option<u64> {
+        let commit = self
+            .part
+            .as_ref()
+            .and_then(|part| part.agreement.own.commit.as_ref());
+        let may_have_ended = commit.is_some_and(|(.., outcome)| match outcome {
+            StopOutcome::Successor(successor) => !successor.is_light(),
+            StopOutcome::Resume => false,
+        });
+        let takes_part = !matches!(self.phase, Phase::Standby);
+        (takes_part && !may_have_ended).then(|| self.configuration().initial_generation())
+    }
+
+    /// Returns whether the replica has a write-ahead log of the current initial state.
+    pub(super) fn has_log(&self) -> bool {
+        !matches!(self.phase, Phase::Fetching(_) | Phase::Standby)
     }
 
     pub fn transitions(&self) -> &Transitions {
@@ -343,6 +368,14 @@ impl Reconfigurer {
                     length,
                 };
             }
+            ChangeRequest::Padding(length) if is_peer => ChangeReply::Part {
+                file: Digest([0; 32]),
+                offset: 0,
+                bytes: vec![0; length.min(PART_BYTES_MAX) as usize],
+            },
+            ChangeRequest::Padding(_) | ChangeRequest::Estimate => ChangeReply::Refused(
+                "it measures its links only for operators, and while it serves".into(),
+            ),
             ChangeRequest::Backup(of) if is_operator => {
                 self.is_backup_requested |= of == current;
                 self.status(of, is_peer)
@@ -362,7 +395,6 @@ impl Reconfigurer {
         ChangeReply::Serving {
             approvals,
             has_capacity,
-            expected_pause_ms: self.condition.expected_pause_ms,
         }
     }
 
@@ -391,7 +423,11 @@ impl Reconfigurer {
             Ok(_) if self.light_change().is_some() => ChangeReply::Approved(None),
             Ok(_) if self.condition.lacks_capacity => ChangeReply::Approved(Some(Obstacle::NoRoom)),
             Ok(_) if self.waits_for_files() => ChangeReply::Approved(Some(Obstacle::CopyingFiles)),
-            Ok(_) => ChangeReply::Approved(self.report.given_up),
+            Ok(_) if self.report.given_up.is_some() => ChangeReply::Approved(self.report.given_up),
+            Ok(_) if self.condition.is_catching_up => {
+                ChangeReply::Approved(Some(Obstacle::CatchingUp))
+            }
+            Ok(_) => ChangeReply::Approved(None),
         }
     }
 
@@ -473,10 +509,14 @@ impl Reconfigurer {
         let has_light_change = self.light_change().is_some();
         let has_full_change = self.approvals.approved.is_some() && !has_light_change;
         let wants_light = has_light_change || self.is_backup_requested;
-        let wants_full = (has_full_change || condition.wants_checkpoint)
+        let wants_stop = (has_full_change || condition.wants_checkpoint)
             && !condition.lacks_capacity
             && !self.waits_for_files()
             && now >= self.stop.not_before;
+        let since = self.wants_stop_since.unwrap_or(now);
+        self.wants_stop_since = wants_stop.then_some(since);
+        let is_ready = !condition.is_catching_up || now >= since + CATCH_UP_MAX;
+        let wants_full = wants_stop && (is_ready || self.stop.has_wish(Wish::Full, me));
         let is_able = condition.allows_stop && !condition.has_lost_records;
         if !is_able || !(wants_light || wants_full) {
             if self.part.is_none() {
@@ -631,6 +671,7 @@ impl Reconfigurer {
             | ChangeReply::Snapshot(_)
             | ChangeReply::Approval(_)
             | ChangeReply::Abstains(_)
+            | ChangeReply::Estimate { .. }
             | ChangeReply::Refused(_) => {}
         }
         let Some(source) = self.sources.get_mut(&from) else {
@@ -735,8 +776,7 @@ impl Reconfigurer {
             return false;
         }
         // Only the transition that has ended the log shows whether the cluster still has its records.
-        let has_log = !matches!(self.phase, Phase::Fetching(_) | Phase::Standby);
-        if has_log && transition.ended != self.configuration().genesis() {
+        if self.has_log() && transition.ended != self.configuration().genesis() {
             return false;
         }
         let name = FileName::Transition(transition.generation);
@@ -911,6 +951,7 @@ impl Reconfigurer {
         self.phase = Phase::Serving;
         // The last report was about the replica that has stopped.
         self.condition = Condition::default();
+        self.wants_stop_since = None;
         self.sources.clear();
     }
 

@@ -15,7 +15,7 @@ use super::selection::Selection;
 use crate::configuration::{Configuration, Genesis};
 use crate::content::{Attributes, NewTuple, TakeRequest};
 use crate::generation::Generation;
-use crate::ids::{ContentHash, EntryKind, KeyId, PublicKey};
+use crate::ids::{ContentHash, EntryKind, KeyId};
 use crate::key;
 use crate::time::Span;
 use crate::verified::Verifier;
@@ -66,7 +66,9 @@ pub fn restore(
     for signed in manifest.items(List::Entries, backup) {
         let entry = trusting.entry(signed?).into_iter();
         // All entries are old now, so a removed one needs no tombstone.
-        for entry in entry.filter(|entry| !is_lease(entry.signer(), entry.attributes.as_ref())) {
+        for entry in entry
+            .filter(|entry| !Attributes::are_of_lease(entry.signer(), entry.attributes.as_ref()))
+        {
             written.add(List::Entries, entry.signed());
         }
     }
@@ -83,7 +85,7 @@ fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64
         let Some(swap) = state.last_take(&id).cloned() else {
             continue;
         };
-        let has_ended = is_lease(swap.client, swap.replacement_attributes());
+        let has_ended = Attributes::are_of_lease(swap.client, swap.replacement_attributes());
         if let EntryKind::Key(KeyId { is_log: false, .. }) = id.kind() {
             let deleted = |old: &NewTuple| key::deleted_tuple(&id, &old.tuple).map(NewTuple::from);
             let is_deleted = has_ended || swap.deletes_key();
@@ -97,15 +99,4 @@ fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64
             state.swapped.insert(id);
         }
     }
-}
-
-/// Returns whether only its author may take a content, which disappears soon unless the author renews it.
-fn is_lease(author: PublicKey, attributes: Option<&Attributes>) -> bool {
-    attributes.is_some_and(|attributes| {
-        let is_short = attributes
-            .expiry
-            .as_ref()
-            .is_some_and(|expiry| expiry.is_short());
-        is_short && attributes.patch.is_none() && attributes.take.as_deref() == Some(&[author])
-    })
 }

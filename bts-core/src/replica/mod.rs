@@ -91,8 +91,9 @@ pub enum Input {
     Disk(DiskState),
     /// The disk has grown or shrunk: these are the sizes of a quota and of the store from now on.
     Capacity { quota_bytes: u64, store_bytes: u64 },
-    /// The replica begins to serve, and continues the timers of the previous generation.
-    ResumeTtls(RemainingTtls),
+    /// The replica begins to serve, after a start or a pause. It continues these timers, and begins the grace of leases
+    /// . No tick and no message may precede this input.
+    Serve(RemainingTtls),
     /// A light change or a backup has led to this configuration. The caller has verified the transition, and has closed
     /// all connections.
     Reconfigured(Arc<Configuration>),
@@ -152,6 +153,7 @@ impl Replica {
         readers.end_replay(kernel.state());
         let mut replica = Self::with_state(kernel, accounts, readers, options);
         replica.ctx.now = now;
+        replica.ctx.accounts.end_replay();
         for (lsn, id) in decisions {
             replica.repair.streams.continue_after(lsn);
             replica.repair.collector.check_soon(&mut replica.ctx, id);
@@ -206,7 +208,10 @@ impl Replica {
             Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
             Input::Tick => self.on_tick(),
             Input::Behind(span) => self.ctx.backlog.set_behind(span),
-            Input::ResumeTtls(ttls) => self.expiries.resume(&mut self.ctx, ttls),
+            Input::Serve(ttls) => {
+                self.expiries.resume(&mut self.ctx, ttls);
+                self.repair.collector.on_behind(self.ctx.now);
+            }
             Input::Reconfigured(next) => self.ctx.enter(next),
             Input::Disk(disk) => self.on_disk_state(disk),
             Input::Capacity {
@@ -253,6 +258,13 @@ impl Replica {
         }
     }
 
+    fn collect(&mut self) {
+        if !self.has_compared_contents() {
+            self.repair.collector.on_behind(self.ctx.now);
+        }
+        self.repair.collector.on_timer(&mut self.ctx);
+    }
+
     fn on_deferred(&mut self, message: Deferred) {
         match message {
             Deferred::Peer(from, message) => self.on_peer(from, message),
@@ -287,9 +299,27 @@ impl Replica {
         self.repair.streams.expected_next(peer)
     }
 
-    /// Returns the time that each running TTL had left at the last input, for [`Input::ResumeTtls`].
+    /// Returns the time that each running TTL had left at the last input, for [`Input::Serve`].
     pub fn remaining_ttls(&self) -> RemainingTtls {
         self.expiries.remaining(self.ctx.now)
+    }
+
+    /// Returns whether the replica wishes to wait before a stop. Its snapshot would still differ much from those of its
+    /// peers, or the stop would prolong an expired lease.
+    pub fn is_catching_up(&self) -> bool {
+        !self.has_compared_contents()
+            || self.repair.collector.is_behind(self.ctx.now)
+            || self.expiries.has_overdue_lease(self.ctx.now)
+    }
+
+    fn has_compared_contents(&self) -> bool {
+        let peers = self.repair.anti_entropy.progress(self.ctx.connected);
+        AntiEntropyProgress::is_caught_up(&peers, self.ctx.size.quorum())
+    }
+
+    /// Returns whether a checkpoint is worth its pause, if the write-ahead log has this length in bytes.
+    pub fn checkpoint_helps(&self, log_bytes: u64) -> bool {
+        self.ctx.accounts.checkpoint_helps(log_bytes)
     }
 
     /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica at this instant. The call only
@@ -506,7 +536,7 @@ impl Replica {
                     ctx.on_fetch_timer(&key, repair::has_fetched(ctx, &self.instances, &key));
                 }
                 Timer::Expiry(lane) => self.expiries.on_timer(ctx, &mut self.instances, lane),
-                Timer::Collect => self.repair.collector.on_timer(ctx),
+                Timer::Collect => self.collect(),
                 Timer::Instance(id) if ctx.state().is_removed(id.id()) => {
                     self.end_instance(id.id());
                 }

@@ -3,6 +3,7 @@
 use bts_core::client::WatchEvent::{self, Journal, Missed, Started};
 use bts_core::client::{Handle, Input, Op, Outcome};
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, RequestId, Seq, Session, VersionId};
+use bts_core::message::JournalChange;
 use bts_core::message::{ClientBody, Cursor, JournalEvent, JournalPage, ReplyBody};
 
 use crate::harness::{Harness, any, space, tuple};
@@ -90,13 +91,13 @@ fn written(number: u64) -> JournalEvent {
         is_anonymous: false,
         id: VersionId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
         tuple: tuple(number),
-        is_taken: false,
+        change: JournalChange::Written,
     }
 }
 
 fn taken(number: u64) -> JournalEvent {
     JournalEvent {
-        is_taken: true,
+        change: JournalChange::Taken,
         ..written(number)
     }
 }

@@ -7,6 +7,7 @@ use bts_core::expiry::Expiry;
 use bts_core::ids::{Lsn, PublicKey, Session, SpaceName, TakeNumber, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
+use bts_core::message::JournalChange;
 use bts_core::message::{
     ClientBody, Cursor, Disclosed, JournalEvent, JournalPage, Position, ReplyBody, WatchRequest,
 };
@@ -77,7 +78,7 @@ impl Samples {
             is_anonymous: false,
             id: content.id.clone(),
             tuple: content.tuple.clone(),
-            is_taken: true,
+            change: JournalChange::Taken,
         };
         let page = JournalPage {
             from: Some(CURSOR),

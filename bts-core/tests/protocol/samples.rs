@@ -12,6 +12,7 @@ use bts_core::ids::{
     AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, RunId,
     Session, SpaceName, TakeNumber, VersionId,
 };
+use bts_core::message::{Attestation, Idle};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
     FetchTarget, Hello, HelloReply, HelloRole, NearLimit, Pause, PauseCause, PeerMessage, Problem,
@@ -208,10 +209,18 @@ impl Samples {
             cause: PauseCause::Checkpoint,
             duration_ms: 1500,
         };
+        let attestation = Attestation {
+            initial_generation: 3,
+            held_ms: 1000,
+            idle: Some(Idle {
+                id: 9,
+                duration_ms: 1400,
+            }),
+        };
         vec![
             ("hello.ack", ack),
             ("hello.changing", HelloReply::Changing),
-            ("hello.paused", HelloReply::Paused(pause)),
+            ("hello.paused", HelloReply::Paused(pause, Some(attestation))),
             ("hello.ended", HelloReply::Ended(vec![9])),
             (
                 "hello.log-rejected",
@@ -467,7 +476,13 @@ impl Samples {
             ),
             ("peer.not-held", PeerMessage::NotHeld(take_key)),
             ("peer.collected", collected),
-            ("peer.clock", PeerMessage::Clock { now_ms: 1 << 40 }),
+            (
+                "peer.clock",
+                PeerMessage::Clock {
+                    now_ms: 1 << 40,
+                    your_lead_ms: 7,
+                },
+            ),
             ("peer.resume", PeerMessage::Resume { next: 70_000 }),
         ];
         messages.extend(self.anti_entropy());

@@ -16,6 +16,11 @@ use crate::samples::{Named, Samples};
 
 const UNREPAIRED: Abstention = Abstention::AwaitsRepair(DiskId(5));
 
+const ESTIMATE: ChangeReply = ChangeReply::Estimate {
+    pause_ms: 1500,
+    copy_ms: 9,
+};
+
 impl Samples {
     pub(crate) fn change_requests(&self) -> Vec<Named<ChangeRequest>> {
         let (file, offset) = (Digest([4; 32]), 1 << 20);
@@ -38,6 +43,8 @@ impl Samples {
                     length: 1 << 16,
                 },
             ),
+            ("change.ask_estimate", ChangeRequest::Estimate),
+            ("change.padding", ChangeRequest::Padding(1 << 16)),
             ("change.backup", ChangeRequest::Backup(current)),
             ("change.ask_snapshot", ChangeRequest::Snapshot(current)),
             (
@@ -95,11 +102,11 @@ impl Samples {
                 ChangeReply::Serving {
                     approvals: 1,
                     has_capacity: true,
-                    expected_pause_ms: 1500,
                 },
             ),
             ("change.stopped", stopped),
             ("change.ended", ChangeReply::Ended(Box::new(transition))),
+            ("change.estimate", ESTIMATE),
             ("change.waiting", ChangeReply::Waiting),
             ("change.part", part),
             (

@@ -6,7 +6,7 @@ use bts_core::content::{Attributes, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::VersionId;
 use bts_core::message::{FetchReply, PeerMessage};
-use bts_core::replica::Record;
+use bts_core::replica::{Input, Record, RemainingTtls};
 use bts_core::{codec, key};
 
 use crate::initial_state::next_configuration;
@@ -15,7 +15,8 @@ use crate::limits::ENTRY_BYTES;
 use crate::merge::merge_logs;
 use crate::queries::{VOTED, assert_refused};
 use crate::signed_messages::{
-    Client, Target, after, patched_at, proposal, removed_at, set_field, task, vote_request,
+    Client, Target, after, lease_of, patched_at, proposal, removed_at, set_field, task,
+    vote_request,
 };
 use crate::support::{ALL, Plan, SECOND, World};
 
@@ -90,6 +91,34 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
     world.restart(0);
     world.pass_ms(1);
     assert_eq!(announced_and_voted(&world), (3, 2));
+}
+
+/// Returns a replica that has just begun to serve again, and has a lease of 20 seconds with 19 left.
+fn resumed_with_lease() -> (World, Target) {
+    let (mut world, client) = World::with_client(&[0]);
+    let attributes = lease_of(client.at.key, 20_000);
+    let target = world.target(client.entry_with(1, task(1), attributes));
+    world.ask(&client, 0, target.write_back());
+    world.pass(SECOND);
+    world.step(0, Input::Serve(RemainingTtls::default()));
+    (world, target)
+}
+
+#[test]
+fn expiry_r820_echo_for_a_lease_waits_for_the_end_of_the_grace() {
+    let (mut world, target) = resumed_with_lease();
+    say_expired(&mut world, &[2, 3], 0, &target);
+    world.pass_ms(14_980);
+    assert_eq!(announced_and_voted(&world), (0, 0));
+    world.pass_ms(20);
+    assert_eq!(announced_and_voted(&world), (1, 1));
+}
+
+#[test]
+fn expiry_r820_replica_in_its_grace_votes_after_a_quorum_of_others() {
+    let (mut world, target) = resumed_with_lease();
+    say_expired(&mut world, &[1, 2, 3], 0, &target);
+    assert_eq!(announced_and_voted(&world), (0, 1));
 }
 
 /// Writes an entry to replica 0 that expires 500 ms after its parent is removed.

@@ -2,6 +2,7 @@
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FetchTarget, PeerMessage};
+use bts_core::replica::{Input, RemainingTtls};
 
 use crate::queries::{ACK, State, VOTED, assert_refused};
 use crate::signed_messages::{Client, Target, applied, collected, task};
@@ -305,4 +306,28 @@ fn gc_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
     let before = sent(&world);
     world.peer(3, 1, PeerMessage::NotHeld(FetchTarget::Decision(target.id)));
     assert_eq!(sent(&world), before + 1);
+}
+
+/// A restart brings back collected swaps. With them, the replica's snapshot would differ from those of its peers in every chunk.
+#[test]
+fn gc_r91_replica_catches_up_until_it_has_collected_replayed_decisions() {
+    let (mut world, client, mut version) = World::with_entry_of_settled_client();
+    for number in 0..20 {
+        version = world.swap(&client, &ALL, &version, number).1;
+    }
+    world.pass(SECOND.times(10));
+    assert!(!world.replica(0).is_catching_up());
+    let kept = world.replica(0).summary().kept_decisions;
+    world.restart(0);
+    world.step(0, Input::Serve(RemainingTtls::default()));
+    for peer in 1..4 {
+        world.step(0, Input::PeerConnected(ReplicaId(peer), 0));
+    }
+    assert!(world.replica(0).summary().kept_decisions > kept + 10);
+    for _ in 0..80 {
+        world.pass_ms(100);
+        let replica = world.replica(0);
+        assert!(replica.is_catching_up() || replica.summary().kept_decisions == kept);
+    }
+    assert!(!world.replica(0).is_catching_up());
 }

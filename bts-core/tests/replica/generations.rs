@@ -81,6 +81,59 @@ fn generation_r99_keeps_an_outcome_while_it_is_recent_and_then_only_what_is_pres
     assert_eq!(world.state(&client, 0, &present), State::Present);
 }
 
+const QUOTA_BYTES: u64 = 1 << 18;
+
+fn with_small_quotas() -> Plan {
+    let mut plan = Plan::default();
+    plan.limits.stored_bytes_per_client = QUOTA_BYTES;
+    plan
+}
+
+/// Lets new sessions of this client key write and take a tuple, until this many more bytes are forgettable.
+fn leave_garbage(world: &mut World, owner: u8, bytes: u64) {
+    let forgettable = |world: &mut World| world.replica(0).summary().forgettable_bytes;
+    let (before, first) = (forgettable(world), world.generation().first_seq().0);
+    for session in (first + before..).take(1000) {
+        let client = world.session(owner, session + 1);
+        let written = world.out(&client, first, task(0), &ALL);
+        world.submit(&client, &client.take(&written, 0), &ALL);
+        world.pass_ms(300);
+        if forgettable(world) >= before + bytes {
+            return;
+        }
+    }
+    panic!("nothing becomes forgettable");
+}
+
+#[test]
+fn generation_r910_checkpoint_does_not_cause_another() {
+    let mut world = World::new(with_small_quotas());
+    for _ in 0..3 {
+        leave_garbage(&mut world, 1, QUOTA_BYTES / 10);
+        assert!(!world.replica(0).checkpoint_helps(0));
+        leave_garbage(&mut world, 1, QUOTA_BYTES / 30);
+        assert!(world.replica(0).checkpoint_helps(0));
+        world.begin_next(with_small_quotas(), &[]);
+        assert!(!world.replica(0).checkpoint_helps(0));
+    }
+}
+
+#[test]
+fn generation_r910_client_near_its_quota_hastens_a_checkpoint_only_if_it_gains() {
+    let mut world = World::new(with_small_quotas());
+    let full = world.client(1);
+    for number in 1..2000 {
+        world.out(&full, number, task(number), &ALL);
+        if !world.report(&full, 0).near_limits.is_empty() {
+            break;
+        }
+    }
+    leave_garbage(&mut world, 2, QUOTA_BYTES / 100);
+    assert!(!world.replica(0).checkpoint_helps(0));
+    leave_garbage(&mut world, 1, QUOTA_BYTES / 100);
+    assert!(world.replica(0).checkpoint_helps(0));
+}
+
 /// Makes a checkpoint as a process does: the timers pause until the new replicas serve.
 fn make_checkpoint_with_timers(world: &mut World, pause: Span) {
     let ttls = ALL.map(|i| {
@@ -91,7 +144,7 @@ fn make_checkpoint_with_timers(world: &mut World, pause: Span) {
     let (now, out) = (world.now + pause, &mut Outputs::default());
     world.now = now;
     for (i, ttls) in ttls {
-        world.replica(i).handle(now, Input::ResumeTtls(ttls), out);
+        world.replica(i).handle(now, Input::Serve(ttls), out);
     }
 }
 

@@ -2,11 +2,12 @@
 
 use bts_core::configuration::Allow;
 use bts_core::content::NewTuple;
+use bts_core::message::JournalChange;
 use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
 use bts_core::tuple::Tuple;
 
 use crate::queries::assert_refused;
-use crate::signed_messages::{Client, Target, access, any, jobs, task};
+use crate::signed_messages::{Client, Target, access, any, jobs, lease_of, task};
 use crate::support::{Plan, SECOND, World};
 
 /// A single replica whose pages have one change, and a client.
@@ -59,7 +60,7 @@ impl Fixture {
         }
     }
 
-    /// Reads all pages. Returns the numbers of the tasks, negative for taken ones, and the number of gaps.
+    /// Reads all pages. Returns the numbers of the tasks, negative for taken ones and plus 100 for renewed ones, and the number of gaps.
     fn read(&mut self, mut cursor: Cursor) -> (Vec<i64>, usize) {
         let (mut changes, mut gaps) = (Vec::new(), 0);
         loop {
@@ -67,7 +68,11 @@ impl Fixture {
             assert!(page.events.len() <= 1);
             for change in page.events {
                 let number = (0..10).find(|n| task(*n) == change.tuple).expect("a task") as i64;
-                changes.push(if change.is_taken { -number } else { number });
+                changes.push(match change.change {
+                    JournalChange::Written => number,
+                    JournalChange::Taken => -number,
+                    JournalChange::Renewed => 100 + number,
+                });
             }
             (cursor, gaps) = (page.next, gaps + usize::from(page.has_gap));
             if !page.has_more {
@@ -205,4 +210,52 @@ fn journal_is_refused_to_a_client_without_the_right_to_read() {
     let mut world = World::new(plan);
     let client = world.client(1);
     assert_refused!(world.ask(&client, 0, watch(None)), Forbidden(_));
+}
+
+#[test]
+fn journal_r86_renewal_has_no_removal_and_other_swaps_are_no_renewals() {
+    let mut fixture = Fixture::new(10);
+    let holder = fixture.client.at.key;
+    let lease = |number| {
+        Some(NewTuple {
+            tuple: task(number),
+            attributes: lease_of(holder, 60_000),
+        })
+    };
+    let mut version = fixture.out(1);
+    let start = fixture.end();
+    for next in [Some(task(1).into()), lease(1), lease(1), lease(2), lease(2)] {
+        version = fixture.take(&version, next);
+    }
+    let later = fixture.end().with_existing();
+    fixture.take(&version, None);
+    assert_eq!(fixture.read(start).0, [-1, 1, -1, 1, 101, -1, 2, 102, -2]);
+    assert_eq!(fixture.read(later).0, [2, -2]);
+}
+
+/// The start of a watch reaches each replica at another time, and the client delivers only what `f+1` report alike.
+#[test]
+fn journal_r86_existing_lease_is_the_same_event_at_each_renewal() {
+    let mut fixture = Fixture::new(10);
+    let attributes = lease_of(fixture.client.at.key, 60_000);
+    let entry = fixture.client.entry_with(1, task(1), attributes.clone());
+    let mut version = fixture.world.target(entry);
+    fixture.world.ask(&fixture.client, 0, version.write_back());
+    let mut events = Vec::new();
+    for _ in 0..3 {
+        let mut cursor = fixture.end().with_existing();
+        let is_found = (0..20).any(|_| {
+            let page = fixture.page(Some(cursor));
+            cursor = page.next;
+            events.extend(page.events.iter().cloned());
+            !page.events.is_empty()
+        });
+        assert!(is_found);
+        let renewal = NewTuple {
+            tuple: task(1),
+            attributes: attributes.clone(),
+        };
+        version = fixture.take(&version, Some(renewal));
+    }
+    assert!(events.iter().all(|event| *event == events[0]), "{events:?}");
 }

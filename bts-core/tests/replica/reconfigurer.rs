@@ -192,7 +192,6 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         let warning = Action::Reply(ChangeReply::Serving {
             approvals: 0,
             has_capacity: false,
-            expected_pause_ms: 0,
         });
         let actions = fixture.handle(Input::Request(fixture.keys.key(1), status));
         assert_eq!(actions.contains(&warning), !has_lost_records);
@@ -304,6 +303,26 @@ fn reconfigurer_r91_wishes_only_with_room_for_a_change() {
                 .is_empty(),
             lacks_capacity
         );
+    }
+}
+
+#[test]
+fn reconfigurer_r91_wishes_once_it_has_caught_up_or_after_a_minute() {
+    let wishes = |fixture: &mut Fixture, seconds: u64, is_catching_up| {
+        fixture.now = Time::from_micros(seconds * 1_000_000);
+        let condition = Condition {
+            is_catching_up,
+            wants_checkpoint: true,
+            allows_stop: true,
+            ..Condition::default()
+        };
+        !fixture.handle(Input::Condition(condition)).is_empty()
+    };
+    for (seconds, is_catching_up) in [(160, false), (161, true)] {
+        let mut fixture = Fixture::serving();
+        assert!(!wishes(&mut fixture, 101, true));
+        assert!(!wishes(&mut fixture, 160, true));
+        assert!(wishes(&mut fixture, seconds, is_catching_up));
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) struct Driver<M, F> {
     /// `None` only in tests.
     pub(crate) files: Option<Arc<Files>>,
     /// The timers of the previous generation. They pause until the replica serves, because clients cannot renew leases before.
-    pub(crate) paused_ttls: Option<RemainingTtls>,
+    pub(crate) paused_ttls: RemainingTtls,
 }
 
 impl<M: StateMachine, F> Driver<M, F>
@@ -111,7 +111,7 @@ where
             clients: BTreeMap::new(),
             peers: BTreeMap::new(),
             unchecked_bytes: 0,
-            paused_ttls: None,
+            paused_ttls: RemainingTtls::default(),
             files: None,
             shared,
         })
@@ -229,9 +229,14 @@ where
                     self.drop_peer(peer);
                 }
             }
-            Arrival::Peer(peer, PeerMessage::Clock { now_ms }, _) => {
-                self.observed.on_clock(peer, now_ms)
-            }
+            Arrival::Peer(
+                peer,
+                PeerMessage::Clock {
+                    now_ms,
+                    your_lead_ms,
+                },
+                _,
+            ) => self.observed.on_clock(peer, now_ms, your_lead_ms),
             Arrival::Peer(peer, ..) if self.shared.is_muted(peer) => {}
             Arrival::Peer(peer, message, prechecked) => {
                 self.handle_prechecked(prechecked, Input::Peer(peer, message));
@@ -365,10 +370,7 @@ where
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
                     self.start_replicator();
-                    self.observed.monitor.end_pause(self.observed.usage.bytes);
-                    if let Some(ttls) = self.paused_ttls.take() {
-                        self.supervisor.on_input(Input::ResumeTtls(ttls));
-                    }
+                    self.begin_serving();
                 }
                 Action::Refuse => {
                     tracing::error!(
@@ -378,11 +380,26 @@ where
                         self.shared.configuration().size().weak_quorum()
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Rejected);
-                    self.observed.monitor.end_pause(0);
+                    self.observed
+                        .monitor
+                        .pauses
+                        .send_modify(|pauses| pauses.end(0));
                     self.disconnect_clients(&self.shared.wal_rejected());
                 }
             }
         }
+    }
+
+    /// Ends the pause, and only then begins the grace of leases, which must outlast all attestations.
+    fn begin_serving(&mut self) {
+        let generation = self.shared.configuration().initial_generation();
+        let log_bytes = self.observed.usage.bytes;
+        self.observed.monitor.pauses.send_modify(|pauses| {
+            pauses.on_serving(generation);
+            pauses.end(log_bytes);
+        });
+        let ttls = std::mem::take(&mut self.paused_ttls);
+        self.supervisor.on_input(Input::Serve(ttls));
     }
 
     /// Starts to write a batch if the store is idle, and sends messages. Repeats this until no outputs are left, because

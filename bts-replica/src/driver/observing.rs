@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bts_core::counters;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, StatusReport};
-use bts_core::replica::{DiskState, Input, Unreplayable};
+use bts_core::replica::{DiskState, Input, Replica, Unreplayable};
 use bts_link::Route;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,13 +21,42 @@ use crate::store::Usage;
 
 /// How often the driver passes a sample to the monitor.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The disk is slow if this many writes in a row have each taken this long. The warning ends a minute after the last one.
+const SLOW_WRITES: (u32, Duration) = (3, Duration::from_secs(1));
+const SLOW_DISK_WARNING: Duration = Duration::from_secs(60);
+
+/// How far the wall clocks of this replica and a peer are apart, at least. A message that waits makes its sender's clock seem behind,
+/// but never ahead. So each side only measures the lead of the other.
+#[derive(Clone, Copy, Debug, Default)]
+struct ClockLeads {
+    of_peer_ms: u64,
+    own_ms: u64,
+}
+
+/// The number of slow writes in a row, and the end of the last one.
+#[derive(Debug, Default)]
+pub(super) struct SlowWrites(Option<(u32, Instant)>);
+
+impl SlowWrites {
+    pub(super) fn on_written(&mut self, took: Duration) {
+        let earlier = self.0.map_or(0, |(count, _)| count);
+        let is_slow = took >= SLOW_WRITES.1;
+        self.0 = is_slow.then(|| (earlier.saturating_add(1), Instant::now()));
+    }
+
+    fn is_disk_slow(&self) -> bool {
+        self.0.is_some_and(|(count, last)| {
+            count >= SLOW_WRITES.0 && last.elapsed() < SLOW_DISK_WARNING
+        })
+    }
+}
 
 /// The measurements of a driver.
 pub(super) struct Observations {
     pub(super) monitor: Monitor,
     pub(super) host: watch::Receiver<Host>,
-    /// By how much each peer's clock differed from this replica's when the peer last sent it.
-    clock_errors_ms: BTreeMap<ReplicaId, u64>,
+    clock_leads: BTreeMap<ReplicaId, ClockLeads>,
+    pub(super) slow_writes: SlowWrites,
     pub(super) spans: Option<Spans>,
     pub(super) usage: Usage,
     /// Time spent on received messages.
@@ -53,7 +82,8 @@ impl Observations {
             problems: Vec::new(),
             spans: monitor.tracer.clone().map(Spans::new),
             host: monitor.host.subscribe(),
-            clock_errors_ms: BTreeMap::new(),
+            clock_leads: BTreeMap::new(),
+            slow_writes: SlowWrites::default(),
             monitor,
             usage,
             busy: Duration::ZERO,
@@ -71,8 +101,12 @@ impl Observations {
         }
     }
 
-    pub(super) fn on_clock(&mut self, peer: ReplicaId, its_ms: u64) {
-        self.clock_errors_ms.insert(peer, its_ms.abs_diff(now_ms()));
+    pub(super) fn on_clock(&mut self, peer: ReplicaId, its_ms: u64, own_lead_ms: u64) {
+        let leads = ClockLeads {
+            of_peer_ms: its_ms.saturating_sub(now_ms()),
+            own_ms: own_lead_ms,
+        };
+        self.clock_leads.insert(peer, leads);
     }
 
     /// Logs the beginning and the end of a period in which the disk is low or full.
@@ -151,10 +185,14 @@ where
                 store_bytes,
             });
         }
-        let clock = PeerMessage::Clock { now_ms: now_ms() };
-        self.peers
-            .keys()
-            .for_each(|peer| self.send_to_peer(*peer, &clock));
+        for peer in self.peers.keys() {
+            let leads = self.observed.clock_leads.get(peer);
+            let clock = PeerMessage::Clock {
+                now_ms: now_ms(),
+                your_lead_ms: leads.map_or(0, |leads| leads.of_peer_ms),
+            };
+            self.send_to_peer(*peer, &clock);
+        }
     }
 
     /// Adds to a status report what only the server knows.
@@ -181,7 +219,12 @@ where
         if let Some(files) = &self.files {
             report.files = files.summary();
         }
-        let clock_error = |peer| self.observed.clock_errors_ms.get(peer).copied();
+        let clock_error = |peer| {
+            let leads = self.observed.clock_leads.get(peer)?;
+            Some(leads.of_peer_ms.max(leads.own_ms))
+        };
+        let replica = self.machine.replica();
+        let log_bytes = self.observed.usage.bytes;
         let writing_for = self.observed.write_began.map(|began| began.elapsed());
         Sample {
             at: Instant::now(),
@@ -192,6 +235,9 @@ where
             is_damaged: self.is_damaged(),
             disk: self.supervisor.disk_state().clone(),
             writing_for: writing_for.unwrap_or_default(),
+            is_disk_slow: self.observed.slow_writes.is_disk_slow(),
+            is_catching_up: replica.is_some_and(Replica::is_catching_up),
+            checkpoint_helps: replica.is_some_and(|replica| replica.checkpoint_helps(log_bytes)),
             usage: self.observed.usage,
             busy: self.observed.busy,
             requests: self.observed.requests.clone().into_iter().collect(),
@@ -204,4 +250,19 @@ where
 fn now_ms() -> u64 {
     let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_is_slow_after_three_slow_writes_in_a_row() {
+        let mut writes = SlowWrites::default();
+        let are_slow = [2, 2, 0, 2, 2, 2, 0].map(|seconds| {
+            writes.on_written(Duration::from_secs(seconds));
+            writes.is_disk_slow()
+        });
+        assert_eq!(are_slow, [false, false, false, false, false, true, false]);
+    }
 }

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Driver;
 use crate::monitor::Phase;
+use crate::pauses::Pauses;
 use crate::shared::STOPPED;
 use crate::state_machine::{Start, StateMachine};
 use crate::store::{DurableLog, Store, StoreError};
@@ -53,6 +54,7 @@ where
                 self.observed.usage = usage;
                 if let Some(began) = write_began {
                     self.observed.monitor.on_wal_sync(began.elapsed());
+                    self.observed.slow_writes.on_written(began.elapsed());
                 }
                 if let Some(last) = last {
                     self.tell_replicator(replicator::Input::Synced(last));
@@ -127,9 +129,11 @@ where
         if let Some(suspended_at) = self.suspended_at.take() {
             self.started += suspended_at.elapsed();
         }
-        self.observed.monitor.end_pause(self.observed.usage.bytes);
+        self.begin_serving();
+        self.execute_actions();
     }
 
+    /// Afterwards the machine gets no further input, unless it resumes.
     async fn finish_writing(&mut self) -> Result<(), StoreError> {
         self.start_disk_op();
         while self.supervisor.is_busy() {
@@ -138,13 +142,16 @@ where
             self.start_disk_op();
         }
         self.publish_wals();
+        self.observed.monitor.pauses.send_modify(Pauses::on_stopped);
         Ok(())
     }
 
     /// Writes the remaining records, and closes the store. Returns the stopped machine.
     pub(crate) async fn close(mut self) -> Result<M, StoreError> {
         self.finish_writing().await?;
+        self.shared.stop.cancel();
         if let Some(store) = self.writer.end().await {
+            self.shared.threads.before_blocking().await;
             store.close()?;
         }
         Ok(self.machine)

@@ -187,7 +187,7 @@ impl Files {
             }
             // The replicator knows no file until the replica serves.
             if has_files {
-                pause = scrub::pause_after(began.elapsed());
+                pause = scrub::pause_after(began.elapsed(), &self.history().settings);
             }
         }
     }

@@ -16,6 +16,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::Monitor;
 use super::status::{Phase, Sample, State, Status};
 use super::warnings::Warning;
+use crate::log;
 use crate::memory::resident_memory;
 use crate::pauses::Pauses;
 
@@ -59,6 +60,12 @@ impl Metrics<'_> {
             .unwrap_or_default()
             .as_secs();
         self.gauge("bts_certificate_expiry_timestamp_seconds", help, expiry)?;
+        let help = "Lines of the diagnostic output that were dropped, because nobody read it";
+        self.one(
+            "bts_dropped_log_lines",
+            help,
+            &ConstCounter::new(log::dropped_lines()),
+        )?;
         let help = "Time to write and sync a batch of the write-ahead log";
         self.one(
             "bts_wal_sync_duration_seconds",

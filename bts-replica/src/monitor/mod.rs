@@ -80,34 +80,18 @@ impl Monitor {
             .collect()
     }
 
-    /// Returns the bytes that checkpoints could free, according to the last sample.
-    pub(crate) fn forgettable_bytes(&self) -> u64 {
+    /// Returns a value of the last sample, if the replica runs.
+    pub(crate) fn of_sample<T>(&self, value: impl FnOnce(&Sample) -> T) -> Option<T> {
         match &self.status().phase {
-            Phase::Running(sample) => sample.report.forgettable_bytes,
-            Phase::Replaying | Phase::Waiting | Phase::Stopping => 0,
+            Phase::Running(sample) => Some(value(sample)),
+            Phase::Replaying | Phase::Waiting | Phase::Stopping => None,
         }
-    }
-
-    pub(crate) fn is_a_client_near_its_quota(&self) -> bool {
-        let Phase::Running(sample) = &self.status().phase else {
-            return false;
-        };
-        sample
-            .report
-            .near_limits
-            .iter()
-            .any(|near| near.client.is_some())
     }
 
     /// Publishes the current phase and configuration of the replica.
     pub(crate) fn enter(&self, cluster: &Cluster, phase: Phase) {
         let status = Status::new(cluster, &self.identity, phase);
         self.status.send_replace(Arc::new(status));
-    }
-
-    /// Ends the current pause, if there is one. The log now has this length.
-    pub(crate) fn end_pause(&self, log_bytes: u64) {
-        self.pauses.send_modify(|pauses| pauses.end(log_bytes));
     }
 
     pub(crate) fn on_wal_sync(&self, took: Duration) {

@@ -40,7 +40,7 @@ pub(crate) struct Sample {
     pub(crate) wal: WalVerdict,
     /// Connected peers.
     pub(crate) peers: Vec<ReplicaId>,
-    /// By how much the clocks of connected peers differ from that of this replica.
+    /// By how much the clocks of connected peers differ at least from that of this replica.
     pub(crate) clock_errors_ms: Vec<u64>,
     pub(crate) clients: Vec<ClientWarning>,
     /// Whether the data directory has damage.
@@ -48,6 +48,10 @@ pub(crate) struct Sample {
     pub(crate) disk: DiskState,
     /// For how long the store has been writing the current batch.
     pub(crate) writing_for: Duration,
+    pub(crate) is_disk_slow: bool,
+    /// See the methods of [`Replica`](bts_core::replica::Replica) with these names.
+    pub(crate) is_catching_up: bool,
+    pub(crate) checkpoint_helps: bool,
     pub(crate) usage: Usage,
     /// Time spent on received messages.
     pub(crate) busy: Duration,
@@ -270,6 +274,9 @@ mod tests {
                 is_damaged: false,
                 disk,
                 writing_for: Duration::from_secs(seconds),
+                is_disk_slow: false,
+                is_catching_up: false,
+                checkpoint_helps: false,
                 usage: Usage::default(),
                 busy: Duration::ZERO,
                 requests: Vec::new(),

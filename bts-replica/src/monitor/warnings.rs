@@ -19,6 +19,7 @@ pub(super) enum Warning {
     Authority,
     Clock,
     DiskFilling,
+    DiskSlow,
     TooLargeForChange,
     StopGivenUp,
     InvalidSnapshot,
@@ -28,11 +29,12 @@ pub(super) enum Warning {
 }
 
 impl Warning {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Certificate,
         Self::Authority,
         Self::Clock,
         Self::DiskFilling,
+        Self::DiskSlow,
         Self::TooLargeForChange,
         Self::StopGivenUp,
         Self::InvalidSnapshot,
@@ -47,6 +49,7 @@ impl Warning {
             Self::Authority => "authority",
             Self::Clock => "clock",
             Self::DiskFilling => "disk_filling",
+            Self::DiskSlow => "disk_slow",
             Self::TooLargeForChange => "too_large_for_change",
             Self::StopGivenUp => "stop_given_up",
             Self::InvalidSnapshot => "invalid_snapshot",
@@ -84,6 +87,10 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
             CLOCK_TOLERANCE_MS / 1000
         );
         warn(Warning::Clock, &text);
+    }
+    if sample.is_disk_slow {
+        let text = "the disk is slow: several writes in a row have each taken over a second. Check the disk, and what else uses it";
+        warn(Warning::DiskSlow, text);
     }
     if host.is_disk_filling && sample.disk == DiskState::Normal {
         let text = "little disk space, or few inodes, are left for new tuples: take some, free up disk space, or raise `store_bytes`";

@@ -184,7 +184,8 @@ impl ReconfigurerThread {
         Ok(answer)
     }
 
-    /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the replica serves again.
+    /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the replica serves again. This must
+    /// precede the outputs of the same input, because a commit vote ends the attestations.
     fn publish(&self) {
         let report = self.machine.report().clone();
         self.monitor.stops.send_replace(report);
@@ -192,13 +193,16 @@ impl ReconfigurerThread {
         let abstains = abstention.is_some();
         self.monitor.abstention.send_replace(abstention);
         let me = self.history.settings.public_key();
-        if let Some(cause) = self.machine.pause_cause() {
-            self.monitor
-                .pauses
-                .send_modify(|pauses| pauses.begin(cause));
-        } else if abstains || self.machine.configuration().replica_of(&me).is_none() {
-            self.monitor.pauses.send_modify(|pauses| pauses.end(0));
-        }
+        let is_out = abstains || self.machine.configuration().replica_of(&me).is_none();
+        // Each waiting client watches this.
+        self.monitor.pauses.send_if_modified(|pauses| {
+            let was_pausing = pauses.current().is_some();
+            pauses.follow(&self.machine);
+            if is_out {
+                pauses.end(0);
+            }
+            pauses.current().is_some() != was_pausing
+        });
     }
 
     fn execute(

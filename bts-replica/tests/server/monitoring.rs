@@ -73,15 +73,41 @@ async fn readyz_and_metrics_show_warnings_of_a_ready_replica() {
     let fixture = Fixture::new(4);
     let (settings, http) = with_http(&fixture, 0);
     let _correct = [Running::real(settings), Running::real(fixture.settings(1))];
-    // Two replicas tell replica 0, at each input, that it is 1970.
+    // Two replicas tell replica 0, at each input, that it is much later.
     let lie = |out: &mut Outputs| {
-        let clock = PeerMessage::Clock { now_ms: 0 };
+        let clock = PeerMessage::Clock {
+            now_ms: u64::MAX,
+            your_lead_ms: 0,
+        };
         out.send.push(Outgoing::Peer(ReplicaId(0), clock));
     };
     let wrong = move |options| Hooked(Replica::new(options), lie);
     let _wrong = [2, 3].map(|index| Running::start_with(fixture.settings(index), wrong));
     wait_for(http, "/readyz", 200, "\nwarning: the clock differs").await;
     wait_for(http, "/metrics", 200, "bts_warning{warning=\"clock\"} 1").await;
+}
+
+/// A slow disk lets messages wait, and their senders' clocks then seem to be behind.
+#[tokio::test]
+async fn readyz_does_not_blame_the_clock_for_late_messages() {
+    let fixture = Fixture::new(4);
+    let (settings, http) = with_http(&fixture, 0);
+    let _correct = [Running::real(settings), Running::real(fixture.settings(1))];
+    let delay = |out: &mut Outputs| {
+        let clock = PeerMessage::Clock {
+            now_ms: 0,
+            your_lead_ms: 0,
+        };
+        out.send.push(Outgoing::Peer(ReplicaId(0), clock));
+    };
+    let late = move |options| Hooked(Replica::new(options), delay);
+    let _late = [2, 3].map(|index| Running::start_with(fixture.settings(index), late));
+    wait_for(http, "/readyz", 200, "ready: ").await;
+    for _ in 0..10 {
+        let (_, text) = get(http, "/readyz").await.expect("it answers");
+        assert!(!text.contains("clock"), "{text}");
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 #[tokio::test]

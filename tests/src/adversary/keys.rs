@@ -10,6 +10,7 @@ use bts_core::ids::{
     Ballot, ContentHash, Lsn, PublicKey, Session, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::key;
+use bts_core::message::JournalChange;
 use bts_core::message::{ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, WatchRequest};
 use bts_core::replica::Outgoing;
 
@@ -182,11 +183,15 @@ pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
     let changes = &mut page.events;
     match context.rng.below(8) {
         0 => changes.clear(),
-        1 => changes.retain(|change| change.is_taken),
+        1 => changes.retain(|event| event.change == JournalChange::Taken),
         2 => changes.reverse(),
-        3 => changes
-            .iter_mut()
-            .for_each(|change| change.is_taken ^= true),
+        3 => changes.iter_mut().for_each(|event| {
+            event.change = match event.change {
+                JournalChange::Written if event.id.version() > 0 => JournalChange::Renewed,
+                JournalChange::Written | JournalChange::Renewed => JournalChange::Taken,
+                JournalChange::Taken => JournalChange::Written,
+            }
+        }),
         4 => changes
             .iter_mut()
             .for_each(|change| change.id = change.id.next()),

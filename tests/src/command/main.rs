@@ -25,6 +25,8 @@ enum Command {
     Accidents(runs::Arguments),
     /// Simulates workers, submitters and locks of the client library, one run per seed.
     Library(runs::Arguments),
+    /// Simulates only the runs of the library in which locks are held through pauses
+    Pauses(runs::Arguments),
     Model(model::Arguments),
     Mutants(mutants::Arguments),
     #[command(subcommand)]
@@ -45,6 +47,7 @@ fn main() -> std::io::Result<ExitCode> {
         Command::Accidents(options) => {
             runs::run("accidents", options, bts_tests::sim::accidents::run)
         }
+        Command::Pauses(options) => runs::run("pauses", options, bts_tests::library::run_pauses),
         Command::Library(options) => runs::run("library", options, bts_tests::library::run),
         Command::Model(options) => model::run(options),
         Command::Mutants(options) => mutants::run(options),

@@ -6,6 +6,7 @@ use std::fmt::Debug;
 
 use bts_core::client::{self, Client};
 use bts_core::ids::{ClientId, ContentHash, ReplicaId, VersionId};
+use bts_core::reconfiguration::Transition;
 use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
@@ -41,6 +42,9 @@ pub trait ClientMachine: Debug + Send {
     fn deadline(&self) -> Option<(Time, &'static str)> {
         None
     }
+
+    /// Shows the transition that the next input follows.
+    fn on_transition(&mut self, _transition: &Transition) {}
 
     /// Returns whether the client has nothing left to do in the background.
     fn is_idle(&self) -> bool {

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab};
-use super::network::{LIAR, Order, REPLICAS};
-use super::plan::Length;
+use super::network::Order;
+use super::plan::{LIAR, Length, REPLICAS};
 use super::process::Process;
 
 /// Connections end when a process has been silent for this time.

@@ -8,6 +8,8 @@
 //! 2. *Collection*: the faults have ended. All work must finish, and each outcome is checked.
 //! 3. *Tidying*: all programs end. Only what was asked to stay may remain in the space.
 //!
+//! Each eighth run is different: one program holds a lock and another waits for it, while the replicas pause in many ways.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `plan` | what a seed decides |
@@ -15,6 +17,7 @@
 //! | `ledger` | what has really happened to each input, and the checks |
 //! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile`, `dropped` | the programs |
 //! | `faults`, `stages` | the course of a run |
+//! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
 
 mod checked;
 mod dropped;
@@ -26,6 +29,8 @@ mod ledger;
 mod locks;
 mod maps;
 mod network;
+mod pause_faults;
+mod pauses;
 mod plan;
 mod process;
 mod pushes;
@@ -40,15 +45,23 @@ use crate::kit::runs::{Detail, Report};
 use crate::sim::seeds::catch_panic;
 use lab::Lab;
 use network::Network;
-use plan::Plan;
+use plan::{Plan, Subject};
 
 /// Whether a seed always produces the same run. This needs `--cfg tokio_unstable`, which `.cargo/config.toml` sets.
 pub const IS_REPLAYABLE: bool = cfg!(tokio_unstable);
 
 /// Executes the run of a seed. A panic counts as a violation.
 pub fn run(seed: u64, detail: Detail) -> Report {
-    let plan = Plan::draw(seed);
-    let running = || runtime(seed).block_on(simulate(plan, detail));
+    execute(Plan::draw(seed), detail)
+}
+
+/// Works like [`run`], but each run is about pauses.
+pub fn run_pauses(seed: u64, detail: Detail) -> Report {
+    execute(Plan::of_pauses(seed), detail)
+}
+
+fn execute(plan: Plan, detail: Detail) -> Report {
+    let running = || runtime(plan.seed).block_on(simulate(plan, detail));
     catch_panic(running).unwrap_or_else(|panic| Report {
         violation: Some(panic),
         ..Report::default()
@@ -79,7 +92,8 @@ async fn simulate(plan: Plan, detail: Detail) -> Report {
         biased;
         violation = lab.violation() => Some(violation),
         violation = network.run() => Some(violation),
-        () = stages::run(&lab) => None,
+        () = stages::run(&lab), if lab.plan.subject == Subject::Work => None,
+        () = pauses::run(&lab), if lab.plan.subject == Subject::Pauses => None,
     };
     let ledger = lab.ledger();
     Report {

@@ -11,6 +11,7 @@ use bts_core::client::{Input, Outputs};
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::ClientRequest;
+use bts_core::reconfiguration::Transition;
 use bts_core::replicator::Limits;
 use bts_core::time::{Span, Time};
 use bts_link::Exchange;
@@ -18,7 +19,8 @@ use bts_link::cluster::Cluster;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::plan::{CLIENTS, EPOCH, Plan};
+use super::pause_faults::{self, PausePlan, Questioner};
+use super::plan::{CLIENTS, EPOCH, LIAR, Plan, REPLICAS, Subject, micros};
 use crate::adversary::Adversaries;
 use crate::adversary::file_liar::FileLiar;
 use crate::kit::machine::ClientMachine;
@@ -27,10 +29,6 @@ use crate::kit::rng::Rng;
 use crate::sim::file_hosts::FileSetup;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
-
-pub(super) const REPLICAS: u16 = 4;
-/// The number of the replica that may be faulty.
-pub(super) const LIAR: u16 = 3;
 
 /// Something that the network is to do. The numbers name processes.
 #[derive(Debug)]
@@ -44,11 +42,14 @@ pub(super) enum Order {
     /// Crashes a replica, and restarts it after this time.
     Restart(ReplicaId, Duration),
     Checkpoint,
+    /// Makes the replicas pause, while this process holds a lock.
+    Pause(usize, PausePlan),
 }
 
 #[derive(Debug)]
 pub(super) struct Network {
     world: World,
+    plan: Plan,
     cluster: Cluster,
     began: Instant,
     orders: mpsc::UnboundedReceiver<Order>,
@@ -83,13 +84,17 @@ impl Network {
             world.add_replica_machine(number, machine, false);
             world.add_change_liar(number, kind);
         }
-        world.add_replicators(file_setup(plan), BTreeMap::new());
+        match plan.subject {
+            Subject::Work => world.add_replicators(file_setup(plan), BTreeMap::new()),
+            Subject::Pauses => pause_faults::prepare(&mut world),
+        }
         if plan.liar.is_some() {
             world.add_file_liar(ReplicaId(LIAR), FileLiar::draw(&mut Rng::new(plan.seed)));
         }
         world.connect_all(1_000);
         let (sender, orders) = mpsc::unbounded_channel();
         let network = Self {
+            plan: plan.clone(),
             cluster: cluster_of(&world),
             world,
             began: Instant::now(),
@@ -139,15 +144,23 @@ impl Network {
         match order {
             Order::Connect(process, identity, events) => {
                 let cluster = self.cluster.clone();
-                let proxy = Box::new(Proxy { cluster, events });
+                let proxy = Box::new(Proxy {
+                    cluster,
+                    events: events.clone(),
+                });
                 let client = self.world.add_client_machine(proxy, identity, true);
                 self.clients.insert(process, client);
                 self.keys.insert(process, identity.key);
                 self.world.connect_client(client, 5_000);
+                if self.plan.subject == Subject::Pauses {
+                    Questioner::start_all(&mut self.world, &self.plan, client, &events);
+                }
             }
             Order::Send(process, to, request) => self.world.send(Envelope {
                 from: Node::Client(self.clients[&process]),
-                to: Node::Replica(to),
+                to: Node::Replica(
+                    self.world.cluster_of_client(self.clients[&process]).1[usize::from(to.0)],
+                ),
                 message: Message::Request(Arc::unwrap_or_clone(request)),
             }),
             Order::File(process, to, exchange) => {
@@ -171,6 +184,7 @@ impl Network {
             }
             Order::Restart(id, time) => self.world.crash_for(id, micros(time)),
             Order::Checkpoint => self.world.make_checkpoint(),
+            Order::Pause(process, pause) => pause.begin(&mut self.world, self.clients[&process]),
         }
     }
 
@@ -187,15 +201,17 @@ impl Network {
 }
 
 impl ClientMachine for Proxy {
+    fn on_transition(&mut self, transition: &Transition) {
+        let next = self.cluster.after_verified(transition);
+        self.cluster = next.expect("the world has verified it");
+    }
+
     fn handle(&mut self, _: Time, input: Input, _: &mut Outputs) {
         let event = match input {
             Input::Connected(replica) => LinkEvent::Connected(replica),
             Input::Disconnected(replica) => LinkEvent::Disconnected(replica),
             Input::Reply(replica, reply) => LinkEvent::Reply(replica, Box::new(reply)),
-            Input::Reconfigured(next) => {
-                let genesis = next.genesis().expect("a checkpoint has a genesis");
-                LinkEvent::Reconfigured(self.cluster.after_checkpoint(genesis))
-            }
+            Input::Reconfigured(_) => LinkEvent::Reconfigured(self.cluster.clone()),
             other => unreachable!("only the library makes the input {other:?}"),
         };
         // The client may have closed.
@@ -210,6 +226,9 @@ fn setup(plan: &Plan) -> Setup {
     setup.policy.operators.insert(public(&setup.client_key(0)));
     setup.conditions.delay_us = plan.delay_us;
     setup.encoded_per_mille = 20;
+    if plan.subject == Subject::Pauses {
+        setup.skew_per_mille = 100;
+    }
     setup.ballot_timeout = Span::from_millis(200);
     setup.limits.stored_bytes_per_client = plan.quota_bytes();
     setup.store_bytes = 1 << 30;
@@ -244,8 +263,4 @@ fn cluster_of(world: &World) -> Cluster {
     let replicas: Vec<_> = configuration.keys().iter().enumerate().map(info).collect();
     let id = configuration.signing_context().cluster;
     Cluster::new(id, 1, &replicas, configuration.policy()).expect("a valid cluster")
-}
-
-fn micros(time: Duration) -> u64 {
-    time.as_micros() as u64
 }

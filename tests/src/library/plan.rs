@@ -8,14 +8,20 @@ use crate::kit::rng::Rng;
 /// The names of the clients, in the order of their key numbers.
 pub(super) const CLIENTS: [&str; 6] = ["alice", "bob", "w1", "w2", "w3", "mallory"];
 pub(super) const WORKERS: [&str; 3] = ["w1", "w2", "w3"];
+pub(super) const REPLICAS: u16 = 4;
+/// The number of the replica that may be faulty.
+pub(super) const LIAR: u16 = 3;
 /// The wall clock at the start of each run.
 pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// One of this many runs lasts two days.
 const LONG_RUN_EVERY: u64 = 500;
+/// One of this many runs is about pauses.
+const PAUSE_RUN_EVERY: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) seed: u64,
+    pub(super) subject: Subject,
     pub(super) length: Length,
     /// The least and the greatest delay of a message, in microseconds.
     pub(super) delay_us: (u64, u64),
@@ -42,6 +48,14 @@ pub(super) struct Plan {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    /// All kinds of programs run through the three stages.
+    Work,
+    /// Only locks, through long pauses and with drifting clocks. Such a run ignores the programs and faults of its plan.
+    Pauses,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Length {
     Minutes,
     TwoDays,
@@ -61,6 +75,29 @@ pub(super) enum Pressure {
 
 impl Plan {
     pub(super) fn draw(seed: u64) -> Self {
+        if seed % PAUSE_RUN_EVERY == PAUSE_RUN_EVERY - 1 {
+            Self::of_pauses(seed)
+        } else {
+            Self::of_work(seed)
+        }
+    }
+
+    pub(super) fn of_pauses(seed: u64) -> Self {
+        Self {
+            subject: Subject::Pauses,
+            length: Length::Minutes,
+            liar: None,
+            pressure: Pressure::None,
+            ..Self::of_work(seed)
+        }
+    }
+
+    /// Returns the TTL of the locks in a run about pauses.
+    pub(super) fn lease_ttl(&self) -> Duration {
+        Duration::from_secs(Rng::new(self.seed ^ 0x771).one_of([3, 15, 15, 40]))
+    }
+
+    fn of_work(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x11b);
         let length = match seed % LONG_RUN_EVERY {
             0 => Length::TwoDays,
@@ -79,6 +116,7 @@ impl Plan {
         let slots = (0..workers).map(|_| 1 + rng.index(3)).collect();
         Self {
             seed,
+            subject: Subject::Work,
             length,
             delay_us: rng.one_of([(200, 2_000), (5_000, 15_000), (20_000, 40_000)]),
             liar: (length == Length::Minutes && rng.chance(300)).then(|| FaultKind::draw(&mut rng)),
@@ -129,4 +167,8 @@ impl Plan {
             _ => 512 << 10,
         }
     }
+}
+
+pub(super) fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
 }

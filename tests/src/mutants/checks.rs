@@ -74,6 +74,7 @@ pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
 /// Returns the simulation for a mutant that the checks of the protocol cannot see.
 fn own_simulation(mutant: &Mutant) -> Option<fn(u64, Detail) -> Report> {
     match mutant.rule.as_str() {
+        "R-8.20" => Some(library::run_pauses),
         _ if mutant.package == Package::Client => Some(library::run),
         rule if FILE_RULES.contains(&rule) => Some(files::run),
         rule if ACCIDENT_RULES.contains(&rule) => Some(accidents::run),

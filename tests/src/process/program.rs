@@ -75,7 +75,7 @@ pub(crate) fn positive<T: TryFrom<u64>>() -> RangedU64ValueParser<T> {
 
 /// Runs a correct or faulty replica until it is told to stop, or until its standard input is closed.
 fn be_replica(config: &Path, behavior: Option<Behavior>) -> ExitCode {
-    log_to_stderr();
+    let _log = log_to_stderr();
     end_with_stdin();
     let settings = match Settings::load(config) {
         Ok(settings) => settings,

@@ -96,7 +96,7 @@ impl ScriptedClient {
             Ok(HelloReply::Refused(reason) | HelloReply::WalRejected(reason)) => {
                 return Err(reason);
             }
-            Ok(HelloReply::Ended(_) | HelloReply::Changing | HelloReply::Paused(_)) => {
+            Ok(HelloReply::Ended(_) | HelloReply::Changing | HelloReply::Paused(..)) => {
                 return Err("the configuration has ended".into());
             }
             Err(error) => return Err(error.to_string()),

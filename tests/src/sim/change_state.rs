@@ -13,6 +13,7 @@ use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Input
 use bts_core::replica::Record;
 use bts_test_signing::archives::MemoryFiles;
 
+use super::pause_state::Hindrances;
 use crate::check::history::Moment;
 
 /// What may keep a change from finishing, although no further replica is faulty.
@@ -53,6 +54,7 @@ pub(super) struct Changes {
     pub(super) voted_in: BTreeMap<TakeHash, u64>,
     /// The replica whose reconfigurer loses all replies, and so learns of no transition.
     pub(super) left_behind: Option<ReplicaId>,
+    pub(super) hindrances: Hindrances,
     /// A replica that has applied a decision in a generation before that of its votes.
     pub(super) misled: Option<ReplicaId>,
     /// The last backup, until it is checked.

@@ -8,6 +8,7 @@ use bts_core::configuration::{ConfigurationId, ReplicaInfo};
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
 use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, SignedChange};
 use bts_test_signing::signer;
+use ed25519_dalek::SigningKey;
 
 use super::change_state::Hardship;
 use super::faults::plan_faults;
@@ -246,7 +247,7 @@ impl Run {
 
 impl World {
     /// Adds a correct replica that does not belong to the first configuration.
-    pub(super) fn add_spare(&mut self, number: u16) {
+    pub fn add_spare(&mut self, number: u16) {
         self.add_replica_machine(number, Box::new(ScriptedReplica::mute().0), true);
         self.arm_host(ReplicaId(number));
     }
@@ -307,6 +308,24 @@ impl World {
         self.changes.check.hard.insert(generation);
         self.changes.check.checkpoint_wishes.push(store);
         self.keep_wishing(store);
+    }
+
+    /// Lets the only operator, who has this key, make these the replicas.
+    pub fn make_change(&mut self, members: &[ReplicaId], operator: SigningKey) {
+        let ending = Arc::clone(&self.configuration);
+        let members = members.iter().map(|id| self.info_of(*id)).collect();
+        let (faults, policy) = (ending.size().faults(), ending.policy().clone());
+        let change = ConfigurationChange::new(&ending, members, faults, policy);
+        self.changes.check.approve(&change);
+        self.changes.check.hard.insert(ending.generation().number);
+        let signer = signer(&ending, operator);
+        let operator = Operator {
+            key: signer.public(),
+            shown: change.approve(&signer),
+            replicas: self.members(&ending),
+            rng: self.rng.fork(),
+        };
+        operator.continue_in(self);
     }
 
     /// Lets the replicas report their condition again and again, until the store of this generation has ended.

@@ -98,6 +98,7 @@ impl World {
         self.trace(|| format!("{id}: Accepted"));
         self.check_remembered(id);
         self.start_replicator(id);
+        self.end_pause(id);
         let all = std::mem::take(&mut self.unserved);
         let (these, others) = all
             .into_iter()

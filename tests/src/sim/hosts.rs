@@ -124,6 +124,9 @@ impl World {
         if self.changes.left_behind == Some(id) && matches!(input, Input::Reply(..)) {
             return;
         }
+        let Some(input) = self.changes.hindrances.pass(id, input) else {
+            return;
+        };
         let (now_us, wished_store) = (
             self.now_us(),
             self.changes.check.checkpoint_wishes.last().copied(),
@@ -146,7 +149,10 @@ impl World {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
             is_copying_files,
-            expected_pause_ms: 0,
+            is_catching_up: node
+                .machine
+                .replica()
+                .is_some_and(replica::Replica::is_catching_up),
             allows_stop: true,
             wants_checkpoint: wished_store
                 == Some(node.host.reconfigurer.configuration().initial_generation()),
@@ -163,6 +169,7 @@ impl World {
         for input in condition.into_iter().chain([input]) {
             reconfigurer.handle(Time::from_micros(now_us), input, archives, &mut out);
         }
+        node.paused.witness.follow(reconfigurer);
         let Ok(actions) = out.persist::<Infallible>(|change| {
             writes.push(change);
             Ok(())
@@ -290,13 +297,14 @@ impl World {
         }
     }
 
-    fn stop_replica(&mut self, id: ReplicaId) {
+    pub(super) fn stop_replica(&mut self, id: ReplicaId) {
         let host = &mut self.node(id).host;
         if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
             return self.observer.coverage.mark("old configuration served");
         }
         if host.serves.take().is_some() {
             self.trace(|| format!("{id} stops"));
+            self.begin_pause(id);
             self.node(id).machine = Box::new(ScriptedReplica::mute().0);
             self.lose_some_unsynced(id);
             self.end_links_of(Node::Replica(id));
@@ -368,7 +376,7 @@ impl World {
         self.run_replica(id, next, run);
     }
 
-    fn resume_replica(&mut self, id: ReplicaId) {
+    pub(super) fn resume_replica(&mut self, id: ReplicaId) {
         let run = self.rng.number();
         let host = &self.node(id).host;
         if !host.liar.as_ref().is_some_and(ChangeLiar::stays) {
@@ -415,6 +423,7 @@ impl World {
         let accepted_by = std::mem::take(&mut node.accepted_by);
         node.was_admitted |= accepted_by.len() >= node.configuration.size().weak_quorum();
         node.configuration = Arc::clone(&next);
+        node.machine.on_transition(transition);
         // A client that was never admitted cannot tell whether it is excluded or not yet added. Assume that its application gives
         // up.
         if !node.was_admitted && !next.policy().admits(&node.identity.key) {

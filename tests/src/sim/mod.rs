@@ -58,6 +58,8 @@ mod key_workload;
 mod links;
 mod operations;
 mod outages;
+mod pause_state;
+mod pauses;
 mod phases;
 mod power;
 mod relays;

@@ -13,6 +13,7 @@ use super::disk::Disk;
 use super::events::Event;
 use super::host::Host;
 use super::network::Link;
+use super::pause_state::Paused;
 use super::setup::incarnation;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
@@ -88,8 +89,10 @@ impl World {
         let key = self.setup.replica_key(id.0);
         let origin = node.host.origin.clone();
         let log = self.log_state(&origin, &self.replicas[&id].disk, 0);
+        let now_us = self.now_us();
         let node = self.node(id);
         node.host = Host::start(key, given, files, (origin, log))?;
+        node.paused = Paused::at_start(&node.host, &node.timing, run, now_us);
         node.alive = true;
         self.check_restart(id);
         self.restart_replicator(id);

@@ -97,7 +97,7 @@ fn peer(message: &PeerMessage) -> String {
         PeerMessage::NotHeld(key) => format!("not-held {key:?}"),
         PeerMessage::Collected { id, until } => format!("collected {id} until {until}"),
         PeerMessage::Expired(id, hash) => format!("expired {id} {hash}"),
-        PeerMessage::Clock { now_ms } => format!("clock {now_ms}"),
+        PeerMessage::Clock { now_ms, .. } => format!("clock {now_ms}"),
         PeerMessage::Resume { next } => format!("resume from {next}"),
         PeerMessage::RangeDigest(question) => {
             let from = question.from.as_ref().map(ToString::to_string);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bts_core::client::{Handle, Op, WatchEvent};
 use bts_core::configuration::Configuration;
 use bts_core::ids::{PublicKey, ReplicaId, SpaceName, VersionId};
+use bts_core::message::JournalChange::{Taken, Written};
 use bts_core::message::{JournalEvent, JournalPage};
 use bts_core::template::Template;
 
@@ -126,9 +127,9 @@ impl WatchCheck {
                     .iter()
                     .all(|delivered| delivered.id != change.id);
                 self.delivered.push(change.clone());
-                if change.is_taken && is_ordered && is_first {
+                if change.change == Taken && is_ordered && is_first {
                     Err("delivers a removal before the write")
-                } else if change.is_taken {
+                } else if change.change == Taken {
                     Ok("watch sees a removal")
                 } else if is_new {
                     Ok("watch sees a new tuple")
@@ -172,21 +173,21 @@ impl WatchCheck {
                 .get(&stored.id)
                 .filter(|(of, _)| of == hash);
             let removed_us = removed.map(|(_, at_us)| *at_us);
-            let change = |is_taken| JournalEvent {
+            let change = |change| JournalEvent {
                 id: stored.id.clone(),
                 signer: stored.author,
                 is_anonymous: stored.is_anonymous(),
                 tuple: stored.new.tuple.clone(),
-                is_taken,
+                change,
             };
             let counts =
                 removed.is_some() || stored.id.version() > 0 || is_acknowledged(&stored.id);
             let is_wanted = is_new(stored.at_us) || self.with_existing;
             if counts && is_wanted && removed_us.is_none_or(is_new) {
-                due.push((stored.at_us, change(false)));
+                due.push((stored.at_us, change(Written)));
             }
             let removed_us = removed_us.filter(|at_us| self.with_taken && is_new(*at_us));
-            due.extend(removed_us.map(|at_us| (at_us, change(true))));
+            due.extend(removed_us.map(|at_us| (at_us, change(Taken))));
         }
         due
     }
@@ -213,11 +214,12 @@ impl WatchCheck {
         let stored_us = equal.clone().map(|stored| stored.at_us).min();
         let stored_us =
             stored_us.ok_or("delivers a tuple that is invented, hidden or does not match")?;
-        if change.is_taken && !(self.with_taken && contents.removed.contains_key(&change.id)) {
+        if change.change == Taken && !(self.with_taken && contents.removed.contains_key(&change.id))
+        {
             return Err("delivers a removal that is invented or unwanted");
         }
         // A reconfiguration may drop a tuple that few replicas have stored. Its creator then sends it again.
-        let is_rewritable = !change.is_taken && change.id.version() == 0;
+        let is_rewritable = change.change == Written && change.id.version() == 0;
         let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
         if delivered
             .iter()

@@ -33,6 +33,7 @@ use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
+use super::pause_state::Paused;
 use super::setup::{Setup, client_id, public};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
@@ -50,6 +51,7 @@ pub struct ReplicaNode {
     pub(super) alive: bool,
     pub(super) disk: Disk,
     pub(super) host: Host,
+    pub(super) paused: Paused,
     pub(super) timing: Timing,
     /// `None` if inputs take no time.
     pub(super) cpu: Option<Cpu>,
@@ -195,8 +197,15 @@ impl World {
         };
         let log = self.log_state(&origin, &disk, 0);
         let host = Host::start(key, &self.first, Default::default(), (origin, log));
+        let host = host.expect("the directory fits");
+        let timing = self.timing();
+        let mut paused = Paused::at_start(&host, &timing, 0, self.now_us);
+        if let Some(served) = &host.serves {
+            paused.witness.on_serving(served.initial_generation());
+        }
         let node = ReplicaNode {
-            host: host.expect("the directory fits"),
+            host,
+            paused,
             machine,
             correct,
             alive: true,
@@ -204,7 +213,7 @@ impl World {
             batch: None,
             lost: false,
             disk,
-            timing: self.timing(),
+            timing,
             cpu: None,
             work_limits: WorkLimits::default(),
             crash_at_write: None,

@@ -51,8 +51,9 @@ async fn is_damaged(cluster: &Cluster, replica: u16) -> bool {
 /// All replicas are damaged, and their first attempt at the repair fails.
 #[tokio::test]
 async fn damage_at_all_replicas_is_reported_and_repaired_from_memory() -> Outcome {
-    let mut cluster =
-        Cluster::start(NODE, Deployment::with_operators(4, 1, 1, 1).durable(), &[]).await;
+    let deployment = Deployment::with_operators(4, 1, 1, 1).durable();
+    let deployment = deployment.with_limits("[timing]\ndisk_check_ms = 2000");
+    let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let data: [PathBuf; 4] =
         [0, 1, 2, 3].map(|replica| cluster.deployment().data_of(ReplicaId(replica)));
     let space = cluster.space(0, "jobs").await.with_timeout(4 * TIMEOUT);

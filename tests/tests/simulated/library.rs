@@ -27,3 +27,11 @@ fn library_seed_always_produces_the_same_run() {
         );
     }
 }
+
+#[test]
+fn library_leases_outlast_pauses_and_have_one_holder() {
+    let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
+    let run = |seed| library::run_pauses(seed, Detail::Nothing);
+    let batch = run_all(1..2 * SEEDS + 1, 1, run, tell);
+    assert!(batch.coverage.len() >= 3, "{:?}", batch.coverage);
+}

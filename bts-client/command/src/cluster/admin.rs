@@ -124,7 +124,7 @@ pub(crate) async fn run(
             let names = Vec::from_iter(names.iter().map(String::as_str));
             if *dry_run {
                 operator.replicas_named(&names)?;
-                output.line(&describe_pause(&operator, &operator.cluster().unchanged()))?;
+                output.line(&describe_pause(&operator, &operator.cluster().unchanged()).await?)?;
                 return Ok(Exit::Done);
             }
             repair(&mut operator, &names, output).await
@@ -181,7 +181,7 @@ async fn change(
             .map(|file| format!("  drop a lost file: {file}")),
     )?;
     if options.dry_run {
-        output.line(&describe_pause(&operator, &change))?;
+        output.line(&describe_pause(&operator, &change).await?)?;
         return Ok(Exit::Done);
     }
     if let ApprovalOutcome::Pending { given, needed } = operator.approve(change).await? {
@@ -312,16 +312,20 @@ async fn list_pending(operator: &mut Operator, output: &Output) -> Result<Exit, 
     Ok(Exit::Done)
 }
 
-fn describe_pause(operator: &Operator, change: &ConfigurationChange) -> String {
-    let is_light = change.is_light(operator.cluster().configuration());
-    match operator.expected_pause() {
-        _ if is_light => "the cluster would not pause for this change".into(),
+async fn describe_pause(
+    operator: &Operator,
+    change: &ConfigurationChange,
+) -> Result<String, Failure> {
+    if change.is_light(operator.cluster().configuration()) {
+        return Ok("the cluster would not pause for this change".into());
+    }
+    Ok(match operator.expected_pause(change).await? {
         Some(pause) => format!(
             "the cluster would pause for about {} s",
             pause.as_secs_f64().ceil()
         ),
-        None => "the cluster pauses now, and would pause again for this change".into(),
-    }
+        None => "the cluster would pause; while it serves, it tells operators for how long".into(),
+    })
 }
 
 /// Prints what a change drops. Only a dry run measures it, because a change must also work while the cluster serves no clients.

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use bts_client::{Error, Lease, Space};
 use clap::value_parser;
+use indicatif::ProgressBar;
 use tokio::process::Command;
 
 use crate::exit::{Exit, Failure};
 use crate::interrupted;
+use crate::output::printer::Printer;
 use crate::process::tree::{Placement, ProcessTree};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -98,6 +100,7 @@ impl Program {
         acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
     ) -> Result<Exit, Failure> {
         let space = space.with_lease_ttl(Duration::from_secs(self.lease_ttl));
+        let _printer = Printer::start(ProgressBar::hidden())?;
         let mut interrupted = pin!(interrupted());
         let lease = tokio::select! {
             lease = acquire(space) => lease.map_err(Into::into)?,
@@ -134,8 +137,7 @@ impl Program {
     }
 }
 
-/// Waits until the lease is lost. Polls, because a notification would come from the client's thread, which can block while it logs
-/// to a full stderr.
+/// Waits until the lease is lost. Polls, so that the end of the program depends on no other thread.
 async fn until_lost(lease: &Lease) {
     while lease.is_held() {
         tokio::time::sleep(CHECK_INTERVAL).await;

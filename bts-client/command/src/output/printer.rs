@@ -1,4 +1,4 @@
-//! Prints messages on a thread of its own, so that a reader of stderr who has stopped reading cannot stop a worker.
+//! Prints messages on a thread of its own, so that a reader of stderr who has stopped reading cannot stop a worker or a lease.
 
 use std::io;
 use std::sync::mpsc::{self, SyncSender};
@@ -6,6 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+
+use crate::exit::{Exit, Failure};
 
 /// Further messages are dropped while this many wait.
 const WAITING_MAX: usize = 4096;
@@ -21,14 +23,15 @@ pub(crate) struct Printer(());
 
 impl Printer {
     /// The messages appear above this line of progress.
-    pub(crate) fn start(bar: ProgressBar) -> io::Result<Self> {
+    pub(crate) fn start(bar: ProgressBar) -> Result<Self, Failure> {
         let (sender, prints) = mpsc::sync_channel::<Print>(WAITING_MAX);
-        std::thread::Builder::new().spawn(move || {
+        let spawned = std::thread::Builder::new().spawn(move || {
             for print in prints {
                 // Nothing can be done if stderr is closed.
                 let _ = above(&bar, print);
             }
-        })?;
+        });
+        spawned.map_err(|error| Failure::new(Exit::Failed, error))?;
         *queue() = Some(sender);
         Ok(Self(()))
     }

@@ -64,7 +64,7 @@ pub(super) async fn run(
         output: *output,
         counts: Arc::default(),
     };
-    let printer = Printer::start(bar.clone()).map_err(|error| Failure::new(Exit::Failed, error))?;
+    let printer = Printer::start(bar.clone())?;
     let say = |message: &str| output.message(message);
     bar.set_message("connecting");
     let ready = async {

@@ -35,9 +35,7 @@ const UPDATE_EVERY: Duration = Duration::from_secs(1);
 const UPDATE_PAUSE_FACTOR: u32 = 20;
 /// Number of times that an idle worker renews its tuple within the TTL, at least.
 const RENEWALS: u64 = 3;
-/// The tuple of a dead worker stays for this many TTLs of its claims, and at least for [`TTL_MIN`]. Renewals are all that an idle worker
-/// costs.
-const CLAIM_TTLS: u32 = 2;
+/// The tuple of a dead worker stays as long as its claims, but at least this long. Renewals are all that an idle worker costs.
 const TTL_MIN: Duration = Duration::from_secs(4);
 
 /// A worker, as it describes itself.
@@ -208,7 +206,7 @@ pub(crate) async fn maintain(
     contact: Arc<Contact>,
     ended: CancellationToken,
 ) -> Result<(), Error> {
-    let ttl = TTL_MIN.max(CLAIM_TTLS * claim_ttl);
+    let ttl = TTL_MIN.max(claim_ttl);
     let shutdown = entries.shared.shutdown.guard();
     let mut written: Option<Written> = None;
     while let Some(info) = describe() {
@@ -233,7 +231,7 @@ pub(crate) async fn maintain(
     }
     if let Some(last) = written {
         let removal = entries.compare_and_swap(&last.version, last.hash, None);
-        let _ = timeout(claim_ttl.max(TTL_MIN), removal).await;
+        let _ = timeout(ttl, removal).await;
     }
     Ok(())
 }

@@ -7,7 +7,8 @@ use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ReplicaId, ReplicaSet};
 use crate::limits::WATCH_EVENTS_MAX;
-use crate::message::JournalEvent;
+use crate::message::JournalChange::{Taken, Written};
+use crate::message::{JournalChange, JournalEvent};
 use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
 
@@ -16,8 +17,8 @@ const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies an event: the hash of its id, signer, anonymity and tuple, and whether the tuple was taken.
-type EventId = (Digest, bool);
+/// Identifies an event: the hash of its id, signer, anonymity and tuple, and what has happened to the tuple.
+type EventId = (Digest, JournalChange);
 
 /// Counts the reports of events, and delivers each event once `f+1` replicas have reported it.
 #[derive(Debug)]
@@ -58,7 +59,7 @@ impl WatchTally {
     pub(super) fn on_event(&mut self, from: ReplicaId, event: JournalEvent, now: Time) {
         let written = (&event.id, event.signer, event.is_anonymous, &event.tuple);
         let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
-        let id = (hasher.finish(), event.is_taken);
+        let id = (hasher.finish(), event.change);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
             self.delivered.remove(&id);
@@ -117,12 +118,12 @@ impl WatchTally {
             .is_some_and(|reports| reports.order.len() > WATCH_EVENTS_MAX / 2)
     }
 
-    fn deliver(&mut self, (hash, is_taken): EventId, event: JournalEvent, now: Time) {
-        let due = if is_taken && !self.reporters(&(hash, false)).is_empty() {
-            self.delayed_removals.insert((hash, true), event, now);
+    fn deliver(&mut self, (hash, change): EventId, event: JournalEvent, now: Time) {
+        let due = if change == Taken && !self.reporters(&(hash, Written)).is_empty() {
+            self.delayed_removals.insert((hash, Taken), event, now);
             [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
         } else {
-            [Some(event), self.delayed_removals.remove(&(hash, true))]
+            [Some(event), self.delayed_removals.remove(&(hash, Taken))]
         };
         self.events
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));
@@ -208,7 +209,7 @@ mod tests {
             is_anonymous: false,
             id,
             tuple: key::tuple("k", None),
-            is_taken: false,
+            change: Written,
         };
         for replica in 0..3 {
             tally.on_event(

@@ -1,6 +1,8 @@
 //! The timers of contents with a TTL. When a timer runs out, the replica announces the expiry to its peers. The
 //! kernel counts the announcements. After `q` of them, each replica votes for the same take request. If a replica voted by its own
 //! clock instead, the version would be contested there until the other clocks catch up.
+//!
+//! In its [grace], a lease is not announced. Its holder relies on that after a pause.
 
 mod lane;
 
@@ -12,8 +14,8 @@ use super::kernel::ExpiryStep;
 use super::quota::weight_of_expiry;
 use super::takes::Instances;
 use super::timers::{ExpiryLane, Timer};
-use crate::content::{HeldContent, TakeRequest};
-use crate::expiry::Expiry;
+use crate::content::{Attributes, HeldContent, TakeRequest};
+use crate::expiry::{Expiry, GRACE_MAX, grace};
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
@@ -24,6 +26,8 @@ use lane::Lane;
 const BATCH_MAX: usize = 64;
 /// Pause after a batch of children.
 const BATCH_PAUSE: Span = Span::from_millis(10);
+/// The time for the replicas to agree on an expiry once their graces end.
+const AGREEMENT_TIME: Span = Span::from_millis(5_000);
 
 /// The timers of all present contents that expire.
 #[derive(Debug, Default)]
@@ -34,6 +38,10 @@ pub(super) struct Expiries {
     /// The contents whose timers have not started, by parent. A *parent* is a version of another entry that must be removed before
     /// the timer starts.
     children: BTreeMap<VersionId, BTreeSet<(VersionId, ContentHash)>>,
+    /// When the replica last began to serve.
+    serving_since: Time,
+    /// The present leases that the replica would have announced, but for their grace.
+    overdue: BTreeSet<(VersionId, ContentHash)>,
 }
 
 #[derive(Debug)]
@@ -45,6 +53,7 @@ struct ExpiryState {
     /// Its time in its lane. `None` until the parent is removed.
     at: Option<Time>,
     expiry: Expiry,
+    is_lease: bool,
 }
 
 /// The time that each running timer had left when a replica stopped. The process passes it to its replica of the next generation.
@@ -54,6 +63,7 @@ pub struct RemainingTtls(Vec<(VersionId, ContentHash, Span)>);
 impl Expiries {
     /// Starts all timers again after a restart.
     pub(super) fn restart(&mut self, ctx: &mut Context) {
+        self.serving_since = ctx.now;
         for (id, hash) in ctx.state().expiring() {
             if let Some(content) = ctx.state().content(&id, &hash) {
                 self.track(ctx, &content);
@@ -63,16 +73,26 @@ impl Expiries {
 
     /// Returns the time that each running timer has left.
     pub(super) fn remaining(&self, now: Time) -> RemainingTtls {
-        let running = self.of_version.iter().flat_map(|(id, contents)| {
-            let left =
-                move |state: &ExpiryState| Some((id.clone(), state.hash, state.at?.since(now)));
-            contents.iter().filter_map(left)
-        });
-        RemainingTtls(running.collect())
+        let mut running = Vec::new();
+        for (id, contents) in &self.of_version {
+            for state in contents {
+                let is_overdue = self.overdue.contains(&(id.clone(), state.hash));
+                let due = if is_overdue { Some(now) } else { state.at };
+                running.extend(due.map(|due| (id.clone(), state.hash, due.since(now))));
+            }
+        }
+        RemainingTtls(running)
     }
 
-    /// Continues the timers of the previous generation. The pause does not count, but the wall clock still bounds a long TTL.
+    /// Returns whether a lease has outlived its TTL by its grace, and will be gone in a moment. A stop would give it another grace.
+    pub(super) fn has_overdue_lease(&self, now: Time) -> bool {
+        !self.overdue.is_empty() && now < self.serving_since + GRACE_MAX.plus(AGREEMENT_TIME)
+    }
+
+    /// Begins the grace, and continues the timers from before a pause. The pause does not count, but the wall clock still bounds a
+    /// long TTL.
     pub(super) fn resume(&mut self, ctx: &mut Context, ttls: RemainingTtls) {
+        self.serving_since = ctx.now;
         for (id, hash, left) in ttls.0 {
             if let Some(state) = self.get_mut(&id, hash).filter(|state| state.at.is_some()) {
                 let due = ctx.now + left.min(state.expiry.remaining(wall_clock(ctx)));
@@ -96,6 +116,7 @@ impl Expiries {
             weight: weight_of_expiry(content),
             at: None,
             expiry: expiry.clone(),
+            is_lease: Attributes::are_of_lease(content.author(), attributes),
         });
         if ctx.state().has_announced_expiry(id, &hash) {
             self.schedule(ctx, id, hash, ctx.now);
@@ -113,6 +134,7 @@ impl Expiries {
     /// Drops the contents of a version that is removed, and starts the timers of its children.
     pub(super) fn on_removed(&mut self, ctx: &mut Context, id: &VersionId) {
         for state in self.of_version.remove(id).unwrap_or_default() {
+            self.overdue.remove(&(id.clone(), state.hash));
             let name = state.lane(id);
             if let Some((at, lane)) = state.at.zip(self.lanes.get_mut(&name)) {
                 if lane.remove(&(at, id.clone(), state.hash)) {
@@ -184,6 +206,17 @@ impl Expiries {
         waiting.is_some_and(|(at, lane)| lane.may_follow(&(at, id.clone(), hash), ctx.now))
     }
 
+    /// Returns the earliest time for announcing a content. Repeating an announcement tells nobody anything new.
+    fn end_of_grace(&self, ctx: &Context, id: &VersionId, hash: ContentHash) -> Time {
+        let mut contents = self.of_version.get(id).into_iter().flatten();
+        match contents.find(|state| state.hash == hash) {
+            Some(state) if state.is_lease && !ctx.state().has_announced_expiry(id, &hash) => {
+                self.serving_since + grace(Span::from_millis(state.expiry.ttl_ms))
+            }
+            _ => Time::ZERO,
+        }
+    }
+
     fn announce(
         &mut self,
         ctx: &mut Context,
@@ -191,6 +224,11 @@ impl Expiries {
         id: &VersionId,
         hash: ContentHash,
     ) {
+        let earliest = self.end_of_grace(ctx, id, hash);
+        if ctx.now < earliest {
+            self.overdue.insert((id.clone(), hash));
+            return self.schedule(ctx, id, hash, earliest);
+        }
         ctx.kernel.announce_expiry(id, hash);
         if let Some((name, lane, weight)) = self.set_time(id, hash, ctx.now) {
             lane.add_announced((ctx.now, id.clone(), hash), weight);

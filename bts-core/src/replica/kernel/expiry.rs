@@ -34,15 +34,15 @@ impl Kernel {
         };
         tally.announced_by.insert(from);
         let announced_by = tally.announced_by;
-        if announced_by.len() >= size.weak_quorum() && !announced_by.contains(self.me) {
-            ExpiryStep::Echo
-        } else if announced_by.len() >= size.quorum()
+        if announced_by.len() >= size.quorum()
             && tally.agreed.is_none()
             && let Some(content) = self.state.content(id, &hash)
         {
             let take = self.verifier.expiry_take(&content);
             tally.agreed = Some(take.hash());
             ExpiryStep::Vote(take)
+        } else if announced_by.len() >= size.weak_quorum() && !announced_by.contains(self.me) {
+            ExpiryStep::Echo
         } else {
             ExpiryStep::Wait
         }

@@ -20,6 +20,13 @@ use crate::replica::options::Limits;
 use crate::replica::quota::{charge_of_decision, charge_of_replacement};
 use crate::tombstones::CreatorSession;
 
+/// A checkpoint is due when this part of a quota has become forgettable, long before a client is locked out.
+const QUOTA_FRACTION: u64 = 8;
+/// This smaller part suffices if it belongs to a client near its quota, whose live data may leave no room for more.
+const QUOTA_FRACTION_NEAR_LIMIT: u64 = 128;
+/// It is also due after more bytes than the log has, and at least this many. So its cost is amortized.
+const FORGETTABLE_BYTES_MIN: u64 = 8 << 20;
+
 /// A kind of bytes in an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Charge {
@@ -37,6 +44,8 @@ pub(in crate::replica) enum Charge {
     Takes,
     /// The replacements in the kept decisions about the expiries of its contents, whether present or removed.
     Patched,
+    /// The tombstone ranges of its tuples, and its kept decisions, except those that prove a tuple or a value.
+    Forgettable,
     /// Its removed replacements that kept decisions still contain.
     Replaced,
 }
@@ -94,8 +103,10 @@ pub(in crate::replica) struct Accounts {
     spaces: BTreeMap<SpaceName, Space>,
     /// The contents that are charged as `Copies`, each with the client key that pays.
     copies: BTreeMap<ContentHash, PublicKey>,
-    /// The bytes of the tombstone ranges of tuples, and of all kept decisions except those that prove a tuple or a value.
+    /// The sum of all [`Charge::Forgettable`].
     forgettable: i64,
+    /// The part of this sum that the replica had at its start. Usually it is from the previous generation.
+    inherited: i64,
 }
 
 impl Accounts {
@@ -110,6 +121,7 @@ impl Accounts {
             spaces: BTreeMap::new(),
             copies: BTreeMap::new(),
             forgettable: 0,
+            inherited: 0,
         }
     }
 
@@ -128,6 +140,27 @@ impl Accounts {
 
     pub(in crate::replica) fn forgettable_bytes(&self) -> u64 {
         u64::try_from(self.forgettable).unwrap_or(0)
+    }
+
+    pub(in crate::replica) fn end_replay(&mut self) {
+        self.inherited = self.forgettable;
+    }
+
+    /// Bytes are forgotten at the second checkpoint after they arise. If the inherited ones counted like new ones, each checkpoint
+    /// would cause another, which would leave nothing for the third to forget.
+    pub(in crate::replica) fn checkpoint_helps(&self, log_bytes: u64) -> bool {
+        let amortized = log_bytes.max(FORGETTABLE_BYTES_MIN);
+        let enough = amortized.min(self.quota_bytes / QUOTA_FRACTION);
+        let inherited = u64::try_from(self.inherited).unwrap_or(0);
+        let new = self.forgettable_bytes().saturating_sub(inherited);
+        let gains = |account: &Account| {
+            account.get(Charge::Forgettable) > self.quota_bytes / QUOTA_FRACTION_NEAR_LIMIT
+        };
+        let mut nearly_full = self
+            .near_quota
+            .iter()
+            .filter_map(|id| self.accounts.get(id));
+        new >= enough || inherited / 2 >= enough || nearly_full.any(gains)
     }
 
     /// Returns the account to which a client key's data in this space is charged.
@@ -202,12 +235,13 @@ impl Accounts {
 
     fn change_decision(&mut self, decided: &DecidedTake, sign: i64) {
         let take = decided.take();
-        self.forgettable += sign * (DECISION_BYTES + charge_of_replacement(take)).cast_signed();
         let mut change = |key, charge, bytes: u64| {
             self.change(key, take.id.space(), charge, sign * bytes.cast_signed());
         };
         let bytes = charge_of_decision(decided);
         change(take.client, Charge::Stored, bytes);
+        let forgettable = DECISION_BYTES + charge_of_replacement(take);
+        change(take.client, Charge::Forgettable, forgettable);
         match (take.is_expiry(), &take.replacement) {
             (false, None) => change(take.client, Charge::Takes, bytes),
             (true, Some(_)) => change(take.client, Charge::Patched, charge_of_replacement(take)),
@@ -222,8 +256,9 @@ impl Accounts {
         if bytes == 0 {
             return;
         }
-        if charge == Charge::Ranges && !space.holds_keys() {
+        if charge == Charge::Forgettable {
             self.forgettable += bytes;
+            self.inherited = self.inherited.min(self.forgettable);
         }
         let id = (key, self.zone_of(space));
         let account = self.accounts.entry(id.clone()).or_default();
@@ -280,14 +315,24 @@ impl Observer for Accounts {
         self.copies.extend(copy);
         self.change(key, held.space(), charge, held.charge().cast_signed());
         self.count_contents(held.space(), 1);
-        self.forgettable -= needed_as_proof(held);
+        self.change(
+            held.author(),
+            held.space(),
+            Charge::Forgettable,
+            -needed_as_proof(held),
+        );
     }
 
     fn on_removed(&mut self, _lsn: Lsn, held: &Arc<PresentContent>) {
         let (key, charge) = payer(held, self.copies.remove(&held.hash()));
         let (space, bytes) = (held.space(), held.charge().cast_signed());
         self.count_contents(space, -1);
-        self.forgettable += needed_as_proof(held);
+        self.change(
+            held.author(),
+            space,
+            Charge::Forgettable,
+            needed_as_proof(held),
+        );
         self.change(key, space, charge, -bytes);
         if held.is_replacement() {
             self.change(held.author(), space, Charge::Replaced, bytes);
@@ -308,6 +353,9 @@ impl Observer for Accounts {
     fn on_ranges_changed(&mut self, of: &CreatorSession, before: u64, after: u64) {
         let bytes = after.wrapping_sub(before).cast_signed() * TOMBSTONE_RANGE_BYTES.cast_signed();
         self.change(of.creator, &of.space, Charge::Ranges, bytes);
+        if !of.space.holds_keys() {
+            self.change(of.creator, &of.space, Charge::Forgettable, bytes);
+        }
     }
 }
 

@@ -94,7 +94,7 @@ impl Context {
         };
         (used.saturating_add(bytes) > limit).then(|| {
             Refused::Limit(match charge {
-                Charge::Stored | Charge::Ranges | Charge::Gaps => format!(
+                Charge::Stored | Charge::Ranges | Charge::Gaps | Charge::Forgettable => format!(
                     "client {key} may store at most {limit} bytes; `bts spaces` shows where they are"
                 ),
                 Charge::Copies => format!(

@@ -2,7 +2,7 @@
 //! all present contents, and the latest removed ones. Watches and absence checks search it, so the replica needs no buffer for each
 //! reader.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
@@ -33,6 +33,8 @@ struct SpaceJournal {
     present: BTreeMap<Lsn, Arc<PresentContent>>,
     /// Each removed content occurs twice: where it was written, and where it was removed.
     removed: BTreeMap<Position, Removal>,
+    /// The records that have renewed a lease, as long as the journal has the contents that they wrote.
+    renewals: BTreeSet<Lsn>,
     /// The journal contains all contents that were removed after this record.
     complete_after: Lsn,
     /// The last record that skipped a swap for which this replica had voted. If the space leaves the journal, `complete_after` of
@@ -115,6 +117,12 @@ impl Journal {
         })
     }
 
+    /// Returns whether this record has only renewed a lease.
+    pub(crate) fn is_renewal(&self, space: &SpaceName, at: Lsn) -> bool {
+        let journal = self.spaces.get(space);
+        journal.is_some_and(|journal| journal.renewals.contains(&at))
+    }
+
     /// Checks whether the journal may lack events that follow this cursor. If so, returns the record after which the journal is
     /// complete.
     pub(crate) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
@@ -164,7 +172,16 @@ impl Journal {
     }
 
     pub(super) fn on_written(&mut self, held: Arc<PresentContent>) {
-        self.of(held.space()).present.insert(held.written_at, held);
+        let replaced = self
+            .removals
+            .back()
+            .filter(|last| last.at == held.written_at);
+        let is_renewal = replaced.is_some_and(|replaced| renews(&held, &replaced.held));
+        let journal = self.of(held.space());
+        journal
+            .renewals
+            .extend(is_renewal.then_some(held.written_at));
+        journal.present.insert(held.written_at, held);
     }
 
     pub(super) fn on_removed(&mut self, at: Lsn, held: Arc<PresentContent>) {
@@ -189,6 +206,7 @@ impl Journal {
             self.removed_bytes -= oldest.held.bytes();
             let journal = self.of(oldest.held.space());
             journal.complete_after = oldest.at;
+            journal.renewals.remove(&oldest.held.written_at);
             for position in oldest.positions() {
                 journal.removed.remove(&position);
             }
@@ -225,6 +243,19 @@ impl Journal {
         };
         self.spaces.entry(space.clone()).or_insert_with(new)
     }
+}
+
+/// Returns whether a content is the next version of a lease, and differs from it only in its expiry.
+fn renews(new: &PresentContent, old: &PresentContent) -> bool {
+    let terms_of_lease = |held: &PresentContent| {
+        let NewTuple { tuple, attributes } = held.body().into_owned();
+        let is_lease = Attributes::are_of_lease(held.author(), attributes.as_ref());
+        let mut attributes = attributes.filter(|_| is_lease)?;
+        attributes.expiry = None;
+        Some((tuple, attributes))
+    };
+    let is_next = new.expires && old.expires && new.id() == old.id().next();
+    is_next && terms_of_lease(new).is_some_and(|terms| Some(terms) == terms_of_lease(old))
 }
 
 impl Removal {

@@ -7,7 +7,9 @@ use super::waiters::{Waiter, WaiterKind};
 use crate::content::NewTuple;
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
-use crate::message::{Cursor, JournalEvent, JournalPage, ReadMode, ReplyBody, WatchRequest};
+use crate::message::{
+    Cursor, JournalChange, JournalEvent, JournalPage, ReadMode, ReplyBody, WatchRequest,
+};
 use crate::replica::context::Context;
 use crate::template::Provenance;
 
@@ -90,24 +92,35 @@ fn read_journal(
             return page;
         }
         page.next.after = item.position();
-        let is_taken = item.is_removal();
-        if item.removed_at.is_some_and(|at| at <= since) || (is_taken && !watch.with_taken) {
+        if item.removed_at.is_some_and(|at| at <= since) {
             continue;
         }
+        let is_renewal = journal.is_renewal(&watch.space, item.at);
+        // A watch of existing tuples has not seen the version before an earlier renewal.
+        let is_existing = item.at <= since;
+        let change = match (item.is_removal(), is_renewal) {
+            (false, true) if !is_existing => JournalChange::Renewed,
+            (false, _) => JournalChange::Written,
+            (true, false) if watch.with_taken => JournalChange::Taken,
+            (true, _) => continue,
+        };
         bytes += item.held.bytes();
         let NewTuple { tuple, attributes } = &*item.held.body();
         let from = Provenance::new(item.held.id(), item.held.author(), attributes.as_ref());
         if watch.template.selects(tuple, &from)
             && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
+            // The watch may begin at another renewal at each replica. Their reports are equal only without its version.
+            let id = item.held.id();
+            let stands_for_lease = is_renewal && is_existing && !id.is_key();
             page.events.push(JournalEvent {
-                id: item.held.id(),
+                id: if stands_for_lease { id.at(0) } else { id },
                 signer: item.held.author(),
                 is_anonymous: attributes
                     .as_ref()
                     .is_some_and(|attributes| attributes.is_anonymous),
                 tuple: tuple.clone(),
-                is_taken,
+                change,
             });
         }
     }

@@ -22,6 +22,10 @@ const ASK_AFTER: Span = Span::from_millis(5_000);
 const ASK_AFTER_MAX: Span = Span::from_millis(600_000);
 /// Maximum number of decisions about which peers are asked at once.
 const ASK_BATCH_MAX: usize = 64;
+/// This many kept decisions make a snapshot differ no more than operations in flight do.
+const FEW_DECISIONS: usize = 8;
+/// The time in which the replica checks a batch of decisions, or gets the answers about it.
+const BATCH_TIME: Span = Span::from_millis(700);
 /// Minimum time for which the last watermark of a session waits for decisions that the replica has not applied yet.
 pub(in crate::replica) const LAST_WATERMARK_WAITS: Span = Span::from_millis(60_000);
 
@@ -32,9 +36,29 @@ pub(in crate::replica) struct Collector {
     /// Decisions that wait for peers or for the winner: when to ask peers next, and the current interval between requests.
     asked: IdMap<(Time, Span)>,
     due: BTreeSet<(Time, HashedId)>,
+    /// Requests that are due by this time concern decisions that the replica has replayed or fetched late.
+    late_until: Time,
+    /// When the answers to the last of these requests should have arrived.
+    answered_by: Time,
 }
 
 impl Collector {
+    /// Notes that the replica has just started, or still fetches what it has missed.
+    pub(in crate::replica) fn on_behind(&mut self, now: Time) {
+        self.late_until = now + ASK_AFTER.plus(BATCH_TIME);
+    }
+
+    /// Returns whether the replica still keeps many decisions that its peers may have collected long ago.
+    pub(in crate::replica) fn is_behind(&self, now: Time) -> bool {
+        let is_checking = now + ASK_AFTER < self.late_until && self.changed.len() > FEW_DECISIONS;
+        is_checking || self.has_late_requests() || now < self.answered_by
+    }
+
+    fn has_late_requests(&self) -> bool {
+        let after_a_few = self.due.iter().nth(FEW_DECISIONS);
+        after_a_few.is_some_and(|(at, _)| *at <= self.late_until)
+    }
+
     /// Raises a client's watermark: its take requests with numbers less than `below` are settled.
     pub(in crate::replica) fn on_settled(
         &mut self,
@@ -96,6 +120,9 @@ impl Collector {
         }
         ctx.kernel.collect(collectable, &mut ctx.accounts);
         log_watermarks(ctx, winners);
+        if self.has_late_requests() {
+            self.answered_by = ctx.now + BATCH_TIME;
+        }
         self.ask_due(ctx);
         let next = self.due.first().map(|(at, _)| *at);
         let more = (!self.changed.is_empty()).then(|| ctx.now + COLLECT_AFTER);

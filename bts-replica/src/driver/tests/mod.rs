@@ -198,7 +198,7 @@ struct Logger {
 impl StateMachine for Logger {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
         match input {
-            Input::Behind(_) => return,
+            Input::Behind(_) | Input::Serve(_) => return,
             Input::Tick => {
                 self.clock.fetch_add(10, Ordering::Relaxed);
                 return;

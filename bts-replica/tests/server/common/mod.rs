@@ -73,7 +73,7 @@ impl StateMachine for Echo {
             | Input::Tick
             | Input::Disk(_)
             | Input::Capacity { .. }
-            | Input::ResumeTtls(_)
+            | Input::Serve(_)
             | Input::Reconfigured(_)
             | Input::Behind(_) => return,
         });

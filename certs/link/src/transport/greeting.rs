@@ -18,8 +18,8 @@ pub struct Versions {
 impl Versions {
     /// The versions of this program. A release keeps the newest version of its predecessor.
     pub const OURS: Self = Self {
-        oldest: 22,
-        newest: 22,
+        oldest: 23,
+        newest: 23,
     };
 
     /// Returns the greeting that names these versions.

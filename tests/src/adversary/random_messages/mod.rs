@@ -101,6 +101,7 @@ impl<'a> RandomMessages<'a> {
             },
             15 => PeerMessage::Clock {
                 now_ms: self.number(4),
+                your_lead_ms: 0,
             },
             _ => PeerMessage::Expired(id.clone(), self.hash(&id)?),
         })

@@ -9,6 +9,7 @@ use bts_core::ids::{
     ContentHash, Lsn, PublicKey, Session, SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::key;
+use bts_core::message::JournalChange;
 use bts_core::message::{
     ClientBody, CountPage, CountRequest, Cursor, Disclosed, JournalEvent, JournalPage, Position,
     ReplyBody, SpaceUsage, SpacesPage, WatchRequest,
@@ -335,7 +336,11 @@ impl RandomMessages<'_> {
                 is_anonymous: false,
                 id,
                 tuple: random.tuple(),
-                is_taken: random.rng.once_in(2),
+                change: random.rng.one_of([
+                    JournalChange::Written,
+                    JournalChange::Taken,
+                    JournalChange::Renewed,
+                ]),
             })
         });
         ReplyBody::Journal(Box::new(JournalPage {

@@ -121,6 +121,10 @@ const HIDDEN: &[&str] = &[
     "repetitions",
     "times_out_at",
     "repeat_at",
+    "late_until",
+    "answered_by",
+    "serving_since",
+    "inherited",
 ];
 
 /// Returns the names of all fields that do not matter in a search with these options.

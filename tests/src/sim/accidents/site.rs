@@ -21,7 +21,7 @@ use crate::sim::world::World;
 /// Within this time, the replicas collect their decisions, and learn the lengths of each other's logs.
 const SETTLE_MS: u64 = 1200;
 /// How often the operator asks for the end of a change, and after how many milliseconds.
-const REPEATS: usize = 15;
+const REPEATS: usize = 50;
 const REPEAT_MS: u64 = 200;
 
 pub(super) struct Site {
@@ -133,11 +133,15 @@ impl Site {
     pub(super) fn wait(&mut self) {
         for _ in 0..2 {
             self.cluster.run_ms(SETTLE_MS);
-            for id in &self.ids {
-                self.cluster.world.deliver_to_host(*id, 0, Input::Tick);
-            }
+            self.report_conditions();
         }
         self.cluster.run_ms(1);
+    }
+
+    fn report_conditions(&mut self) {
+        for id in &self.ids {
+            self.cluster.world.deliver_to_host(*id, 0, Input::Tick);
+        }
     }
 
     /// Follows the next transition that a running replica shows. Returns false if there is none.
@@ -174,6 +178,7 @@ impl Site {
     fn await_transition(&mut self) -> bool {
         let has_ended = (0..REPEATS).any(|_| {
             self.cluster.run_ms(REPEAT_MS);
+            self.report_conditions();
             self.follow()
         });
         self.cluster.run_ms(SETTLE_MS);

@@ -3,6 +3,7 @@
 
 mod checked;
 mod misbehaved;
+mod pauses;
 mod signed;
 
 use std::fs;
@@ -302,9 +303,11 @@ async fn operations_status_names_a_client_at_its_limit_of_sessions() {
     site.until("eve status", 0, "  ok  ");
 }
 
+const FREQUENT_DISK_CHECKS: &str = "[timing]\ndisk_check_ms = 2000";
+
 #[test]
 fn operations_status_shows_a_disk_that_refuses_writes() {
-    let site = Site::with_processes(1, "", "");
+    let site = Site::with_processes(1, "", FREQUENT_DISK_CHECKS);
     site.expect(
         "cd replica-0.data && rm process.lock && mkdir process.lock",
         0,
@@ -316,7 +319,7 @@ fn operations_status_shows_a_disk_that_refuses_writes() {
 /// Opening a pipe for writing blocks, as a write to a hung disk does.
 #[test]
 fn operations_status_shows_the_stalled_disk_of_an_idle_replica() {
-    let site = Site::with_processes(4, "", "");
+    let site = Site::with_processes(4, "", FREQUENT_DISK_CHECKS);
     site.expect("mkfifo pipe && mv pipe replica-1.data/process.lock", 0, "");
     site.until("ann status --ready", 1, "  disk stalled  ");
     site.expect("ann status", 1, "replica-1: a write has not finished");

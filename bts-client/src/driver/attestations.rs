@@ -1,0 +1,74 @@
+//! What the replicas have attested about their pause, and for how long this protects a lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bts_core::configuration::Configuration;
+use bts_core::ids::ReplicaId;
+use bts_core::message::Attestation;
+use bts_core::quorum::reached_by;
+
+use crate::clock::at_least;
+
+/// The latest attestation of each replica of one configuration. All times are uptimes of this host.
+#[derive(Debug)]
+pub(crate) struct Attestations {
+    initial_generation: u64,
+    quorum: usize,
+    latest: BTreeMap<ReplicaId, Attested>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Attested {
+    /// The replica gave its promise at this time or later.
+    not_before: Duration,
+    /// It had stopped at this time or earlier.
+    stopped_by: Duration,
+    /// Identifies this stop.
+    idle_id: Option<u64>,
+}
+
+impl Attestations {
+    pub(crate) fn new(configuration: &Configuration) -> Self {
+        Self {
+            initial_generation: configuration.initial_generation(),
+            quorum: configuration.size().quorum(),
+            latest: BTreeMap::new(),
+        }
+    }
+
+    /// Notes the answer to a question that was sent at `asked_at`, or later.
+    pub(crate) fn add(
+        &mut self,
+        from: ReplicaId,
+        attestation: Attestation,
+        asked_at: Duration,
+        now: Duration,
+    ) {
+        if attestation.initial_generation != self.initial_generation {
+            return;
+        }
+        let held = at_least(Duration::from_millis(attestation.held_ms));
+        let idle_ms = attestation.idle.map(|idle| idle.duration_ms);
+        let idle = idle_ms.map_or(Duration::MAX, |ms| at_least(Duration::from_millis(ms)));
+        let mut attested = Attested {
+            not_before: asked_at.saturating_add(held).min(now),
+            stopped_by: now.saturating_sub(idle),
+            idle_id: attestation.idle.map(|idle| idle.id),
+        };
+        // The allowance for drift grows with the pause, so an early answer dates the stop best.
+        if let Some(earlier) = self.latest.get(&from)
+            && earlier.idle_id == attested.idle_id
+        {
+            attested.stopped_by = attested.stopped_by.min(earlier.stopped_by);
+        }
+        self.latest.insert(from, attested);
+    }
+
+    /// Returns a time at which a quorum of replicas had not served since before `deadline`. So they have announced no lease that
+    /// lasts until then, and their graces begin after the returned time.
+    pub(crate) fn paused_at(&self, deadline: Duration) -> Option<Duration> {
+        let in_time = self.latest.values().filter(|one| one.stopped_by < deadline);
+        reached_by(self.quorum, in_time.map(|one| one.not_before))
+    }
+}
