@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::client::op::WatchEvent;
 use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
-use crate::ids::{ReplicaId, ReplicaSet};
+use crate::ids::{ReplicaId, ReplicaSet, VersionId};
 use crate::limits::WATCH_EVENTS_MAX;
 use crate::message::JournalChange::{Taken, Written};
 use crate::message::{JournalChange, JournalEvent};
@@ -57,9 +57,7 @@ impl WatchTally {
 
     /// Counts the report of an event.
     pub(super) fn on_event(&mut self, from: ReplicaId, event: JournalEvent, now: Time) {
-        let written = (&event.id, event.signer, event.is_anonymous, &event.tuple);
-        let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
-        let id = (hasher.finish(), event.change);
+        let id = (hash_as(&event.id, &event), event.change);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
             self.delivered.remove(&id);
@@ -119,8 +117,13 @@ impl WatchTally {
     }
 
     fn deliver(&mut self, (hash, change): EventId, event: JournalEvent, now: Time) {
-        let due = if change == Taken && !self.reporters(&(hash, Written)).is_empty() {
-            self.delayed_removals.insert((hash, Taken), event, now);
+        // Renewals are no events, so the write of a held tuple may be that of its first version.
+        let writes = (change == Taken).then(|| [hash, hash_as(&event.id.at(0), &event)]);
+        let is_awaited = |hash: &Digest| !self.reporters(&(*hash, Written)).is_empty();
+        let due = if let Some(write) = writes.into_iter().flatten().find(is_awaited)
+            && !self.delayed_removals.values.contains_key(&(write, Taken))
+        {
+            self.delayed_removals.insert((write, Taken), event, now);
             [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
         } else {
             [Some(event), self.delayed_removals.remove(&(hash, Taken))]
@@ -148,6 +151,13 @@ impl WatchTally {
         self.gaps = ReplicaSet::default();
         self.events.push(WatchEvent::Missed);
     }
+}
+
+/// Returns the hash that identifies an event if it has this version.
+fn hash_as(version: &VersionId, event: &JournalEvent) -> Digest {
+    let written = (version, event.signer, event.is_anonymous, &event.tuple);
+    let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
+    hasher.finish()
 }
 
 /// A map from events to values, ordered by the time of insertion.
@@ -199,6 +209,23 @@ mod tests {
     use super::*;
     use crate::ids::SpaceName;
     use crate::key;
+
+    #[test]
+    fn r87_end_of_a_renewed_tuple_waits_for_its_write() {
+        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+        let event = |version, change| JournalEvent {
+            signer: crate::ids::PublicKey([1; 32]),
+            is_anonymous: false,
+            id: key::id(&SpaceName::new("s").expect("legal"), "k", version),
+            tuple: key::tuple("k", None),
+            change,
+        };
+        let (written, taken) = (event(0, Written), event(5, Taken));
+        for (replica, event) in [(0, &written), (0, &taken), (1, &taken), (2, &written)] {
+            tally.on_event(ReplicaId(replica), event.clone(), Time::ZERO);
+        }
+        assert_eq!(tally.events, [written, taken].map(WatchEvent::Journal));
+    }
 
     #[test]
     fn r87_further_reports_do_not_change_the_order_of_eviction() {
