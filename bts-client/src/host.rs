@@ -165,6 +165,14 @@ pub(crate) fn name() -> String {
     }
 }
 
+/// Returns the bytes of memory of the host or its container, if they are known.
+pub(crate) fn memory() -> Option<u64> {
+    match simulated() {
+        None => bts_link::memory::host_memory(),
+        Some(_) => None,
+    }
+}
+
 pub(crate) fn process_id() -> u32 {
     simulated().map_or_else(std::process::id, |_| 0)
 }

@@ -36,7 +36,6 @@ mod host;
 mod inbox;
 mod liar;
 mod log;
-mod memory;
 mod monitor;
 mod pauses;
 mod peers;

@@ -16,12 +16,12 @@ use bts_core::reconfiguration::Transition;
 use bts_core::replica::Limits;
 use bts_core::time::Span;
 use bts_link::cluster::Cluster;
+use bts_link::memory::host_memory;
 use bts_link::toml_file::{FileError, TomlFile};
 use bts_link::{Identity, LocalIdentity, Members};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::memory::host_memory;
 use crate::store::{STORE_BYTES_MIN, StoreIdentity};
 
 /// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import os
 import time
@@ -17,9 +18,10 @@ from ._values import JobPlan, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, f
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, MissedEventsError
 
-__all__ = ["Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "connect"]
+__all__ = ["Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "TaskSet", "connect"]
 
 _T = TypeVar("_T")
+_Names = tuple[list[str], list[str], list[str]]
 _FIELDS = Codec()
 # A map reads at most this many inputs at once, for at most this many seconds.
 _CHUNK, _CHUNK_TIME = 1024, 0.01
@@ -290,6 +292,8 @@ class Space:
         backoff: float | None = None,
         time_limit: float | None = None,
         keep_results: float | None = None,
+        cores: int | None = None,
+        memory: int | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -312,6 +316,8 @@ class Space:
         backoff: the seconds after the first failed attempt. The default is 3. They double with each failure, and have jitter.
         time_limit: the seconds after which an attempt fails. By default, there is no limit.
         keep_results: the seconds for which finished tasks stay. The default is 24 hours. With 0, only failed tasks stay.
+        cores: how many slots of its worker each task occupies. The default is 1.
+        memory: how many bytes of its worker's memory each task needs. Workers count them, but do not enforce them. The default is 0.
         trust: accept only the tasks and results that these clients or this client have signed, like ``bts tasks work --trust``.
             Workers sign their results only if they have this setting too.
         attesters: push checked tasks. Each of these clients runs each task, and only this client can read their results.
@@ -337,13 +343,14 @@ class Space:
             MalformedError: `attesters` and `agree` do not fit together.
             TypeError: this handle is `sealed`.
         """
-        at_least(1, attempts=attempts, agree=agree)
+        at_least(1, attempts=attempts, agree=agree, cores=cores)
+        at_least(0, memory=memory)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
         if attesters is not None or agree or deadline:
             native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)
         native = native.with_files(file_names(files, returns, directory), paths(returns_optional), paths(depends), results, overwrite)
-        return Queue(native.with_command(command, program))
+        return Queue(native.with_command(command, program).with_needs(cores, memory))
 
     def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name.
@@ -559,7 +566,18 @@ class Queue:
         self._native, self._codec = native, codec
 
     def push(
-        self, task: Field, *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
+        self,
+        task: Field,
+        *,
+        id: str | None = None,
+        delay: float = 0,
+        priority: Priority = "normal",
+        after: Iterable[str | Handle] = (),
+        cores: int | None = None,
+        memory: int | None = None,
+        files: Iterable[FilePath] = (),
+        returns: Iterable[FilePath] = (),
+        returns_optional: Iterable[FilePath] = (),
     ) -> Handle:
         """Add a task, and return its handle.
 
@@ -567,16 +585,22 @@ class Queue:
         delay: the seconds before the task may start.
         priority: workers take tasks by priority, and then roughly the oldest first.
         after: the tasks of this queue that must be done first, as handles or ids. If one fails, this task fails too.
+        cores, memory: what this task needs, instead of the settings of `Space.queue`.
+        files, returns, returns_optional: what this task brings and returns, besides the files of `Space.queue`. No character in these
+            names has a special meaning. Only the handle of this push saves the outputs.
 
         Raises:
-            ValueError: `delay` or `priority` is invalid.
+            ValueError: `delay`, `priority`, `cores` or `memory` is invalid.
             MalformedError: the name of the queue, the id, a file name or a dependency is invalid. With `trust` or `attesters`, also if a
                 different task has the id.
             TaskGoneError: the queue lacks a task in `after`.
             LeaseLostError: the queue is `ephemeral`, and its tasks have expired.
             bts.Error: as for any write. Only with an `id` is it always safe to repeat the push.
         """
-        return (self.push_all([task], id=id, delay=delay, priority=priority, after=after))[0]
+        at_least(1, cores=cores)
+        at_least(0, memory=memory)
+        native = self._native if cores is memory is None else self._native.with_needs(cores, memory)
+        return (self._push(native, [task], id, delay, priority, after, (paths(files), paths(returns), paths(returns_optional))))[0]
 
     def push_all(
         self, tasks: Iterable[Field], *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
@@ -587,9 +611,13 @@ class Queue:
             MalformedError: there are several tasks for one `id`, or an output overlaps another name.
             bts.Error: as for `push`. Some of the tasks may be in the queue.
         """
-        batch = items(tasks, is_ordered=False)
+        return self._push(self._native, items(tasks, is_ordered=False), id, delay, priority, after, ([], [], []))
+
+    def _push(
+        self, native: _native.Queue, batch: Sequence[Field], id: str | None, delay: float, priority: Priority, after: Iterable[str | Handle], names: _Names
+    ) -> list[Handle]:
         dependencies = [getattr(it, "_native", None) or self._native.task(cast(str, getattr(it, "id", it))) for it in items(after, is_ordered=False)]
-        pushed = wait(self._native.push_all(batch, id, delay, priority, dependencies))
+        pushed = wait(native.push_all(batch, id, delay, priority, dependencies, names))
         return [Handle(self, it) for it in pushed]
 
     def map(
@@ -651,15 +679,17 @@ class Queue:
         """Return the handle of this client's task with this id, or of ``CLIENT/ID``, without checking that it exists."""
         return Handle(self, self._native.task(id))
 
-    def ephemeral(self) -> Queue:
+    def ephemeral(self, ttl: float | None = None) -> Queue:
         """Return a queue whose tasks belong to this process. `results` omits them.
 
-        They disappear when that queue and its handles are deleted, when the client closes, or 75 minutes after it has died.
+        They disappear when that queue and its handles are deleted, when the client closes, or `ttl` seconds after it has died or
+        fallen silent. `ttl` is from 1 to 600. Without it, the time is 75 minutes.
 
         Raises:
+            ValueError: `ttl` is out of range.
             bts.Error: as for any write. It is safe to repeat the call.
         """
-        return Queue(wait(self._native.ephemeral()), self._codec)
+        return Queue(wait(self._native.ephemeral(ttl)), self._codec)
 
     def results(self, *, follow: bool = False) -> Stream[Finished]:
         """Iterate over the finished tasks, roughly from the oldest. They stay in the queue. With `follow`, wait for further ones.
@@ -724,6 +754,7 @@ class Queue:
         function: Callable[[Any], Any],
         *,
         slots: int | None = None,
+        memory: int | None = None,
         until_empty: bool = False,
         idle_timeout: float | None = None,
         grace: float | None = None,
@@ -734,7 +765,8 @@ class Queue:
     ) -> Worked:
         """Call ``function(task)`` for each task, in threads of this process. It returns a field, or None for an empty text.
 
-        slots: how many tasks run at a time. The default is the number of processors that this process may use.
+        slots: how many tasks of one core run at a time. The default is the number of processors that this process may use.
+        memory: the bytes that the tasks may need together. The default is what the host, its container and Slurm allow.
         until_empty: return when all tasks of the queue have finished.
         idle_timeout: return when this worker has run no task for these seconds. By default, there is no limit.
         grace: the seconds for which running tasks may continue after the first stop. The default is 25.
@@ -755,10 +787,11 @@ class Queue:
             ClosedError: the client is closed. An outage of the cluster only delays the worker.
         """
         at_least(1, slots=slots, results_max=results_max)
+        at_least(0, memory=memory)
         if not callable(function):
             raise TypeError(f"{function!r} is not a function")
         threads = Threads(function)
-        supervisor = Supervisor(self._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, None, files_from_anybody), threads, stopper)
+        supervisor = Supervisor(self._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, None, files_from_anybody, memory=memory), threads, stopper)
         return supervisor.run()
 
 
@@ -789,7 +822,7 @@ class Handle:
         Once a checked task has finished, `info` has the verdict and the receipt.
 
         Raises:
-            TaskError: the task has failed, was cancelled, or is disputed.
+            TaskError: the task has failed, was cancelled, or is disputed. Also if it returns files that this handle does not save.
             UnfinishedError: the task has not finished in time. It stays in the queue.
             TaskGoneError: the queue does not have the task.
             RefusedError: the task is a checked task of another client.
@@ -825,6 +858,18 @@ class Handle:
         """
         return Stream(lambda: self._native.logs(follow), lambda it: LogPart(*it))._begin()
 
+    def save_remains(self, names: Iterable[FilePath]) -> list[str]:
+        """Save those of these outputs that the last attempt of a failed task has left, such as its logs, and return their names.
+
+        A failed task keeps up to 16 MiB of the files that it was to return, unless it is checked.
+
+        Raises:
+            TaskGoneError: the queue does not have the task.
+            TaskError: the files cannot be saved.
+            bts.Error: as for any read.
+        """
+        return cast("list[str]", wait(self._native.save_remains(paths(names))))
+
     def cancel(self) -> bool:
         """Cancel the task, unless it has finished. Return whether it did. Its worker stops it within a few seconds.
 
@@ -856,6 +901,35 @@ class Handle:
 
     def __repr__(self) -> str:
         return f"<task {self.id}>"
+
+
+class TaskSet(Iterator[Handle]):
+    """Tasks of any queues, which come out in the order in which they finish. The replicas report each end, so this does not poll.
+
+    The iteration ends when the set is empty. You can add tasks meanwhile. A task also comes out if it is gone, so call `Handle.result`.
+    Each task in the set is a blocked operation, of which a client key may have about 5,000.
+    """
+
+    def __init__(self, handles: Iterable[Handle] = ()) -> None:
+        self._native = _native.TaskSet(_calls.runtime())
+        self._numbers = itertools.count()
+        self._handles: dict[int, Handle] = {}
+        for handle in handles:
+            self.add(handle)
+
+    def add(self, handle: Handle) -> None:
+        """Add a task."""
+        number = next(self._numbers)
+        self._handles[number] = handle
+        self._native.add(number, handle._native)
+
+    def __len__(self) -> int:
+        return len(self._handles)
+
+    def __next__(self) -> Handle:
+        if (number := wait(self._native.next())) is None:
+            raise StopIteration
+        return self._handles.pop(number)
 
 
 def _iterator(inputs: Iterable[Field]) -> Iterator[Field]:

@@ -71,15 +71,18 @@ class Attempt:
     """The number of this attempt, beginning with 1."""
     slot: int
     """A number below that of the worker's slots or processes, which no other running task of the worker has. It can choose a GPU."""
+    slots: list[int]
+    """One such number for each of the task's `cores`, beginning with `slot`."""
     is_checked: bool
     """Whether the task is checked, so that other attesters must deliver the same bytes."""
     directory: Path | None
     """The fresh directory of a task with files. It has the files that the task has brought. Write the files to return there."""
 
-    def __init__(self, id: str, number: int, slot: int, is_checked: bool, directory: Path | None, connection: socket.socket) -> None:
+    def __init__(self, id: str, number: int, slots: list[int], is_checked: bool, directory: Path | None, connection: socket.socket) -> None:
         self.id = id
         self.number = number
-        self.slot = slot
+        self.slot = slots[0]
+        self.slots = slots
         self.is_checked = is_checked
         self.directory = directory
         self._connection: socket.socket | None = connection
@@ -233,12 +236,12 @@ class _Child:
             self._connection.close()
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
-    def _answer(self, number: int, slot: int, is_checked: bool, directory: Path | None, deadline: float, inputs: list[tuple[str, Any]]) -> None:
+    def _answer(self, number: int, slots: list[int], is_checked: bool, directory: Path | None, deadline: float, inputs: list[tuple[str, Any]]) -> None:
         """Run the first input of a request, and further ones until the deadline."""
         inputs.reverse()
         while True:
             id, field = inputs.pop()
-            attempt = Attempt(id, number, slot, is_checked, directory, self._connection)
+            attempt = Attempt(id, number, slots, is_checked, directory, self._connection)
             # Coroutines inherit the variables, also in the event loop of another thread.
             _attempt.set(attempt)
             _output.log.set(attempt._append)

@@ -46,6 +46,8 @@ class Tasks:
         backoff: float | None = None,
         time_limit: float | None = None,
         keep_results: float | None = None,
+        cores: int | None = None,
+        memory: int | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -55,7 +57,7 @@ class Tasks:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
         self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
-        self._settings |= _check(attesters, agree, deadline) | _given(command=command)
+        self._settings |= _check(attesters, agree, deadline) | _given(command=command, cores=cores, memory=memory)
         self._options: dict[str, Any] = {}
         self._registry = Registry()
 
@@ -88,6 +90,8 @@ class Tasks:
         backoff: float | None = None,
         time_limit: float | None = None,
         keep_results: float | None = None,
+        cores: int | None = None,
+        memory: int | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
         deadline: float | None = None,
@@ -100,7 +104,7 @@ class Tasks:
         after = None if after is None else items(after, is_ordered=False)
         other._options = self._options | _given(id=id, delay=delay, priority=priority, after=after)
         other._settings = self._settings | _given(attempts=attempts, backoff=backoff, time_limit=time_limit, keep_results=keep_results)
-        other._settings |= _check(attesters, agree, deadline)
+        other._settings |= _check(attesters, agree, deadline) | _given(cores=cores, memory=memory)
         return other
 
     @overload
@@ -193,6 +197,7 @@ class Tasks:
         config: Config = None,
         processes: int | None = None,
         *,
+        memory: int | None = None,
         until_empty: bool = False,
         idle_timeout: float | None = None,
         grace: float | None = None,
@@ -218,7 +223,7 @@ class Tasks:
             ConfigError: as for `connect`.
             bts.Error: as for `Queue.work`.
         """
-        at_least(0, processes=processes)
+        at_least(0, processes=processes, memory=memory)
         at_least(1, max_tasks_per_child=max_tasks_per_child, results_max=results_max)
         if processes == 0 and max_tasks_per_child:
             raise ValueError("max_tasks_per_child needs child processes: remove processes=0")
@@ -227,7 +232,7 @@ class Tasks:
         names = [*(self._settings["trust"] or ()), *self._settings.get("attesters", ())]
         with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
-            worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child)
+            worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child, memory=memory)
             return Supervisor(worker, children, stopper).run()
 
     async def work_async(
@@ -235,6 +240,7 @@ class Tasks:
         client: aio.Client,
         slots: int | None = None,
         *,
+        memory: int | None = None,
         until_empty: bool = False,
         idle_timeout: float | None = None,
         grace: float | None = None,
@@ -251,7 +257,7 @@ class Tasks:
         runner = _functions.Runner(self._registry.find)
         queue = self.queue(client)
         return await queue.work(
-            runner, slots=slots, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper
+            runner, slots=slots, memory=memory, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper
         )
 
 

@@ -212,6 +212,8 @@ class WorkerInfo(NamedTuple):
     failed: int
     full_for: list[str]
     """The submitters whose tasks it leaves waiting, because their kept results and retries fill their part of its quota."""
+    memory: int | None
+    """The bytes of memory that its tasks may need together, if it has a limit."""
 
 
 class Worked(NamedTuple):

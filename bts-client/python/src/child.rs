@@ -44,9 +44,16 @@ const LENGTH_BYTES: usize = 8;
 const AHEAD_TIME: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The number of the attempt, the slot, whether the task is checked, its directory, the Unix time in seconds until which further
+/// The number of the attempt, the slots, whether the task is checked, its directory, the Unix time in seconds until which further
 /// inputs may begin, and the inputs with their ids.
-type Request<V> = (u32, usize, bool, Option<PathBuf>, f64, Vec<(String, V)>);
+type Request<V> = (
+    u32,
+    Vec<usize>,
+    bool,
+    Option<PathBuf>,
+    f64,
+    Vec<(String, V)>,
+);
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
@@ -257,13 +264,13 @@ impl Child {
 /// Reads a message of the worker, without its length.
 #[pyfunction]
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
-    let ((number, slot, is_checked, directory, deadline, inputs), _): (Request<Field>, _) =
+    let ((number, slots, is_checked, directory, deadline, inputs), _): (Request<Field>, _) =
         decode_from_slice(message, standard())
             .map_err(|error| PyValueError::new_err(error.to_string()))?;
     let inputs = inputs.into_iter().map(|(id, input)| (id, Value(input)));
     Ok((
         number,
-        slot,
+        slots,
         is_checked,
         directory,
         deadline,
@@ -325,7 +332,7 @@ fn request_for(
     let deadline = (SystemTime::now() + AHEAD_TIME).duration_since(UNIX_EPOCH);
     framed(&(
         attempt.number(),
-        attempt.slot(),
+        attempt.slots(),
         attempt.is_checked(),
         attempt.directory(),
         deadline.unwrap_or_default().as_secs_f64(),

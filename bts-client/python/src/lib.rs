@@ -14,6 +14,7 @@ mod map;
 mod mutex;
 mod outcome;
 mod pool;
+mod set;
 mod space;
 mod tasks;
 
@@ -38,6 +39,7 @@ mod _native {
         map::{Job, Map},
         pool::{Death, Vacancy, Worker},
         processors,
+        set::TaskSet,
         space::{SealingKey, Space, connect},
         tasks::{Handle, Queue, verify},
     };

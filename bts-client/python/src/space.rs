@@ -409,6 +409,7 @@ impl Space {
                     worker.finished,
                     worker.failed,
                     worker.full_for,
+                    worker.memory,
                 )
             });
             Ok(all.collect::<Vec<_>>())

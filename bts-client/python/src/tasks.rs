@@ -34,7 +34,7 @@ pub(crate) struct Queue {
 #[derive(Clone)]
 pub(crate) struct Handle {
     client: Client,
-    task: tasks::Handle<Field>,
+    pub(crate) task: tasks::Handle<Field>,
 }
 
 /// The files that tasks bring, those that they return, and the directory in which these names begin.
@@ -60,6 +60,7 @@ impl Queue {
         delay: Seconds,
         priority: &str,
         after: Vec<PyRef<'_, Handle>>,
+        names: (Vec<String>, Vec<String>, Vec<String>),
     ) -> PyResult<Call> {
         let Ok(priority) = serde_json::from_value(priority.into()) else {
             return Err(PyValueError::new_err(format!(
@@ -70,6 +71,10 @@ impl Queue {
         if let Some(id) = id {
             options = options.id(id);
         }
+        let (sent, returned, optional) = names;
+        options = sent.into_iter().fold(options, Push::sending);
+        options = returned.into_iter().fold(options, Push::returning);
+        options = optional.into_iter().fold(options, Push::returning_optional);
         let options = options.after(after.iter().map(|handle| &handle.task));
         let values: Vec<_> = values.into_iter().map(|value| value.0).collect();
         Ok(call!(self, |queue| {
@@ -132,8 +137,23 @@ impl Queue {
         queue
     }
 
-    fn ephemeral(&self) -> Call {
-        call!(self, |queue| Self {
+    fn with_needs(&self, cores: Option<usize>, memory: Option<u64>) -> Self {
+        let mut queue = self.clone();
+        if let Some(cores) = cores {
+            queue.tasks = queue.tasks.cores(cores);
+        }
+        if let Some(bytes) = memory {
+            queue.tasks = queue.tasks.memory(bytes);
+        }
+        queue
+    }
+
+    fn ephemeral(&self, ttl: Option<ClaimTtl>) -> Call {
+        let mut owned = self.clone();
+        if let Some(ttl) = ttl {
+            owned.tasks = owned.tasks.with_lease_ttl(ttl.0);
+        }
+        call!(owned, |queue| Self {
             tasks: queue.tasks.ephemeral().await?,
             ..queue
         })
@@ -186,7 +206,7 @@ impl Queue {
         clippy::too_many_arguments,
         reason = "these are the keywords of the Python method"
     )]
-    #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false, only_for=None))]
+    #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false, only_for=None, memory=None))]
     fn work(
         &self,
         py: Python<'_>,
@@ -199,6 +219,7 @@ impl Queue {
         calls_max: Option<usize>,
         files_from_anybody: bool,
         only_for: Option<&Feed>,
+        memory: Option<u64>,
     ) -> PyResult<Worker> {
         events::follow_logger(py)?;
         let mut worker = match only_for {
@@ -224,6 +245,9 @@ impl Queue {
         }
         if let Some(results) = results_max {
             worker = worker.results_max(results);
+        }
+        if let Some(bytes) = memory {
+            worker = worker.memory(bytes);
         }
         let Client { runtime, client } = self.client.clone();
         let slots = slots.unwrap_or_else(crate::processors).max(1);
@@ -350,6 +374,10 @@ impl Handle {
             };
             runtime.stream(handle.task.logs(follow).await?.map_ok(show))
         })
+    }
+
+    fn save_remains(&self, names: Vec<String>) -> Call {
+        call!(self, |handle| handle.task.save_remains(names).await?)
     }
 
     fn cancel(&self) -> Call {

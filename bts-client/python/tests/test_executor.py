@@ -575,7 +575,7 @@ def test_local_processes_run_only_the_calls_of_their_executor(client, other, nam
 def test_protected_task_does_not_break_the_executor(other, name):
     with bts.connect(other) as mallory, bts.Executor(queue="q", space=name) as executor:
         future = executor.submit(abs, 1)
-        mallory.space(name, takers=["producer"]).swap(["task", *[...] * 14], list)
+        mallory.space(name, takers=["producer"]).swap(["task", *[...] * 15], list)
         assert "removed the task" in str(future.exception()) and executor.submit(abs, 2).cancel()
         executor.terminate_workers()
 

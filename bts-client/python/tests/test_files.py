@@ -4,6 +4,7 @@ import io
 import os
 
 import pytest
+from conftest import eventually, working
 
 import bts
 
@@ -112,3 +113,28 @@ def test_job_compares_declared_files_and_says_what_it_cannot_notice(client, tmp_
     (tmp_path / "scan").write_text("")
     assert run(depends="{}") == (1, [""], False)
     assert client.space("declared").queue("q").plan(["other"], job="night", prune=True).removed == 1
+
+
+def test_each_push_has_its_own_files_and_needs(space, tmp_path):
+    def copy(task):
+        attempt = bts.current_attempt()
+        (attempt.directory / "log").write_text(f"{len(attempt.slots)} slots")
+        (attempt.directory / f"{task}*").write_text((attempt.directory / "in{}").read_text() * int(task))
+
+    (tmp_path / "in{}").write_text("x")
+    queue = space.queue("q", directory=tmp_path, attempts=1)
+    good = queue.push("2", files=["in{}"], returns=["2*"])
+    bad = queue.push("no number", files=["in{}"], returns_optional=["log"], cores=2, memory=5)
+    too_large = queue.push("3", memory=6)
+    with working(queue.work, copy, slots=2, memory=5):
+        finishing = bts.TaskSet([too_large, bad, good])
+        assert {next(finishing), next(finishing)} == {good, bad}
+        eventually(lambda: any("no worker is large enough" in it for it in too_large.holdups()))
+    too_large.cancel()
+    assert list(finishing) == [too_large]
+    with pytest.raises(bts.TaskError, match="returns files") as unsaved:
+        queue.task(good.id).result()
+    assert unsaved.value.reason == "not_saved"
+    good.result()
+    assert bad.save_remains(["log", "other"]) == ["log"]
+    assert [(tmp_path / it).read_text() for it in ("2*", "log")] == ["xx", "2 slots"]

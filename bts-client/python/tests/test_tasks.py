@@ -39,7 +39,7 @@ def test_handle_belongs_to_its_push(space):
     queue = space.queue("q", trust=[])
     queue.push("old", id="a")
     queue.work(str.upper, until_empty=True)
-    template = "task", *[...] * 14
+    template = "task", *[...] * 15
     old = tuple(space.rd(*template))
     queue.clear()
     handle = queue.push("new", id="a")

@@ -1,5 +1,6 @@
 //! The handle of one task.
 
+use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::{Mutex, Weak};
@@ -13,16 +14,19 @@ use super::checked::Tally;
 use super::directories;
 use super::fetched::{self, Fetched};
 use super::found::{Ended, Found, Intervention, Target};
-use super::holdup::{self, Holdup};
+use super::holdup::{self, Cause, Holdup};
 use super::info::TaskInfo;
 use super::logs::{self, LogPart};
-use super::record::TaskState;
+use super::record::names::Need;
 use super::record::tuple::Phase;
+use super::record::{Form, TaskState};
 use super::store::Queue;
 use super::submit::{self, Heartbeat};
+use crate::access::now_ms;
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
-use crate::error::Error;
+use crate::error::{Error, if_usable};
+use crate::failed::{Failed, FailureReason};
 use crate::mutex::lock;
 use crate::stream::ResultStream;
 use crate::tuple::Field;
@@ -30,6 +34,9 @@ use crate::value::{from_field, untyped};
 
 /// The least time that [`Handle::wait`] gives the replicas to answer.
 const READ_TIME: Duration = Duration::from_secs(1);
+/// After this time, a wait asks whether any worker is large enough. The client warns at most once in the second time.
+const SIZE_CHECK_AFTER: Duration = Duration::from_secs(2);
+const SIZE_WARNING_MS: u64 = 60_000;
 
 /// A task in a queue. Dropping the handle does not affect the task.
 ///
@@ -42,6 +49,8 @@ pub struct Handle<R> {
     pub(super) target: Target,
     /// The phase in which the task will end, if the push that returned this handle has added it.
     pub(super) pushed: Option<Phase>,
+    /// Whether this push has stated cores or memory.
+    pub(super) has_needs: bool,
     pub(super) heartbeat: Weak<Heartbeat>,
     /// What the last wait has seen. It saves the read before a removal.
     finished: Mutex<Option<Removable>>,
@@ -63,6 +72,7 @@ impl<R> Handle<R> {
             id,
             target,
             pushed: None,
+            has_needs: false,
             heartbeat: Weak::new(),
             finished: Mutex::default(),
             result: PhantomData,
@@ -90,7 +100,8 @@ impl<R> Handle<R> {
     ///
     /// # Errors
     ///
-    /// - [`Error::TaskFailed`] if the task has failed or was cancelled.
+    /// - [`Error::TaskFailed`] if the task has failed or was cancelled, or if its files are not saved. A handle saves only the files that
+    ///   its [queue](super::Tasks::with_files) or its [push](super::Push::returning) names.
     /// - [`Error::TaskGone`] if the task was removed, or its result was dropped.
     /// - [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. The task stays in the queue.
     ///   Without that timeout, the call also waits through outages.
@@ -169,14 +180,52 @@ impl<R> Handle<R> {
         .await
     }
 
-    async fn wait_for_end(&self) -> Result<Ended<Field>, Error> {
-        let mut queue = for_waiting(&self.queue);
-        let mut after = Duration::MAX;
-        if let Timeout::Total(total) = queue.entries().timeout {
-            // Even a short timeout leaves time for one read, so that a program can poll.
-            queue.space.entries.timeout = Timeout::Total(total.max(READ_TIME));
-            after = total;
+    /// Waits until the task has finished or is gone, without reading its result.
+    pub(super) async fn until_finished(&self) -> Result<Option<Found>, Error> {
+        if !self.has_needs {
+            return self.find_finished().await;
         }
+        tokio::select! {
+            biased;
+            found = Box::pin(self.find_finished()) => found,
+            never = Box::pin(self.warn_if_too_large()) => match never {},
+        }
+    }
+
+    async fn wait_for_end(&self) -> Result<Ended<Field>, Error> {
+        let found = self.until_finished().await?;
+        let (queue, _) = self.for_reading();
+        let mut ended = None;
+        if let Some(finished) = &found {
+            ended = directories::ended(&queue, finished, None).await?;
+        }
+        if let Some((finished, ended)) = found.as_ref().zip(ended.as_mut())
+            && finished.push().1.form == Form::Files
+            && !queue.files.has_outputs()
+        {
+            Box::pin(fail_if_unsaved(&queue, finished, ended)).await?;
+        }
+        if ended.is_none()
+            && let Some(heartbeat) = self.heartbeat.upgrade()
+        {
+            heartbeat.check(&queue).await?;
+        }
+        self.or_gone(ended).await
+    }
+
+    /// Returns the queue for the reads of a wait, and how long the wait may take.
+    fn for_reading(&self) -> (Queue, Duration) {
+        let mut queue = for_waiting(&self.queue);
+        let Timeout::Total(total) = queue.entries().timeout else {
+            return (queue, Duration::MAX);
+        };
+        // Even a short timeout leaves time for one read, so that a program can poll.
+        queue.space.entries.timeout = Timeout::Total(total.max(READ_TIME));
+        (queue, total)
+    }
+
+    async fn find_finished(&self) -> Result<Option<Found>, Error> {
+        let (queue, after) = self.for_reading();
         let mut found = match (&self.target, self.pushed) {
             // Most new tasks are unfinished, so a first read would only cost a round trip.
             (Target::Ordinary(entry), Some(phase)) if after == Duration::MAX => {
@@ -204,16 +253,20 @@ impl<R> Handle<R> {
                 state: stored.task.state(),
             });
         }
-        let ended = match found {
-            Some(finished) => directories::ended(&queue, &finished, None).await?,
-            None => None,
-        };
-        if ended.is_none()
-            && let Some(heartbeat) = self.heartbeat.upgrade()
-        {
-            heartbeat.check(&queue).await?;
+        Ok(found)
+    }
+
+    async fn warn_if_too_large(&self) -> Infallible {
+        self.queue.sleep(SIZE_CHECK_AFTER).await;
+        for holdup in self.holdups().await.unwrap_or_default() {
+            let period = now_ms() / SIZE_WARNING_MS;
+            if matches!(holdup.cause, Cause::TooLarge { .. })
+                && self.queue.entries().is_news("too large", period)
+            {
+                tracing::warn!("{holdup}");
+            }
         }
-        self.or_gone(ended).await
+        std::future::pending().await
     }
 
     async fn change(
@@ -320,6 +373,36 @@ impl<R> Handle<R> {
             let found = self.find().await?;
             let found = self.or_gone(found).await?;
             fetched::fetch(&self.queue, &found, parent.as_ref()).await
+        })
+        .await
+    }
+
+    /// Saves some of the files that the last attempt of a failed task has [left](super::Attempt::keep_output), such as its logs. Each
+    /// name is that of an [output](super::Files#outputs), as for a [push](super::Push::returning). Returns the names that it has saved.
+    /// There are none unless the task has failed, and none if it is checked.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`info`](Self::info), with [`Error::Invalid`] if a name is not allowed or overlaps another one, or with
+    /// [`Error::TaskFailed`] if the files cannot be saved.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the task as it is, and may leave some of its files on this host.
+    pub async fn save_remains(
+        &self,
+        names: impl IntoIterator<Item: Into<String>>,
+    ) -> Result<Vec<String>, Error> {
+        let optional = |name: _| (Into::into(name), Need::Optional);
+        let names: Vec<_> = names.into_iter().map(optional).collect();
+        calls::run(async {
+            let found = self.find().await?;
+            match self.or_gone(found).await? {
+                Found::Ordinary(stored) if stored.task.failure_reason().is_some() => {
+                    Box::pin(submit::save_remains(&self.queue, &stored, names)).await
+                }
+                _ => Ok(Vec::new()),
+            }
         })
         .await
     }
@@ -434,6 +517,32 @@ impl<R> Clone for Handle<R> {
             ..*self
         }
     }
+}
+
+/// Turns a success into a failure if the task returns files, because the reader has named none.
+async fn fail_if_unsaved(
+    queue: &Queue,
+    finished: &Found,
+    ended: &mut Ended<Field>,
+) -> Result<(), Error> {
+    let Ok(value) = &ended.result else {
+        return Ok(());
+    };
+    let (entry, terms, input) = finished.push();
+    let input = if_usable(queue.input_of(entry, (terms.form, input)).await)?;
+    let returns = input.and_then(|input| Some(input.manifest?.returns));
+    let why = match returns.as_deref() {
+        Some([]) => return Ok(()),
+        Some([first, ..]) => format!(
+            "it has succeeded, but returns files such as {}, which only --results or --return save",
+            first.pattern
+        ),
+        None => "it has succeeded, but the list of its files cannot be read".into(),
+    };
+    let mut failed = Failed::new(FailureReason::NotSaved, why);
+    failed.output = Some(Box::new(value.clone()));
+    ended.result = Err(failed);
+    Ok(())
 }
 
 /// Returns a queue that waits through outages, unless the program has set a timeout.

@@ -10,7 +10,7 @@ use super::counts;
 use super::found::Found;
 use super::info::unfinished_dependencies;
 use super::record::tuple::{Phase, Position, Stage};
-use super::record::{DECLINED, Status};
+use super::record::{DECLINED, Resources, Status};
 use super::store::presence::{self, WorkerInfo};
 use super::store::{Queue, Stored};
 use super::work::Scope;
@@ -43,6 +43,13 @@ pub enum Cause {
     NoWorker {
         /// The [question](super::Tasks::hint) whether the user has meant another queue.
         hint: Option<String>,
+    },
+    /// The task needs more cores or memory than any worker has that may take it.
+    TooLarge {
+        /// What the task needs.
+        needs: Resources,
+        /// What the worker has that comes closest.
+        closest: Resources,
     },
     /// A worker has declined the task, and no other one has taken it yet.
     Declined {
@@ -81,6 +88,10 @@ impl fmt::Display for Holdup {
                 let advice = hint.as_deref().unwrap_or("its tasks wait until one starts");
                 write!(f, "queue {queue:?} has no worker; {advice}")
             }
+            Cause::TooLarge { needs, closest } => write!(
+                f,
+                "queue {queue:?}: no worker is large enough for a task that needs {needs}; the closest has {closest}: start a larger worker, or ask for less"
+            ),
             Cause::Declined { client, reason } => {
                 let of_client = client.as_ref().map(|name| format!(" of {name}"));
                 write!(
@@ -198,6 +209,7 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
             .iter()
             .filter(|worker| worker.serves(task.terms.group.as_ref())),
     );
+    let too_large = too_large(stored, &serving);
     Some(match task.status {
         Status::Blocked(_) => Cause::Dependencies {
             tasks: unfinished_dependencies(queue, task),
@@ -212,6 +224,7 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
         | Status::Failed(_)
         | Status::Cancelled => return None,
         _ if serving.is_empty() => Cause::NoWorker { hint: None },
+        _ if too_large.is_some() => return too_large,
         Status::Declined(_) => Cause::Declined {
             client: stored
                 .author
@@ -228,4 +241,14 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
         _ if serving.iter().all(|worker| worker.is_failing) => Cause::WorkersFail,
         Status::Waiting | Status::Expired(_) => return None,
     })
+}
+
+fn too_large(stored: &Stored, serving: &[&WorkerInfo]) -> Option<Cause> {
+    let needs = stored.task.needs();
+    let takers = serving.iter().filter(|worker| worker.may_take(stored));
+    let closest = takers.map(|worker| worker.total()).max_by_key(|total| {
+        let cores = total.cores.min(needs.cores);
+        (needs.fits_into(*total), cores, total.memory)
+    })?;
+    (!needs.fits_into(closest)).then_some(Cause::TooLarge { needs, closest })
 }

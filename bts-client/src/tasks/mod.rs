@@ -62,6 +62,7 @@ mod manage;
 mod map;
 mod push;
 mod results;
+mod set;
 mod settings;
 
 pub use crate::failed::{Failed, FailureReason};
@@ -81,8 +82,9 @@ pub use internal::{is_internal, is_internal_template};
 pub use logs::LogPart;
 pub use map::{Batching, Feed, Job, JobPlan, Map, MapProgress, Reuse};
 pub use push::{Dependency, Push};
-pub use record::{Priority, TaskState, TextTemplate};
+pub use record::{Priority, Resources, TaskState, TextTemplate};
 pub use results::Finished;
+pub use set::TaskSet;
 pub use settings::Tasks;
 pub use store::files::Files;
 pub use store::overlaps::Overlaps;

@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::checked;
 use super::found::{Found, Target};
 use super::handle::Handle;
+use super::record::names::Need;
 use super::record::{Group, Parent, Priority, Task, Terms, check_id};
 use super::settings::Tasks;
 use super::store::files::{Files, Scanned};
@@ -29,6 +30,8 @@ pub struct Push {
     priority: Priority,
     delay: Duration,
     after: Vec<Dependency>,
+    sent: Vec<String>,
+    returned: Vec<(String, Need)>,
 }
 
 /// A task for [`Push::after`]. An [id](Tasks::task) names the task that has it at the time of the push. A [`Handle`] names its own task.
@@ -89,6 +92,50 @@ impl Push {
     #[must_use]
     pub fn after<D: Into<Dependency>>(mut self, tasks: impl IntoIterator<Item = D>) -> Self {
         self.after.extend(tasks.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sends this file or directory with the task, besides the [files](Tasks::with_files) of the queue. The name is a relative path
+    /// without `..`, in which no character has a special meaning. So tasks of any type can have files.
+    ///
+    /// ```
+    /// use bts_client::tasks::{Attempt, Files, Push};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// # let here = tempfile::tempdir()?;
+    /// # let here = here.path();
+    /// let copies = space.tasks::<(String, String), u64>("copies");
+    /// tokio::spawn(copies.worker().run_blocking(|(from, to), attempt: Attempt| {
+    ///     let directory = attempt.directory().ok_or(std::io::ErrorKind::NotFound)?;
+    ///     std::fs::copy(directory.join(from), directory.join(to))
+    /// }));
+    ///
+    /// std::fs::write(here.join("old"), "hello")?;
+    /// let copies = copies.with_files(Files::default().within(here));
+    /// let files = Push::default().sending("old").returning("new");
+    /// copies.push_with(("old".to_owned(), "new".to_owned()), files).await?.wait().await?;
+    /// assert_eq!(std::fs::read_to_string(here.join("new"))?, "hello");
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn sending(mut self, name: impl Into<String>) -> Self {
+        self.sent.push(name.into());
+        self
+    }
+
+    /// Lets the task return this file or directory as an [output](Files#outputs), which the handle of this push saves. The name is as
+    /// for [`sending`](Self::sending).
+    #[must_use]
+    pub fn returning(mut self, name: impl Into<String>) -> Self {
+        self.returned.push((name.into(), Need::Required));
+        self
+    }
+
+    /// Works like [`returning`](Self::returning), but the task need not create the output.
+    #[must_use]
+    pub fn returning_optional(mut self, name: impl Into<String>) -> Self {
+        self.returned.push((name.into(), Need::Optional));
         self
     }
 }
@@ -166,7 +213,16 @@ impl<T: Serialize, R> Tasks<T, R> {
                 let reason = "a checked task has no dependencies, and its result must be kept";
                 return Err(Error::invalid("option")(reason.into()));
             }
-            calls::run(self.push_inputs(inputs?, options)).await
+            let with_files =
+                (!options.sent.is_empty() || !options.returned.is_empty()).then(|| {
+                    let files = self
+                        .queue
+                        .files
+                        .with_names(&options.sent, &options.returned);
+                    Box::new(self.clone().with_files(files))
+                });
+            let tasks = with_files.as_deref().unwrap_or(self);
+            calls::run(tasks.push_inputs(inputs?, options)).await
         }
     }
 
@@ -376,6 +432,7 @@ impl<T, R> Tasks<T, R> {
     fn new_handle(&self, id: String, target: Target) -> Handle<R> {
         let mut handle = Handle::new(&self.queue, id, target);
         handle.pushed = Some(self.terms.last_phase());
+        handle.has_needs = self.terms.needs.is_some();
         handle.heartbeat = self
             .heartbeat
             .as_ref()

@@ -10,7 +10,7 @@ use bts_core::ids::PublicKey;
 use super::checked::{self, Check};
 use super::found::Target;
 use super::handle::Handle;
-use super::record::Terms;
+use super::record::{Resources, Terms};
 use super::store::files::Files;
 use super::store::{Command, Queue};
 use super::submit::Heartbeat;
@@ -89,6 +89,26 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
+    /// Sets how many [slots](Worker::slots) of its worker each task occupies. The default and the minimum is 1.
+    ///
+    /// A worker claims the oldest task that fits into all its slots and [memory](Self::memory). If they are not free, it starts nothing
+    /// else until they are, unless another worker has room. So large tasks do not starve. A task that is too large for all workers
+    /// waits for a larger one, and has a [holdup](super::Cause::TooLarge).
+    #[must_use]
+    pub fn cores(self, cores: usize) -> Self {
+        let cores = cores.max(1);
+        let needs = self.terms.needs();
+        self.needing(Resources { cores, ..needs })
+    }
+
+    /// Sets how many bytes of its worker's [memory](Worker::memory) each task occupies, like [`cores`](Self::cores). The default is 0.
+    /// Workers count this memory, but do not stop a task that uses more.
+    #[must_use]
+    pub fn memory(self, memory: u64) -> Self {
+        let needs = self.terms.needs();
+        self.needing(Resources { memory, ..needs })
+    }
+
     /// Marks new tasks as lines without their line feeds. `bts tasks work` adds the line feed when it writes such a task to the
     /// standard input of its program. Other workers get the task unchanged.
     #[must_use]
@@ -99,7 +119,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh
     /// [directory](super::Attempt::directory) with the files, and whoever reads a result through this handle saves the returned
-    /// ones. The files go when their tasks go.
+    /// ones. The files go when their tasks go. A [push](super::Push::sending) can add files of its own.
     ///
     /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trust), unless it accepts
     /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can
@@ -157,6 +177,13 @@ impl<T, R> Tasks<T, R> {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.queue.space = self.queue.space.with_timeout(timeout);
+        self
+    }
+
+    /// Sets how long [ephemeral](Self::ephemeral) tasks outlive their process, like [`Space::with_lease_ttl`].
+    #[must_use]
+    pub fn with_lease_ttl(mut self, ttl: Duration) -> Self {
+        self.queue.space = self.queue.space.with_lease_ttl(ttl);
         self
     }
 
@@ -277,6 +304,11 @@ impl<T, R> Tasks<T, R> {
         let absolute = program.and_then(|path| std::path::absolute(path).ok());
         let files = Files::clone(&self.queue.files);
         absolute.into_iter().fold(files, Files::protecting)
+    }
+
+    fn needing(mut self, needs: Resources) -> Self {
+        self.terms.needs = (needs != Resources::ONE_CORE).then_some(needs);
+        self
     }
 
     /// Returns the same handle for other types.

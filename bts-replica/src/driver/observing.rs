@@ -8,13 +8,13 @@ use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, StatusReport};
 use bts_core::replica::{DiskState, Input, Replica, Unreplayable};
 use bts_link::Route;
+use bts_link::memory::resident_memory;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Driver;
 use super::spans::Spans;
 use crate::host::{Capacity, Host};
-use crate::memory::resident_memory;
 use crate::monitor::{Monitor, Phase, Sample};
 use crate::state_machine::{Start, StateMachine};
 use crate::store::Usage;

@@ -7,6 +7,7 @@ use bts_core::counters;
 use bts_core::file::{FileCount, FileSummary};
 use bts_core::ids::PublicKey;
 use bts_core::message::{Pause, PauseCause};
+use bts_link::memory::resident_memory;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::TypedMetric;
@@ -17,7 +18,6 @@ use super::Monitor;
 use super::status::{Phase, Sample, State, Status};
 use super::warnings::Warning;
 use crate::log;
-use crate::memory::resident_memory;
 use crate::pauses::Pauses;
 
 impl Collector for Monitor {

@@ -14,6 +14,7 @@ pub mod data_dir;
 mod files;
 mod identity;
 mod local;
+pub mod memory;
 mod poller;
 mod printable;
 pub mod toml_file;

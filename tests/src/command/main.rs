@@ -27,6 +27,8 @@ enum Command {
     Library(runs::Arguments),
     /// Simulates only the runs of the library in which locks are held through pauses
     Pauses(runs::Arguments),
+    /// Simulates only the runs of the library in which tasks need cores and memory
+    Sizes(runs::Arguments),
     Model(model::Arguments),
     Mutants(mutants::Arguments),
     #[command(subcommand)]
@@ -48,6 +50,7 @@ fn main() -> std::io::Result<ExitCode> {
             runs::run("accidents", options, bts_tests::sim::accidents::run)
         }
         Command::Pauses(options) => runs::run("pauses", options, bts_tests::library::run_pauses),
+        Command::Sizes(options) => runs::run("sizes", options, bts_tests::library::run_sizes),
         Command::Library(options) => runs::run("library", options, bts_tests::library::run),
         Command::Model(options) => model::run(options),
         Command::Mutants(options) => mutants::run(options),

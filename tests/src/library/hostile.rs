@@ -10,7 +10,7 @@ use super::lab::{CHECKED, Faults, Lab, ORDINARY, Program};
 
 /// The numbers of fields of the library's tuples.
 pub(super) const ARITIES: [usize; 5] = [2, 3, 4, 11, TASK_FIELDS];
-const TASK_FIELDS: usize = 15;
+const TASK_FIELDS: usize = 16;
 /// Positions in the tuple of a task.
 const VERSION: usize = 1;
 const GROUP: usize = 7;

@@ -8,7 +8,8 @@
 //! 2. *Collection*: the faults have ended. All work must finish, and each outcome is checked.
 //! 3. *Tidying*: all programs end. Only what was asked to stay may remain in the space.
 //!
-//! Each eighth run is different: one program holds a lock and another waits for it, while the replicas pause in many ways.
+//! Each eighth run is different: one program holds a lock and another waits for it, while the replicas pause in many ways. Another
+//! eighth has tasks and workers of different sizes.
 //!
 //! | module | contents |
 //! |---|---|
@@ -18,6 +19,7 @@
 //! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile`, `dropped` | the programs |
 //! | `faults`, `stages` | the course of a run |
 //! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
+//! | `sizes` | the programs of a run about cores and memory |
 
 mod checked;
 mod dropped;
@@ -34,6 +36,7 @@ mod pauses;
 mod plan;
 mod process;
 mod pushes;
+mod sizes;
 mod stages;
 mod workers;
 
@@ -58,6 +61,11 @@ pub fn run(seed: u64, detail: Detail) -> Report {
 /// Works like [`run`], but each run is about pauses.
 pub fn run_pauses(seed: u64, detail: Detail) -> Report {
     execute(Plan::of_pauses(seed), detail)
+}
+
+/// Works like [`run`], but each run is about cores and memory.
+pub fn run_sizes(seed: u64, detail: Detail) -> Report {
+    execute(Plan::of_sizes(seed), detail)
 }
 
 fn execute(plan: Plan, detail: Detail) -> Report {
@@ -94,6 +102,7 @@ async fn simulate(plan: Plan, detail: Detail) -> Report {
         violation = network.run() => Some(violation),
         () = stages::run(&lab), if lab.plan.subject == Subject::Work => None,
         () = pauses::run(&lab), if lab.plan.subject == Subject::Pauses => None,
+        () = sizes::run(&lab), if lab.plan.subject == Subject::Sizes => None,
     };
     let ledger = lab.ledger();
     Report {

@@ -85,7 +85,9 @@ impl Network {
             world.add_change_liar(number, kind);
         }
         match plan.subject {
-            Subject::Work => world.add_replicators(file_setup(plan), BTreeMap::new()),
+            Subject::Work | Subject::Sizes => {
+                world.add_replicators(file_setup(plan), BTreeMap::new())
+            }
             Subject::Pauses => pause_faults::prepare(&mut world),
         }
         if plan.liar.is_some() {

@@ -15,8 +15,8 @@ pub(super) const LIAR: u16 = 3;
 pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// One of this many runs lasts two days.
 const LONG_RUN_EVERY: u64 = 500;
-/// One of this many runs is about pauses.
-const PAUSE_RUN_EVERY: u64 = 8;
+/// One of this many runs is about pauses, and one about sizes.
+const SPECIAL_RUN_EVERY: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
@@ -53,6 +53,8 @@ pub(super) enum Subject {
     Work,
     /// Only locks, through long pauses and with drifting clocks. Such a run ignores the programs and faults of its plan.
     Pauses,
+    /// Only tasks that need cores and memory, with the workers and the faults of the plan.
+    Sizes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,10 +77,19 @@ pub(super) enum Pressure {
 
 impl Plan {
     pub(super) fn draw(seed: u64) -> Self {
-        if seed % PAUSE_RUN_EVERY == PAUSE_RUN_EVERY - 1 {
-            Self::of_pauses(seed)
-        } else {
-            Self::of_work(seed)
+        match seed % SPECIAL_RUN_EVERY {
+            6 => Self::of_sizes(seed),
+            7 => Self::of_pauses(seed),
+            _ => Self::of_work(seed),
+        }
+    }
+
+    pub(super) fn of_sizes(seed: u64) -> Self {
+        Self {
+            subject: Subject::Sizes,
+            length: Length::Minutes,
+            pressure: Pressure::None,
+            ..Self::of_work(seed)
         }
     }
 

@@ -35,3 +35,11 @@ fn library_leases_outlast_pauses_and_have_one_holder() {
     let batch = run_all(1..2 * SEEDS + 1, 1, run, tell);
     assert!(batch.coverage.len() >= 3, "{:?}", batch.coverage);
 }
+
+#[test]
+fn library_counts_cores_and_memory() {
+    let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
+    let run = |seed| library::run_sizes(seed, Detail::Nothing);
+    let batch = run_all(1..SEEDS / 2 + 1, 1, run, tell);
+    assert!(batch.coverage.contains_key("large task among small ones"));
+}

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::wrapper::Wrapping;
 use crate::authors;
 use crate::exit::Failure;
-use crate::value::{seconds, seconds_or_zero};
+use crate::value::{seconds, seconds_or_zero, size};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -59,7 +59,8 @@ pub(crate) enum Command {
     ///
     /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, the key
     /// of its submitter in BTS_TASK_SUBMITTER, and the number of the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is a
-    /// number from 0 to --slots minus 1 that no other running program of this worker has, for example to choose a GPU.
+    /// number from 0 to --slots minus 1 that no other running program of this worker has, for example to choose a GPU. BTS_TASK_SLOTS has all
+    /// such numbers of a task with --cores, separated by commas.
     ///
     /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below $TMPDIR, which has only these files.
     /// So name your own scripts and data by absolute paths. The submitter chooses all files there, which may include a Makefile or a
@@ -84,7 +85,7 @@ pub(crate) enum Command {
     Push(PushOptions),
     /// Wait until tasks have finished, and print their outputs
     ///
-    /// The exit code is 1 if a task has failed, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
+    /// The exit code is 1 if a task has failed or its files were not saved, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
     /// queue. With --json, each line is {"id", "result"} or {"id", "error", "reason"}.
     ///
     /// For a checked task, stderr and "verdict" name the attesters that agree, differ, have failed or not answered. A disputed task
@@ -207,6 +208,8 @@ pub(crate) struct MapOptions {
     #[command(flatten)]
     pub(super) saving: Saving,
     #[command(flatten)]
+    pub(super) needs: Needs,
+    #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) checking: Checking,
@@ -260,9 +263,12 @@ pub(crate) struct DebugOptions {
 #[derive(Debug, Args)]
 pub(crate) struct WorkOptions {
     pub(super) queue: String,
-    /// Number of tasks to run at the same time [default: the number of processors]
+    /// Number of tasks to run at the same time. A task with --cores counts as several [default: the number of processors]
     #[arg(long, short = 'j', value_name = "NUMBER")]
     pub(super) slots: Option<NonZeroUsize>,
+    /// The memory that the tasks may need together, such as 64G [default: what the host, its container and Slurm allow]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub(super) memory: Option<u64>,
     /// Run only the tasks that these clients, or this one, have pushed, and accept their files. Each is a name, a public key or a
     /// certificate file. To protect dependencies too, give the option to `push`
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
@@ -332,6 +338,8 @@ pub(crate) struct PushOptions {
     #[arg(long, value_name = "DIR")]
     pub(super) results: Option<PathBuf>,
     #[command(flatten)]
+    pub(super) needs: Needs,
+    #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) keep: Keep,
@@ -377,6 +385,16 @@ pub(super) struct Checking {
     /// Time after which a task without agreement is disputed [default: 604800, a week]
     #[arg(long, value_name = "SECONDS", requires = "attesters", value_parser = seconds)]
     deadline: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Needs {
+    /// Number of slots of its worker that each task occupies
+    #[arg(long, value_name = "NUMBER", default_value = "1")]
+    cores: NonZeroUsize,
+    /// The memory that each task needs, such as 8G. Workers count it, but do not enforce it
+    #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true, value_parser = size)]
+    memory: u64,
 }
 
 #[derive(Debug, Args)]
@@ -429,6 +447,16 @@ impl Limits {
             queue = queue.keep_results(time);
         }
         queue
+    }
+}
+
+impl Needs {
+    pub(super) fn apply(&self, queue: Tasks<Field, Field>) -> Tasks<Field, Field> {
+        queue.cores(self.cores.get()).memory(self.memory)
+    }
+
+    pub(super) fn are_stated(&self) -> bool {
+        self.cores.get() > 1 || self.memory > 0
     }
 }
 

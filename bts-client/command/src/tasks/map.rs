@@ -320,6 +320,7 @@ fn queue_of(
     let queue = options
         .limits
         .queue(space, &options.queue, options.keep_results);
+    let queue = options.needs.apply(queue);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
     let mut files = options.saving.apply(options.files.files());

@@ -66,7 +66,8 @@ struct Variables<'a> {
     id: &'a str,
     submitter: PublicKey,
     attempt: u32,
-    slot: usize,
+    /// The first one runs the program.
+    slots: &'a [usize],
 }
 
 impl Runner<Field, Field> for Program {
@@ -129,7 +130,7 @@ impl Program {
             id: &task.id,
             submitter: task.submitter,
             attempt: 1,
-            slot: 0,
+            slots: &[0],
         };
         let (mut command, _empty) = self.command(&bytes, directory.as_deref(), &variables)?;
         let mut placement = Placement::Foreground;
@@ -292,11 +293,13 @@ impl Program {
         for template in &self.templates {
             command.arg(argument_of(template.fill(task))?);
         }
+        let slots: Vec<_> = variables.slots.iter().map(usize::to_string).collect();
         command
             .env("BTS_TASK_ID", variables.id)
             .env("BTS_TASK_SUBMITTER", variables.submitter.to_string())
             .env("BTS_TASK_ATTEMPT", variables.attempt.to_string())
-            .env("BTS_TASK_SLOT", variables.slot.to_string())
+            .env("BTS_TASK_SLOT", &slots[0])
+            .env("BTS_TASK_SLOTS", slots.join(","))
             .stdin(if self.reads_task {
                 Stdio::piped()
             } else {
@@ -314,7 +317,7 @@ impl Program {
             id: attempt.id(),
             submitter: attempt.submitter(),
             attempt: attempt.number(),
-            slot: attempt.slot(),
+            slots: attempt.slots(),
         };
         let (mut command, empty) = self.command(task, attempt.directory(), &variables)?;
         command.stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -1,8 +1,8 @@
 //! `bts tasks push`: adds a task for each non-empty line, and prints the task's id.
 
 use bts_client::Error;
-use bts_client::tasks::{Files, Overlaps, Push};
-use bts_client::{Client, Effect, Space};
+use bts_client::tasks::{Cause, Files, Handle, Overlaps, Push};
+use bts_client::{Client, Effect, Field, Space};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
@@ -25,6 +25,7 @@ pub(super) async fn run(
     if !options.trust.is_empty() {
         queue = queue.trust(authors::resolve_all(client, &options.trust)?);
     }
+    let queue = options.needs.apply(queue);
     let queue = if options.null { queue } else { queue.lines() };
     let files = options
         .results
@@ -63,6 +64,9 @@ async fn push_lines(
         }
         let handles = queue.push_all_with(tasks, push.clone()).await;
         let handles = handles.map_err(|error| with_count(error, pushed))?;
+        if pushed == 0 && options.needs.are_stated() {
+            say_if_too_large(&handles[0], output).await;
+        }
         pushed += handles.len();
         for old in handles.iter().filter(|handle| !handle.is_new()) {
             let id = old.id();
@@ -77,6 +81,14 @@ async fn push_lines(
         }))?;
     }
     reading.check().map(|()| Exit::Done)
+}
+
+async fn say_if_too_large(task: &Handle<Field>, output: &Output) {
+    for holdup in task.holdups().await.unwrap_or_default() {
+        if let Cause::TooLarge { .. } = holdup.cause {
+            output.message(&holdup.to_string());
+        }
+    }
 }
 
 fn push_of(options: &PushOptions) -> Result<Push, Failure> {

@@ -32,22 +32,11 @@ pub(super) async fn wait(
     files: &Files,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let naming = async {
-        if !options.names_files() && options.saving.results.is_none() {
-            name_files(queue, &options.ids[0], output).await;
-        }
-    };
-    let printing = print_ends(
-        queue,
-        &options.ids,
-        files,
-        options.receipt.as_deref(),
-        output,
-    );
     if options.names_files() {
         check_names(queue, &options.ids, files).await?;
     }
-    tokio::join!(biased; naming, printing).1
+    let receipt = options.receipt.as_deref();
+    print_ends(queue, &options.ids, files, receipt, output).await
 }
 
 async fn print_ends(

@@ -146,6 +146,9 @@ fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
     if let Some(slots) = options.slots {
         worker = worker.slots(slots.get());
     }
+    if let Some(bytes) = options.memory {
+        worker = worker.memory(bytes);
+    }
     if let Some(results) = options.results_max {
         worker = worker.results_max(results);
     }

@@ -215,7 +215,7 @@ fn forgery(random: &mut StdRng) -> String {
 async fn plant_forgery(site: &Site) -> Outcome {
     const OUTPUT: usize = 11;
     let tasks_in = |queue: &str| {
-        let mut patterns = vec![Pattern::Any; 15];
+        let mut patterns = vec![Pattern::Any; 16];
         patterns[0] = Pattern::Exact("task".into());
         patterns[2] = Pattern::Exact(queue.into());
         Template::new(patterns)

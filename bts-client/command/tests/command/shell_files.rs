@@ -80,13 +80,13 @@ fn shell_job_with_a_corrected_script_repeats_all_inputs() {
         printf 'a\nb\n' | job; grep -c '(task j:[0-9a-f]*) failed' errors
         echo 'echo new' > script; printf 'a\nb\n' | job; grep -c '2 to run again with other files' errors
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
-        echo a | push q --id x --file a --return a --results r; bts tasks show q x | grep -c '^files\|^returns'
-        bts tasks wait q x 2>&1 | grep -c 'only --results or --return save'
+        echo a | push q --id x --file script --file a --return a --results r; bts tasks show q x | grep -c '^files\|^returns'
+        code bts tasks wait q x 2> errors; grep -c 'only --results or --return save' errors
         echo b | push q --id y --file b; echo > b; echo b | push q --id y --file b 2>&1 | grep -c 'older version'"#;
     with_workers(
         &site,
         script,
-        "code 2\nold\ncode 1\n1\nnew\nnew\ncode 0\n1\ncode 2\n1\n2\n1\n1\n",
+        "code 2\nold\ncode 1\n1\nnew\nnew\ncode 0\n1\ncode 2\n1\n2\nnew\ncode 1\n1\n1\n",
     );
 }
 
@@ -133,7 +133,7 @@ fn shell_receipt_covers_files_and_only_the_submitter_reads_the_log() {
         echo >> out; verify --file in --return out; rev in > out; echo >> in; verify --file in --return out
         bts tasks logs q a | sort; code bob tasks logs q alice/a 2> errors
         echo x | push bad --id b --attesters bob --attempts 1; code bts tasks wait bad b 2> errors; bts tasks logs bad b
-        for fields in 6 15; do eve --raw rdp --all "($(yes _ | head -$fields | paste -sd,))"; done | grep -c 'private\|70726976617465' || :"#;
+        for fields in 6 16; do eve --raw rdp --all "($(yes _ | head -$fields | paste -sd,))"; done | grep -c 'private\|70726976617465' || :"#;
     let printed = "ecruos\ncode 0\ncode 1\ncode 0\ncode 1\ncode 1\n[alice, attempt 1]\n[bob, attempt 1]\nprivate\nprivate\n\
                    code 4\ncode 1\n[bob, attempt 1]\nprivate\n0\n";
     with_workers(&site, script, printed);

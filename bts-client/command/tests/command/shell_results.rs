@@ -36,7 +36,7 @@ fn shell_failure_keeps_its_output_and_files_and_runs_again_here() {
         echo a | bts tasks map slow --attempts 1 --time-limit 3 -- sh -c 'echo so far; sleep 100' 2>&1 | grep -c '^    so far'
         seq 300 | bts --json tasks map short --attempts 1 -- sh -c 'echo $0; [ $0 != 250 ]' {} 2> log | grep -o '"output":.*'
         echo a | push c --id c --attesters alice --attempts 1; work c -- sh -c 'echo private; false' > out 2> log
-        bts --raw rdp --all "($(yes _ | head -15 | paste -sd,))" | grep -c private || :"#;
+        bts --raw rdp --all "($(yes _ | head -16 | paste -sd,))" | grep -c private || :"#;
     let printed = "good\ncode 0\ncode 1\n  its standard output ends with:\n    bad\n\
                    code 1\ngood\nbad\nwhy\nbad\n  \"exit_code\": 3,\n\
                    bad\ncode 1\nbad\ncode 2\n1\n2\ngood again\ncode 0\n1\n\"output\":\"250\\n\"}\n0\n";

@@ -74,7 +74,7 @@ fn shell_worker_notices_another_program_with_the_same_length_and_time() {
 fn shell_job_repeats_a_result_that_is_neither_here_nor_stored() {
     let site = Site::with_processes(1, "", "");
     let script = r#"job() { seq 2 | bts tasks map q --job j --return {}.out -- sh -c "echo \$0 | tee \$0.out >> $PWD/ran" {} 2> log; wc -l < ran; }
-        job; for task in 1 2; do bts inp "(\"task charge\"$(printf ', _%.0s' $(seq 14)))" > taken; done
+        job; for task in 1 2; do bts inp "(\"task charge\"$(printf ', _%.0s' $(seq 15)))" > taken; done
         eventually '! ls ../replica-0.data/files | grep "^[0-9a-f]\{64\}"'
         job; rm 2.out; code bts tasks wait q --job j 2> log; job; grep -c 'is lost' log; cat 1.out 2.out; bts tasks wait q --job j 2> log"#;
     step(&site, script, "2\n2\ncode 1\n3\n1\n1\n2\n");

@@ -121,7 +121,7 @@ fn up_counter_notices_lost_and_duplicated_tasks() {
         });
     };
     counts(0, 0);
-    let task = |state| format!(r#"("task", 1, "demo", _, "{state}"{})"#, ", _".repeat(10));
+    let task = |state| format!(r#"("task", 1, "demo", _, "{state}"{})"#, ", _".repeat(11));
     // The producer cannot tell a further task from a second result.
     fs::write(home.join("input"), "square 1").expect("a file");
     let input = fs::File::open(home.join("input")).expect("a file");

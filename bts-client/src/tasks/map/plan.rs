@@ -1,7 +1,7 @@
 //! Decides which tasks of earlier runs a job can use, without I/O.
 //!
 //! A task stands for its *recipe*: its input, its program, the files that it brings or declares, and the names of those that it returns.
-//! Its position and its limits are no part of that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
+//! Its position, its limits and its needs are no part of that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
 //! has grown, a corrected script and a crash need no rules of their own. This is the rule of make, with hashes instead of times.
 //!
 //! Mokhov, Mitchell and Peyton Jones call such records constructive traces ("Build systems à la carte", 2018).
@@ -12,7 +12,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::submitter::{Past, Queued, Removal};
-use crate::tasks::record::{Recipe, TaskState};
+use crate::tasks::record::{Recipe, Resources, TaskState};
 
 /// Which results of its earlier runs a [job](crate::tasks::Tasks::plan_job) uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +66,7 @@ pub(super) struct JobRun {
     /// Only the client that has begun a job changes it.
     pub(super) is_own: bool,
     pub(super) reuse: Reuse,
+    pub(super) needs: Resources,
 }
 
 /// A task that the job has already.
@@ -79,6 +80,7 @@ pub(super) struct Older {
     pub(super) round: u32,
     /// Whether the files that it brings, declares and returns are those of today.
     pub(super) has_same_files: bool,
+    pub(super) needs: Resources,
     pub(super) state: TaskState,
     pub(super) is_checked: bool,
     /// Whether it has used up a notable part of the time for which it stays.
@@ -213,6 +215,10 @@ impl Planned {
         older.sort_by_key(|task| task.place);
         let is_forced = run.reuse == Reuse::Nothing && !older.is_empty();
         let round = older.iter().map(|task| task.round).max().unwrap_or(0);
+        // Such a task may be too large for all workers, or too small for its work.
+        let has_other_needs =
+            |task: &mut Older| run.is_own && !task.state.is_finished() && task.needs != run.needs;
+        self.set_aside(run, older.extract_if(.., has_other_needs).collect());
         let mut chosen = run.choose(&older).map(|index| older.remove(index));
         let is_repeated =
             |task: &mut Older| task.state == TaskState::Failed && run.is_own && !task.is_checked;
@@ -338,6 +344,7 @@ mod tests {
         command: Some(1),
         is_own: true,
         reuse: Reuse::UpToDate,
+        needs: Resources::ONE_CORE,
     };
 
     /// The id of the task is its input, followed by its place.
@@ -348,6 +355,7 @@ mod tests {
             command: Some(command),
             round: 0,
             has_same_files: true,
+            needs: Resources::ONE_CORE,
             state,
             is_checked: false,
             is_aging: false,
@@ -378,6 +386,19 @@ mod tests {
             [first].into_iter().chain(replaced).collect()
         };
         planned.courses.iter().map(describe).collect()
+    }
+
+    #[test]
+    fn other_needs_replace_only_unfinished_tasks() {
+        let mut run = OWN;
+        run.needs.cores = 2;
+        let tasks = [
+            older("a", 1, 1, TaskState::Done),
+            older("b", 2, 1, TaskState::Waiting),
+        ];
+        let planned = plan(run, &["a".into(), "b".into()], tasks.into());
+        assert_eq!(courses(&planned), ["a1", "b+0"]);
+        assert_eq!(planned.obsolete, [(queued("b2"), Removal::UnlessDone)]);
     }
 
     fn plan_for(run: JobRun, inputs: &str, older: &[Older]) -> Planned {

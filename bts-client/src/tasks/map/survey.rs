@@ -110,6 +110,7 @@ impl Survey {
             command: None,
             is_own: self.is_own(),
             reuse,
+            needs: self.tasks.terms.needs(),
         };
         // The attesters of a checked task run commands of their own.
         if let (Some(command), None) = (&self.tasks.command, &self.tasks.check) {
@@ -368,6 +369,7 @@ impl Listed {
         let task = stored.task;
         let state = task.state();
         let is_done = state == TaskState::Done;
+        let needs = task.terms.needs();
         let recipe = task.terms.recipe?;
         let history = task.history;
         let older = Older {
@@ -379,6 +381,7 @@ impl Listed {
             command: recipe.command.or(history.command.filter(|_| is_done)),
             round: recipe.round,
             has_same_files: false,
+            needs,
             state,
             is_checked: false,
             is_aging: is_aging(task.terms.limits, history.kept_since()),
@@ -397,6 +400,7 @@ impl Listed {
     fn checked(entry: Entry) -> Option<Self> {
         let task = entry.task;
         let state = task.state();
+        let needs = task.terms.needs();
         let recipe = task.terms.recipe?;
         let older = Older {
             queued: Queued {
@@ -407,6 +411,7 @@ impl Listed {
             command: None,
             round: recipe.round,
             has_same_files: false,
+            needs,
             state,
             is_checked: true,
             is_aging: is_aging(task.terms.limits, task.roster.round.ended),

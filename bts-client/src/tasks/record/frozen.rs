@@ -39,7 +39,7 @@ fn frozen_terms_are_kept() {
     assert_kept::<Vec<Terms>>(
         r#"[{},
             {"priority": "high", "not_before": 2, "access": "a",
-             "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6},
+             "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6}, "needs": {"cores": 2, "memory": 3},
              "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "declared": {"contents": "c", "stamps": "d"}, "round": 1}, "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
             {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
@@ -67,6 +67,7 @@ fn frozen_terms_have_no_further_field() {
         not_before: None,
         access: None,
         limits,
+        needs: None,
         parent: None,
         group: None,
         recipe: Some(recipe),

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `task`, `state` | the record of a task |
+//! | `task`, `state`, `resources` | the record of a task |
 //! | `step` | the only function that changes a record |
 //! | `tuple` | the tuple and the timer that store a record |
 //! | `batch`, `parts`, `fingerprint` | several values in one field, inputs that share parts, and the hash of a value |
@@ -18,6 +18,7 @@ pub(crate) mod names;
 pub(crate) mod parcel;
 pub(crate) mod parts;
 mod placeholders;
+mod resources;
 mod state;
 mod step;
 mod task;
@@ -28,6 +29,7 @@ pub(crate) mod tuple;
 pub(crate) use crate::failed::FailureReason;
 pub(crate) use fingerprint::{Fingerprint, Kind};
 pub use placeholders::TextTemplate;
+pub use resources::Resources;
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
     Activity, Claimant, DECLINED, ERROR_BYTES, Event, LOST_BEFORE_ALONE, Renewal, Step, Success,

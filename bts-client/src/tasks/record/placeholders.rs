@@ -56,6 +56,11 @@ impl TextTemplate {
         Self(pieces)
     }
 
+    /// Returns a template in which all bytes stand for themselves.
+    pub(crate) fn literal(text: impl Into<Vec<u8>>) -> Self {
+        Self(vec![Piece::Text(text.into())])
+    }
+
     /// Returns whether the text has no placeholder.
     pub fn is_fixed(&self) -> bool {
         self.0.iter().all(|piece| matches!(piece, Piece::Text(_)))

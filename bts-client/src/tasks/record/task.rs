@@ -7,6 +7,7 @@ use bts_core::ids::VersionId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::resources::Resources;
 use super::state::{Priority, TaskState};
 use crate::failed::FailureReason;
 use crate::tuple::Field;
@@ -52,6 +53,9 @@ pub(crate) struct Terms {
     pub(crate) access: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) limits: Limits,
+    /// See [`Terms::needs`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) needs: Option<Resources>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) parent: Option<Parent>,
     #[serde(skip_serializing_if = "is_default")]
@@ -305,6 +309,14 @@ impl Task {
         self.state().is_finished()
     }
 
+    /// Returns what a worker must have to claim the task. Any worker can tell the dependants of a finished one.
+    pub(crate) fn needs(&self) -> Resources {
+        if self.is_finished() {
+            return Resources::ONE_CORE;
+        }
+        self.terms.needs()
+    }
+
     /// Returns the token of the latest claim, unless a step has ended the claim.
     pub(crate) fn claim_token(&self) -> Option<u64> {
         match self.status {
@@ -369,6 +381,13 @@ impl Task {
 
     pub(crate) fn was_declined_by(&self, worker: &str) -> bool {
         self.history.decliners.contains(&hash_of(worker))
+    }
+}
+
+impl Terms {
+    /// Returns what each attempt needs.
+    pub(crate) fn needs(&self) -> Resources {
+        self.needs.unwrap_or(Resources::ONE_CORE)
     }
 }
 

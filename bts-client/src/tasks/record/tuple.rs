@@ -22,7 +22,7 @@ use crate::tuple::{Field, Tuple};
 
 /// The version of the record. A later version keeps the number of fields, and the fields up to [`Position::State`].
 pub(crate) const VERSION: u64 = 1;
-pub(crate) const FIELDS: usize = 15;
+pub(crate) const FIELDS: usize = 16;
 /// The values of [`Position::Kind`]. A proposal is a task whose id may not be unique yet.
 pub(crate) const TASK: &str = "task";
 pub(crate) const RUN: &str = "task run";
@@ -68,6 +68,8 @@ pub(crate) enum Position {
     /// The terms, the status and the history, as JSON.
     Record,
     Reserve,
+    /// The [class](super::Resources::class) of what the task needs.
+    Class,
 }
 
 /// A group of states. One read can prove that a queue has no task in a phase.
@@ -246,6 +248,7 @@ impl Task {
         let is_well_formed = is_filed_rightly
             && text(Position::State)? == task.state().name()
             && *field(Position::Group) == group_field(task.terms.group.as_ref())
+            && *field(Position::Class) == task.needs().class()
             && (record.len() <= SHORT_BYTES_MAX || task.has_bounded_record())
             && task.has_valid_parts();
         is_well_formed.then_some(task).ok_or(Junk::Malformed)
@@ -275,6 +278,7 @@ impl Task {
             self.dependencies.clone(),
             json(&record).into(),
             Field::Bytes(Vec::new()),
+            self.needs().class(),
         ]);
         let attributes = Some(self.attributes(storage));
         let mut content = NewTuple { tuple, attributes };
@@ -399,7 +403,8 @@ impl Task {
     fn fixed_bytes(&self, access: &Access) -> usize {
         let names = (&self.queue, &self.id, &self.terms.group, &self.signature);
         let attributes = (&access.read, &access.take, self.terms.ending_with_parent());
-        encoded_len(&(names, &self.input, &self.dependencies, attributes)) + json(&self.terms).len()
+        let fields = (&self.input, &self.dependencies, self.terms.needs().class());
+        encoded_len(&(names, fields, attributes)) + json(&self.terms).len()
     }
 
     fn has_valid_parts(&self) -> bool {
@@ -409,6 +414,7 @@ impl Task {
             .is_none_or(|id| is_simple && check_id(id).is_ok())
             && !matches!(&self.terms.group, Some(Group::Job(name)) if check_id(name).is_err())
             && check_queue(&self.queue).and(check_id(&self.id)).is_ok()
+            && self.terms.needs().cores > 0
             && encoded_len(&self.input) <= INPUT_BYTES_MAX
             && encoded_len(&self.output) <= OUTPUT_BYTES_MAX
             && encoded_len(&self.dependencies) <= DEPENDENCIES_BYTES_MAX

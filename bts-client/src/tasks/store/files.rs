@@ -18,7 +18,7 @@ use crate::host;
 use crate::large::source::{Bytes, FileKey, Source};
 use crate::mutex::lock;
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
-use crate::tasks::record::parcel::{EMPTY_DIRECTORY, Packed};
+use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Packed};
 use crate::tasks::record::{Declared, Form, TextTemplate};
 use crate::tuple::Field;
 use crate::value::untyped;
@@ -26,6 +26,8 @@ use crate::value::untyped;
 /// The directory of results that has those of failed tasks.
 pub(crate) const FAILED: &str = "failed";
 const DECLARED_HASH_BYTES: usize = 16;
+/// A handle remembers the hashes of at most this many files.
+const SCANS_MAX: usize = 4 * FILES_MAX;
 
 /// The files that each task of a queue brings, depends on and returns. See [`Tasks::with_files`](crate::tasks::Tasks::with_files).
 ///
@@ -182,6 +184,26 @@ impl Files {
             files: [(PathBuf::new(), Content::Bytes(bytes.into()))].into(),
         };
         Ok(self.saver().save(vec![output])?)
+    }
+
+    /// Returns these settings with further names, which have neither placeholders nor wildcards.
+    pub(crate) fn with_names(&self, sent: &[String], returned: &[(String, Need)]) -> Self {
+        let mut files = self.clone();
+        for name in sent {
+            files.sent.push(TextTemplate::literal(name.as_str()));
+        }
+        for (name, need) in returned {
+            let pattern = FilePattern::escape(name.as_bytes());
+            files.returned.push((TextTemplate::literal(pattern), *need));
+        }
+        files
+    }
+
+    /// Returns settings by which a reader saves only these outputs.
+    pub(crate) fn returning_only(&self, returned: &[(String, Need)]) -> Self {
+        let mut files = self.clone();
+        files.returned.clear();
+        files.with_names(&[], returned)
     }
 
     pub(crate) fn saver(&self) -> Saver {
@@ -397,6 +419,9 @@ impl Files {
     /// Returns the cell for the scan of a file that all tasks bring.
     pub(super) fn shared_scan(&self, path: &Path, stamp: Stamp) -> Arc<OnceCell<Scanned>> {
         let mut shared = lock(&self.shared);
+        if shared.len() > SCANS_MAX {
+            shared.clear();
+        }
         let (known, cell) = shared.entry(path.into()).or_default();
         if *known != stamp {
             (*known, *cell) = (stamp, Arc::default());

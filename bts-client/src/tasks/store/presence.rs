@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::mutex::lock;
 use crate::space::Space;
 use crate::tasks::record::tuple::{Junk, json};
-use crate::tasks::record::{Form, Group, check_queue, hash_of};
+use crate::tasks::record::{Form, Group, Resources, check_queue, hash_of};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a worker's tuple. Its queue and a [`WorkerInfo`] as JSON follow.
@@ -53,6 +53,9 @@ pub struct WorkerInfo {
     pub host: String,
     /// How many tasks it can run at a time.
     pub slots: usize,
+    /// The bytes of memory that its tasks may need together, if it has a limit.
+    #[serde(default)]
+    pub memory: Option<u64>,
     /// How many inputs it has finished successfully.
     pub finished: u64,
     /// How many of its attempts have failed.
@@ -81,6 +84,8 @@ pub(crate) struct Details {
     pub(crate) accepts_files: bool,
     /// The submitters whose results it cannot upload, because the replicas have no room.
     pub(crate) stuck_for: Vec<u32>,
+    /// The largest task that it would start at once.
+    pub(crate) free: Resources,
 }
 
 /// The JSON in the tuple of a worker.
@@ -98,18 +103,30 @@ impl WorkerInfo {
         self.group.is_none() || self.group.as_ref() == group
     }
 
+    pub(crate) fn total(&self) -> Resources {
+        Resources {
+            cores: self.slots,
+            memory: self.memory.unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Returns whether the access list of a task lets the worker take it, and the worker serves its submitter.
+    pub(crate) fn may_take(&self, stored: &Stored) -> bool {
+        let is_taker = |takers: &Vec<_>| self.client.is_some_and(|key| takers.contains(&key));
+        let is_served = |served: &Vec<_>| served.contains(&hash_of(stored.submitter().0));
+        stored.access.take.as_ref().is_none_or(is_taker)
+            && self.details.serves_only.as_ref().is_none_or(is_served)
+    }
+
     /// Returns false if the worker would never claim this task, or would decline it.
     pub(crate) fn could_run(&self, stored: &Stored) -> bool {
         let terms = &stored.task.terms;
-        let submitter = stored.submitter();
         let details = &self.details;
-        let is_taker = |takers: &Vec<_>| self.client.is_some_and(|key| takers.contains(&key));
-        let is_served = |served: &Vec<_>| served.contains(&hash_of(submitter.0));
         let command = terms.recipe.as_ref().and_then(|recipe| recipe.command);
-        let accepts_files = details.accepts_files || self.client == Some(submitter);
+        let accepts_files = details.accepts_files || self.client == Some(stored.submitter());
         self.serves(terms.group.as_ref())
-            && stored.access.take.as_ref().is_none_or(is_taker)
-            && details.serves_only.as_ref().is_none_or(is_served)
+            && self.may_take(stored)
+            && terms.needs().fits_into(self.total())
             && (command.is_none() || command == details.command)
             && (terms.form != Form::Files || accepts_files)
             && !stored.task.was_declined_by(&self.name)
@@ -187,11 +204,10 @@ struct Written {
 
 impl Written {
     fn needs_write(&self, info: &WorkerInfo, period: u64, now: Instant) -> bool {
-        let with_old_numbers = WorkerInfo {
-            finished: self.info.finished,
-            failed: self.info.failed,
-            ..info.clone()
-        };
+        let mut with_old_numbers = info.clone();
+        with_old_numbers.finished = self.info.finished;
+        with_old_numbers.failed = self.info.failed;
+        with_old_numbers.details.free = self.info.details.free;
         let is_update_due = now >= self.next_update && *info != self.info;
         period != self.period || with_old_numbers != self.info || is_update_due
     }

@@ -5,6 +5,7 @@ use tokio::time::Instant;
 
 use crate::error::{Error, Unusable, if_usable};
 use crate::failed::Failed;
+use crate::tasks::record::names::{Need, Return};
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
@@ -85,6 +86,41 @@ async fn output_of(
         (_, Err(Unusable::Failed(error))) => Err(Unusable::Failed(error)),
         (Err(unusable), _) | (_, Err(unusable)) => Err(unusable),
     }
+}
+
+/// Saves those of these outputs that a failed task has left, and returns their names.
+pub(crate) async fn save_remains(
+    queue: &Queue,
+    failed: &Stored,
+    names: Vec<(String, Need)>,
+) -> Result<Vec<String>, Error> {
+    let task = &failed.task;
+    let left = queue.download_output(task.terms.form, &task.output).await;
+    let Some(left) = if_usable(left)?.filter(|left| left.manifest.is_some()) else {
+        return Ok(Vec::new());
+    };
+    let is_left = |wanted: &Return| {
+        let mut files = left.manifest.iter().flat_map(|list| list.files.keys());
+        files.any(|file| wanted.pattern.covers(file))
+    };
+    let mut present = Vec::new();
+    for name in names {
+        let alone = queue.files.returning_only(std::slice::from_ref(&name));
+        if alone.returns(&false.into())?.iter().any(is_left) {
+            present.push(name);
+        }
+    }
+    let queue = queue.with_files(queue.files.returning_only(&present));
+    let saving = async {
+        let input = (task.terms.form, &task.input);
+        let wanted = queue.wanted_files(&failed.version, input).await?;
+        queue.unpack(left, &wanted).await
+    };
+    let saved = saving.await;
+    let saved = saved.map_err(|unusable| unusable.into_error(Error::invalid("task")))?;
+    let id = task.id.clone();
+    saved.map_err(|failed| Error::TaskFailed { id, failed })?;
+    Ok(present.into_iter().map(|(name, _)| name).collect())
 }
 
 /// Applies an event to a task if its state qualifies. Returns whether it did, or `None` if the task is gone.

@@ -38,6 +38,8 @@ pub(super) struct Assignment {
     /// Keeps the directory while an input runs, also after the claim has ended.
     _workspace: Option<Arc<Workspace>>,
     _in_use: DropGuard,
+    /// Keeps the further slots and the memory of the task in the same way.
+    _booking: Option<oneshot::Sender<()>>,
     recorded: oneshot::Receiver<Result<(), Error>>,
 }
 
@@ -55,6 +57,7 @@ impl Assignment {
         execution: &Arc<Execution>,
         inputs: Vec<Input>,
         workspace: Option<Arc<Workspace>>,
+        booking: Option<oneshot::Sender<()>>,
         size_limit: u64,
         time_limit: Option<Duration>,
     ) -> (Self, Assigned) {
@@ -66,6 +69,7 @@ impl Assignment {
             bytes_left: BATCH_BYTES.min(size_limit / 2),
             has_time_limit: time_limit.is_some(),
             _workspace: workspace,
+            _booking: booking,
             _in_use: dropped.clone().drop_guard(),
             recorded,
         };

@@ -50,7 +50,7 @@ pub struct Attempt {
 pub struct TestAttempt {
     pub id: String,
     pub number: u32,
-    pub slot: usize,
+    pub slots: Vec<usize>,
     pub is_line: bool,
     pub is_checked: bool,
     pub submitter: PublicKey,
@@ -82,7 +82,8 @@ pub(super) struct Execution {
 #[derive(Debug)]
 pub(super) struct Start {
     pub(super) since: Instant,
-    pub(super) slot: usize,
+    /// The first one runs it.
+    pub(super) slots: Vec<usize>,
     /// The directory of a task with files, and the files that it has brought.
     pub(super) files: Option<(PathBuf, Vec<PathBuf>)>,
 }
@@ -133,7 +134,13 @@ impl Attempt {
     /// Returns the number of the worker's slot, beginning with 0. No other input of this worker runs with this number until
     /// this one has ended. So the number can choose a GPU or a directory. It is 0 after [`claim`](super::Worker::claim).
     pub fn slot(&self) -> usize {
-        self.execution.start.get().map_or(0, |start| start.slot)
+        self.slots().first().copied().unwrap_or(0)
+    }
+
+    /// Returns the numbers of all slots that the task occupies: one for each of its [cores](crate::tasks::Tasks::cores), beginning with
+    /// [`slot`](Self::slot).
+    pub fn slots(&self) -> &[usize] {
+        self.execution.start.get().map_or(&[], |start| &start.slots)
     }
 
     /// Returns whether the input was pushed as a [line](crate::tasks::Tasks::lines).
@@ -209,7 +216,7 @@ impl Default for TestAttempt {
         Self {
             id: "test".into(),
             number: 1,
-            slot: 0,
+            slots: vec![0],
             is_line: false,
             is_checked: false,
             submitter: PublicKey([0; 32]),
@@ -225,7 +232,7 @@ impl TestAttempt {
     pub fn begin(&self) -> Attempt {
         let start = Start {
             since: Instant::now(),
-            slot: self.slot,
+            slots: self.slots.clone(),
             files: self
                 .directory
                 .clone()

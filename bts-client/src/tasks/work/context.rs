@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Template};
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt};
@@ -128,6 +129,8 @@ pub(super) struct Context {
     /// The runtime of the worker's own slots.
     pub(super) runtime: OnceLock<tokio::runtime::Handle>,
     has_failed: AtomicBool,
+    /// Whether the queue may have tasks that are too large for this worker. No template can exclude these.
+    pub(super) has_larger_tasks: AtomicBool,
     pub(super) junk_removed: AtomicU64,
     pub(super) drop_reports: DropReports,
     pub(super) parts: PartCache,
@@ -185,6 +188,12 @@ impl Scope {
         }
     }
 
+    /// Works like [`includes`](Self::includes). It includes junk, which a claim removes.
+    pub(super) fn may_include(&self, found: &FoundVersion) -> bool {
+        let task = Task::parse(&found.tuple).ok();
+        task.is_none_or(|task| self.includes(&task))
+    }
+
     /// Lists the tasks and runs in this scope that have this field.
     pub(crate) fn list(
         &self,
@@ -217,6 +226,7 @@ impl Context {
             abandoned: CancellationToken::new(),
             runtime: OnceLock::new(),
             has_failed: AtomicBool::new(false),
+            has_larger_tasks: AtomicBool::new(false),
             junk_removed: AtomicU64::new(0),
             drop_reports: DropReports::default(),
             parts: PartCache::default(),
@@ -254,6 +264,7 @@ impl Context {
             client: Some(self.queue().me()),
             host: host::name(),
             slots: self.settings.slots,
+            memory: Some(self.settings.memory).filter(|bytes| *bytes < u64::MAX),
             finished: worked.finished,
             failed: worked.failed,
             is_failing,
@@ -282,6 +293,7 @@ impl Context {
             serves_only: served.map(|served| served.iter().map(short).collect()),
             accepts_files: queue.trusted.is_some() || self.settings.files_from_anybody,
             stuck_for: stuck_for.into_iter().take(FULL_FOR_MAX).collect(),
+            free: lock(&self.report).free,
         }
     }
 

@@ -10,20 +10,22 @@ use bts_core::message::FoundVersion;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::claim;
 use super::context::Context;
-use super::mailbox::{FreeSlot, Mailbox, Message, Order, Taker};
+use super::mailbox::{FreeSlot, Mailbox, Message, Order, Place, Taker};
 use super::requests;
 use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, SlotId, Time};
+use super::sizes;
 use super::stopper::Stopper;
 use super::waiter::Waiter;
 use crate::error::Error;
 use crate::host;
 use crate::shutdown::ShutdownGuard;
+use crate::tasks::record::Resources;
 use crate::tasks::record::tuple::Position;
 use crate::tasks::store::presence;
 use crate::tuple::Field;
@@ -47,6 +49,8 @@ struct Driver {
     slots: BTreeMap<SlotId, FreeSlot>,
     /// Each claim, with the unverified id of its task.
     claims: BTreeMap<ClaimId, (mpsc::UnboundedSender<Order>, Field)>,
+    /// The tasks of those claims that the worker may have to hold.
+    large_tasks: BTreeMap<ClaimId, FoundVersion>,
     search: Option<BoxFuture<'static, SearchResult>>,
     /// What the last search has reserved.
     reserved: std::vec::IntoIter<FoundVersion>,
@@ -90,6 +94,7 @@ impl Handle {
             mailbox: mailbox.clone(),
             slots: BTreeMap::new(),
             claims: BTreeMap::new(),
+            large_tasks: BTreeMap::new(),
             search: None,
             reserved: Vec::new().into_iter(),
             other_requests: FuturesUnordered::new(),
@@ -182,7 +187,10 @@ impl Driver {
         match &event {
             Event::Abandon => self.is_abandoned = true,
             Event::SlotGone(slot) => drop(self.slots.remove(slot)),
-            Event::Ended(claim, _) => drop(self.claims.remove(claim)),
+            Event::Ended(claim, _) => {
+                self.claims.remove(claim);
+                self.large_tasks.remove(claim);
+            }
             _ => {}
         }
         self.handle(event);
@@ -240,17 +248,22 @@ impl Driver {
                     .next()
                     .expect("the scheduler claims only what was reserved");
                 let task = id_in(&found);
+                if sizes::needs_of(&found) != Resources::ONE_CORE {
+                    self.large_tasks.insert(claim, found.clone());
+                }
                 let orders = claim::start(worker, self.mailbox.clone(), claim, found, is_ahead);
                 self.claims.insert(claim, (orders, task));
             }
             Effect::Prepare(claim) => self.order(claim, Order::Prepare),
-            Effect::Start(claim, slot) => {
-                // The slot may have left after the scheduler has chosen it.
-                let order = self
-                    .slots
-                    .remove(&slot)
-                    .map_or(Order::Release, Order::Start);
-                self.order(claim, order);
+            Effect::Start(claim, slot) => self.start(claim, slot),
+            Effect::AskForRoom(claim) => {
+                let task = self.large_tasks[&claim].clone();
+                let asking = async move {
+                    // After an error, the worker keeps the task, and asks again.
+                    let has_room = sizes::has_other_worker_room(&worker, &task).await;
+                    Event::RoomElsewhere(claim, has_room.unwrap_or(false))
+                };
+                self.other_requests.push(asking.boxed());
             }
             Effect::Release(claim) => self.order(claim, Order::Release),
             Effect::Record(claim) => self.order(claim, Order::Record),
@@ -262,6 +275,29 @@ impl Driver {
             }
             Effect::Enter(mode) => worker.enter(mode),
         }
+    }
+
+    fn start(&mut self, claim: ClaimId, slot: SlotId) {
+        let mut further_slots = Vec::new();
+        let mut booking = None;
+        if let Some(booked) = self.scheduler.booked_slots(claim) {
+            let waiting = booked.iter().filter_map(|id| self.slots.get(id));
+            further_slots.extend(waiting.map(|slot| slot.taker.number()));
+            let (guard, dropped) = oneshot::channel();
+            booking = Some(guard);
+            let vacating = dropped.map(move |_| Event::Vacated(claim));
+            self.other_requests.push(vacating.boxed());
+        }
+        // The slot may have left after the scheduler has chosen it.
+        let order = match self.slots.remove(&slot) {
+            Some(slot) => Order::Start(Place {
+                slot,
+                further_slots,
+                booking,
+            }),
+            None => Order::Release,
+        };
+        self.order(claim, order);
     }
 
     fn order(&self, claim: ClaimId, order: Order) {

@@ -28,6 +28,16 @@ pub(super) struct FreeSlot {
     pub(super) assignment: oneshot::Sender<Result<Assignment, Error>>,
 }
 
+/// Where a task starts.
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) slot: FreeSlot,
+    /// The numbers of the further slots that the task occupies.
+    pub(super) further_slots: Vec<usize>,
+    /// What the task has booked is free again when this is dropped.
+    pub(super) booking: Option<oneshot::Sender<()>>,
+}
+
 /// Who runs a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taker {
@@ -41,8 +51,18 @@ pub(super) enum Taker {
 #[derive(Debug)]
 pub(super) enum Order {
     Prepare,
-    Start(FreeSlot),
+    Start(Place),
     Release,
     Record,
     Forgive,
+}
+
+impl Taker {
+    /// Returns the number that the task learns.
+    pub(super) fn number(self) -> usize {
+        match self {
+            Self::Slot(number) => number,
+            Self::Program => 0,
+        }
+    }
 }

@@ -9,6 +9,7 @@
 //! | `outcome`, `panics`, `stopper`, `parts`, `workspace` | how an attempt ends, how a program stops a worker, and the inputs and files that it keeps |
 //! | `drop_reports` | tells others of the results that the worker drops |
 //! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
+//! | `sizes` | finds the tasks that fit into the worker |
 //! | `assignment`, `runner`, `requests` | the loop over the inputs of a task, what runs one input, and the reads of the scheduler |
 //! | `mailbox`, `manual` | the messages to and from the driver, and a claim as the program sees it |
 //! | `waiter` | the wait of a slot for its next task |
@@ -30,6 +31,7 @@ mod parts;
 mod requests;
 mod runner;
 mod scheduler;
+mod sizes;
 mod slots;
 mod stopper;
 mod waiter;

@@ -14,19 +14,21 @@ use tokio::time::{Instant, sleep};
 
 use super::context::{Context, Scope};
 use super::scheduler::{Admitted, COUNTED_BY, Look, Search, Searched, Tidied, Tidy, Usage, key_in};
+use super::sizes::{self, Fitting};
 use crate::access::now_ms;
 use crate::entries::TakeOutcome;
 use crate::error::Error;
 use crate::mutex::lock;
-use crate::tasks::record::Task;
 use crate::tasks::record::tuple::{self, Phase, Position, Stage, VERSION};
 use crate::tasks::store::presence::WorkerInfo;
-use crate::tasks::store::{CONCURRENT, Queue, is_temporary, junk, patiently, presence};
+use crate::tasks::store::{CONCURRENT, Queue, Stored, is_temporary, junk, patiently, presence};
 use crate::tuple::Field;
 
 /// A worker that has to list its tasks does so at most this often, and for at most about this part of its time.
 const LIST_EVERY: Duration = Duration::from_secs(1);
 const LISTING_DIVISOR: u32 = 10;
+/// How often a worker looks for tasks while larger ones wait.
+const COUNT_EVERY: Duration = Duration::from_millis(400);
 
 /// Returns the answer, with the versions that it has reserved.
 pub(super) async fn search(
@@ -55,7 +57,7 @@ pub(super) async fn search(
         }
     };
     let answer = Searched::Reserved {
-        count: reserved.found.len(),
+        needs: reserved.found.iter().map(sizes::needs_of).collect(),
         was_contended: reserved.was_contended,
     };
     Ok((answer, reserved.found))
@@ -102,8 +104,48 @@ fn claimable(worker: &Context) -> Template {
     worker.in_scope(Position::Stage, Stage::Claimable)
 }
 
-/// Reserves up to `count` matches (R-4.3d). The local worker of a job touches no task of an input that its run lacks.
+/// Reserves up to `count` matches that fit into the worker (R-4.3d).
 async fn reserve(
+    worker: &Context,
+    template: Template,
+    waits: bool,
+    count: usize,
+    has_lost_a_race: bool,
+) -> Result<Reserved, Error> {
+    let fits = |found: &FoundVersion| sizes::fits(worker, found);
+    loop {
+        if !worker.has_larger_tasks.load(Ordering::Relaxed) {
+            let reserving = reserve_any(worker, template.clone(), waits, count, has_lost_a_race);
+            let mut reserved = reserving.await?;
+            if reserved.found.iter().all(fits) {
+                return Ok(reserved);
+            }
+            worker.has_larger_tasks.store(true, Ordering::Relaxed);
+            reserved.found.retain(fits);
+            if !reserved.found.is_empty() {
+                return Ok(reserved);
+            }
+        }
+        let began = Instant::now();
+        match Box::pin(sizes::find_fitting(worker, &template)).await? {
+            Fitting::All => worker.has_larger_tasks.store(false, Ordering::Relaxed),
+            Fitting::Oldest(oldest, class) => {
+                let reserving = reserve_any(worker, class, false, count, has_lost_a_race);
+                let mut reserved = Box::pin(reserving).await?;
+                reserved.found.retain(fits);
+                if reserved.found.is_empty() {
+                    reserved.found.push(*oldest);
+                }
+                return Ok(reserved);
+            }
+            Fitting::Nothing if !waits => return Ok(Reserved::default()),
+            Fitting::Nothing => sleep(COUNT_EVERY.max(LISTING_DIVISOR * began.elapsed())).await,
+        }
+    }
+}
+
+/// Works like [`reserve`] for tasks of any size. The local worker of a job touches no task of an input that its run lacks.
+async fn reserve_any(
     worker: &Context,
     template: Template,
     waits: bool,
@@ -117,12 +159,7 @@ async fn reserve(
             .reserve(template, waits, count, has_lost_a_race)
             .await;
     };
-    // The claim removes junk.
-    let is_own = |found: &FoundVersion| {
-        Task::parse(&found.tuple)
-            .ok()
-            .is_none_or(|task| scope.includes(&task))
-    };
+    let is_own = |found: &FoundVersion| scope.may_include(found);
     if !scope.has_others() {
         let reserving = entries.reserve(template.clone(), waits, count, has_lost_a_race);
         let reserved = reserving.await?;
@@ -210,7 +247,10 @@ async fn has_claimable(worker: &Context) -> Result<bool, Error> {
     let queue = worker.queue();
     let scope = &worker.setup.scope;
     let listed = scope.list(queue, Position::Stage, Stage::Claimable);
-    let mut offered = pin!(listed.try_filter(|stored| ready(queue.may_take(stored))));
+    let total = worker.settings.total();
+    let is_claimable =
+        |stored: &Stored| queue.may_take(stored) && stored.task.needs().fits_into(total);
+    let mut offered = pin!(listed.try_filter(|stored| ready(is_claimable(stored))));
     // Declined tasks come last.
     let first = offered.try_next().await?;
     Ok(first.is_some_and(|stored| !stored.task.is_declined_at(now_ms())))

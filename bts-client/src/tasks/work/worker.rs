@@ -15,6 +15,7 @@ use super::scheduler::Settings;
 use super::stopper::Stopper;
 use super::waiter::Waiter;
 use crate::error::Error;
+use crate::host;
 use crate::lease::Lease;
 use crate::mutex::lock;
 
@@ -27,6 +28,7 @@ const RESULTS_MAX: u64 = 100_000;
 ///
 /// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 500 ms
 ///   or two round trips.
+/// - It counts the [cores](crate::tasks::Tasks::cores) and the memory of its tasks, and leaves those that are too large for it.
 /// - While its runtime is [blocked](crate::guide::clients#a-blocked-runtime), it returns the tasks that have not begun.
 /// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
 /// - It removes tuples that look like waiting tasks, but that no client has [submitted](crate::tasks#submitters).
@@ -61,10 +63,31 @@ pub fn default_slots() -> usize {
     allocated.map_or(available, |allocated| allocated.clamp(1, available))
 }
 
+/// Returns the bytes of memory that this process may use: those of its host, of its container, or of its allocation under Slurm.
+fn default_memory() -> u64 {
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let per_processor = number("SLURM_MEM_PER_CPU");
+    let allocated_mib = per_processor
+        .map(|mib| mib.saturating_mul(default_slots() as u64))
+        .or_else(|| {
+            let on_node = number("SLURM_MEM_PER_NODE")?;
+            // Several tasks of one `srun` share the memory of their node as they share its processors.
+            let processors = number("SLURM_CPUS_ON_NODE").unwrap_or(1).max(1);
+            let own = processors.min(default_slots() as u64);
+            Some(on_node.saturating_mul(own) / processors)
+        });
+    // To Slurm, 0 means all memory of the node.
+    let allocated = allocated_mib.filter(|mib| *mib > 0);
+    let allocated = allocated.map(|mib| mib.saturating_mul(1 << 20));
+    let limits = allocated.into_iter().chain(host::memory());
+    limits.min().unwrap_or(u64::MAX)
+}
+
 impl<T, R> Worker<T, R> {
     pub(crate) fn new(setup: Setup) -> Self {
         let settings = Settings {
             slots: default_slots(),
+            memory: default_memory(),
             grace: GRACE,
             until_empty: false,
             files_from_anybody: false,
@@ -82,10 +105,18 @@ impl<T, R> Worker<T, R> {
         }
     }
 
-    /// Sets how many tasks run at a time. The default is [`default_slots`].
+    /// Sets how many tasks of one [core](crate::tasks::Tasks::cores) run at a time. The default is [`default_slots`].
     #[must_use]
     pub fn slots(mut self, slots: usize) -> Self {
         self.settings_mut().slots = slots.max(1);
+        self
+    }
+
+    /// Sets how many bytes of [memory](crate::tasks::Tasks::memory) its tasks may need together. The default is what the host, its
+    /// container and its allocation under Slurm allow. Outside Linux, there is no limit by default.
+    #[must_use]
+    pub fn memory(mut self, bytes: u64) -> Self {
+        self.settings_mut().memory = bytes;
         self
     }
 
@@ -164,7 +195,8 @@ impl<T, R> Worker<T, R> {
 }
 
 impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
-    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program.
+    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Each task fits into the slots and
+    /// the memory of the worker, but the program decides how many it runs at a time.
     ///
     /// # Errors
     ///

@@ -42,7 +42,7 @@ const INPUT: usize = 10;
 const OUTPUT: usize = 11;
 const DEPENDENCIES: usize = 12;
 const RECORD: usize = 13;
-const FIELDS: usize = 15;
+const FIELDS: usize = 16;
 
 type Tested<T = ()> = Result<T, Box<dyn std::error::Error>>;
 

@@ -103,11 +103,11 @@ fn operations_writer_can_free_the_files_of_tasks_that_others_keep() {
     let taken = |fields: std::ops::Range<usize>| {
         String::from_iter(fields.map(|index| format!(", {{\"taken\": {index}}}")))
     };
-    let task = format!(r#"["task"{}]"#, ", null".repeat(14));
+    let task = format!(r#"["task"{}]"#, ", null".repeat(15));
     for kept in [
         format!(r#"["task"{}]"#, ", 0".repeat(10)),
-        format!(r#"["task", 2{}]"#, taken(2..15)),
-        format!(r#"["task run"{}]"#, taken(1..15)),
+        format!(r#"["task", 2{}]"#, taken(2..16)),
+        format!(r#"["task run"{}]"#, taken(1..16)),
     ] {
         site.expect("seq 9 > in; echo x | alice tasks push q --file in", 0, "");
         site.expect(&format!("eve --raw swapp '{task}' '{kept}'"), 0, "");

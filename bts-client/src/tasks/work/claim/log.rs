@@ -55,13 +55,15 @@ async fn keep_publishing(
     entries: &mut Vec<Option<Published>>,
     end: &CancellationToken,
 ) -> Result<(), Error> {
-    // Its submitter removes such a task as soon as it has ended.
-    let is_ephemeral = matches!(held.claimed.task.terms.parent, Some(Parent::Heartbeat(_)));
+    // A map removes such a task as soon as it has ended.
+    let terms = &held.claimed.task.terms;
+    let is_of_map =
+        terms.first_input.is_some() && matches!(terms.parent, Some(Parent::Heartbeat(_)));
     let mut length = 0;
     loop {
         let is_last = timeout(PUBLISH_EVERY, end.cancelled()).await.is_ok();
         let logged = held.execution.logged().length;
-        if logged > length && !(is_last && is_ephemeral) {
+        if logged > length && !(is_last && is_of_map) {
             match Box::pin(publish_pages(held, entries)).await {
                 Ok(()) => length = logged,
                 Err(error) if is_interrupted(&error) => entries.clear(),

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::assignment::Assignment;
 use super::attempt::{Ending, Start};
 use super::context::{Context, Token};
-use super::mailbox::{FreeSlot, Mailbox, Message, Order, Taker};
+use super::mailbox::{Mailbox, Message, Order, Place, Taker};
 use super::scheduler::{self, ClaimId, End, Ran, Won, Worked};
 use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
@@ -174,6 +174,7 @@ impl ClaimDriver {
         let held = Held::new(&self.worker, taken);
         let won = Won {
             submitter: Some(held.claimed.submitter()),
+            place: held.claimed.task.history.place,
             round_trip: held.age(),
             is_suspect: held.claimed.task.lost_claims() >= LOST_BEFORE_ALONE,
             was_declined,
@@ -195,7 +196,7 @@ impl ClaimDriver {
 
     /// Lets a slot run the task if it may run, and applies the step that ends the claim.
     async fn serve(&mut self, held: &Held, won: Won) -> Result<(), Error> {
-        let (ready, slot) = match self.until_started(held).await {
+        let (ready, place) = match self.until_started(held).await {
             Ok(started) => started,
             Err(Obstacle::Declined(reason)) => {
                 held.execution.stop();
@@ -209,12 +210,11 @@ impl ClaimDriver {
             }
             Err(Obstacle::Failed(error)) => return Err(held.give_up(error).await),
         };
+        let mut slots = vec![place.slot.taker.number()];
+        slots.extend(&place.further_slots);
         held.execution.start(Start {
             since: Instant::now(),
-            slot: match slot.taker {
-                Taker::Slot(number) => number,
-                Taker::Program => 0,
-            },
+            slots,
             files: ready
                 .means
                 .workspace
@@ -225,10 +225,10 @@ impl ClaimDriver {
         if won.is_suspect || held.is_doubtful || held.age() > 2 * held.renewal_interval() {
             held.renew().await?;
         }
-        self.run_in_slot(held, ready, slot).await
+        self.run_in_slot(held, ready, place).await
     }
 
-    async fn until_started(&mut self, held: &Held) -> Result<(Ready, FreeSlot), Obstacle> {
+    async fn until_started(&mut self, held: &Held) -> Result<(Ready, Place), Obstacle> {
         let release = || Obstacle::Event(Event::Release);
         let Order::Prepare = self.orders.next().await else {
             return Err(release());
@@ -247,23 +247,20 @@ impl ClaimDriver {
         }?;
         self.tell(scheduler::Event::Prepared(self.id));
         match self.orders.next().await {
-            Order::Start(slot) => Ok((ready, slot)),
+            Order::Start(place) => Ok((ready, place)),
             _ => Err(release()),
         }
     }
 
-    async fn run_in_slot(
-        &mut self,
-        held: &Held,
-        ready: Ready,
-        slot: FreeSlot,
-    ) -> Result<(), Error> {
+    async fn run_in_slot(&mut self, held: &Held, ready: Ready, place: Place) -> Result<(), Error> {
+        let Place { slot, booking, .. } = place;
         let Ready { inputs, means, .. } = ready;
         let size_limit = held.worker.queue().space.size_limit();
         let (assignment, assigned) = Assignment::new(
             &held.execution,
             inputs,
             means.workspace.clone(),
+            booking,
             size_limit,
             time_limit(held),
         );

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::events::{ClaimId, Effect, End, Mode, Ran, SlotId, Time, Won};
 use super::pace::BATCH_TIME;
 use super::{Scheduler, Stage};
+use crate::tasks::record::Resources;
 
 /// How long a worker pauses when only declined tasks are left.
 const DECLINED_PAUSE: Duration = Duration::from_secs(1);
@@ -30,9 +31,12 @@ impl Scheduler {
             return;
         };
         if self.alone.is_some() {
-            self.release(id, "another task runs alone");
-        } else if self.won(id).is_suspect {
+            return self.release(id, "another task runs alone");
+        }
+        if self.won(id).is_suspect {
             self.alone = Some(id);
+        }
+        if self.alone.is_some() || self.held() == Some(id) {
             self.set_stage(id, Stage::Prepared { slot, since });
         } else {
             self.start(id, slot, since, "its input is at hand");
@@ -87,6 +91,7 @@ impl Scheduler {
         self.alone.take_if(|alone| *alone == id);
         if let Some(slot) = claim.stage.slot() {
             self.free_slots.push_front(slot);
+            self.vacate(id);
         } else if let Stage::Running { .. } = claim.stage {
             self.looking.idle_since = self.now;
         }
@@ -118,6 +123,7 @@ impl Scheduler {
             self.release(id, "its slot no longer waits");
         }
         self.free_slots.retain(|free| *free != slot);
+        self.forget_booked_slot(slot);
         self.release_surplus("no slot waits for it");
     }
 
@@ -129,24 +135,27 @@ impl Scheduler {
         }
     }
 
-    /// Gives the free slots to the oldest claims. A slot stays free for one that is not won yet, so that tasks keep their order.
+    /// Gives the free slots to the oldest claims. Slots stay free for one that is not won yet, so that tasks keep their order.
     pub(super) fn assign_slots(&mut self) {
-        for id in self
-            .ids(Stage::lacks_slot)
-            .into_iter()
-            .take(self.usable_slots())
-        {
+        let mut left = self.usable_slots();
+        let mut is_first = true;
+        for id in self.ids(Stage::lacks_slot) {
+            let needs = self.needs(id);
+            // A larger task could book the slots of an earlier one.
+            let must_wait = !is_first && needs != Resources::ONE_CORE;
+            if left == 0 || must_wait || self.held().is_some() {
+                return;
+            }
+            left = left.saturating_sub(needs.cores);
             if let Some(Stage::Won { .. }) = self.stage(id)
                 && let Some(slot) = self.free_slots.pop_front()
             {
-                self.set_stage(
-                    id,
-                    Stage::Preparing {
-                        slot,
-                        since: self.now,
-                    },
-                );
+                let since = self.now;
+                self.set_stage(id, Stage::Preparing { slot, since });
                 self.emit(Effect::Prepare(id), "it has a slot");
+                self.book_or_hold(id);
+            } else {
+                is_first = false;
             }
         }
     }
@@ -164,6 +173,11 @@ impl Scheduler {
                 Stage::Won { until } if self.is_due_or_wake_at(until) => {
                     self.release(id, "no slot has become free in time")
                 }
+                Stage::Prepared { .. } if self.held() == Some(id) => {}
+                Stage::Prepared { slot, since } if self.alone.is_none() => {
+                    self.start(id, slot, since, "its cores and memory are free")
+                }
+                Stage::Prepared { .. } if self.alone != Some(id) => {}
                 // A suspect must not share the blame for a crash with a task whose outcome is not recorded yet.
                 Stage::Prepared { slot, since } if self.count(Stage::is_at_risk) == 0 => {
                     self.start(
@@ -222,16 +236,17 @@ impl Scheduler {
         self.emit(Effect::Start(id, slot), reason);
     }
 
-    fn release(&mut self, id: ClaimId, reason: &'static str) {
+    pub(super) fn release(&mut self, id: ClaimId, reason: &'static str) {
         if let Some(slot) = self.stage(id).and_then(Stage::slot) {
             self.free_slots.push_front(slot);
+            self.vacate(id);
         }
         self.alone.take_if(|alone| *alone == id);
         self.set_stage(id, Stage::Releasing);
         self.emit(Effect::Release(id), reason);
     }
 
-    fn ids(&self, is_chosen: impl Fn(Stage) -> bool) -> Vec<ClaimId> {
+    pub(super) fn ids(&self, is_chosen: impl Fn(Stage) -> bool) -> Vec<ClaimId> {
         let chosen = self
             .claims
             .iter()
@@ -249,7 +264,12 @@ impl Scheduler {
             .and_modify(|claim| claim.stage = stage);
     }
 
-    fn won(&self, id: ClaimId) -> Won {
+    pub(super) fn needs(&self, id: ClaimId) -> Resources {
+        let claim = self.claims.get(&id);
+        claim.map_or(Resources::ONE_CORE, |claim| claim.needs)
+    }
+
+    pub(super) fn won(&self, id: ClaimId) -> Won {
         self.claims
             .get(&id)
             .and_then(|claim| claim.won)

@@ -7,6 +7,7 @@ use bts_core::ids::PublicKey;
 
 use super::usage::{Admitted, Usage};
 use crate::error::Error;
+use crate::tasks::record::Resources;
 
 /// The time since the start of the worker.
 pub(crate) type Time = Duration;
@@ -23,6 +24,8 @@ pub(crate) struct ClaimId(pub(crate) u64);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) slots: usize,
+    /// In bytes. [`u64::MAX`] stands for no limit.
+    pub(crate) memory: u64,
     pub(crate) grace: Duration,
     pub(crate) until_empty: bool,
     pub(crate) files_from_anybody: bool,
@@ -80,6 +83,10 @@ pub(crate) enum Event {
     /// The task may run, and its input is at hand.
     Prepared(ClaimId),
     Ran(ClaimId, Ran),
+    /// Whether another worker reports room for the task.
+    RoomElsewhere(ClaimId, bool),
+    /// The slot has dropped a task that had booked more than this slot.
+    Vacated(ClaimId),
     Ended(ClaimId, End),
 }
 
@@ -100,6 +107,8 @@ pub(crate) enum Effect {
     /// Checks the task, and fetches its input.
     Prepare(ClaimId),
     Start(ClaimId, SlotId),
+    /// Asks whether another worker could start this task at once.
+    AskForRoom(ClaimId),
     /// Returns a task that has not started.
     Release(ClaimId),
     /// Records the outcomes of a task that has failures, or only small successes.
@@ -121,10 +130,11 @@ pub(crate) enum Search {
     ListWorkers,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Searched {
     Reserved {
-        count: usize,
+        /// What each task needs. It fits into the empty worker.
+        needs: Vec<Resources>,
         was_contended: bool,
     },
     /// How many inputs those other workers have finished that are not failing, and could run the latest task that has failed here.
@@ -164,6 +174,8 @@ pub(crate) enum Look {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Won {
     pub(crate) submitter: Option<PublicKey>,
+    /// The place of the task in its queue, by which the worker recognizes it.
+    pub(crate) place: u64,
     pub(crate) round_trip: Duration,
     /// Whether so many workers have died with the task that it must run alone.
     pub(crate) is_suspect: bool,
@@ -204,6 +216,15 @@ pub(crate) struct Plan {
     pub(crate) wake_at: Option<Time>,
 }
 
+impl Settings {
+    pub(crate) fn total(&self) -> Resources {
+        Resources {
+            cores: self.slots,
+            memory: self.memory,
+        }
+    }
+}
+
 impl Mode {
     pub(crate) fn is_requested_stop(self) -> bool {
         matches!(self, Self::Stopping | Self::Stopped)
@@ -216,6 +237,7 @@ impl Effect {
             Self::Claim { claim, .. }
             | Self::Prepare(claim)
             | Self::Start(claim, _)
+            | Self::AskForRoom(claim)
             | Self::Release(claim)
             | Self::Record(claim)
             | Self::Forgive(claim) => Some(*claim),
@@ -244,6 +266,7 @@ impl fmt::Display for Effect {
             Self::Claim { .. } => "claims a task",
             Self::Prepare(_) => "prepares a task",
             Self::Start(..) => "starts a task",
+            Self::AskForRoom(_) => "asks whether another worker has room",
             Self::Release(_) => "returns a task",
             Self::Record(_) => "records the outcome of a task",
             Self::Forgive(_) => "does not count the failure of a task",

@@ -6,8 +6,9 @@
 //! |---|---|
 //! | `events` | the inputs and outputs |
 //! | `pace`, `health`, `room`, `usage` | how far to claim ahead, whether the host seems broken, and how much of the quota is left |
-//! | `search`, `claims`, `ending` | the rules: when to look for tasks, what becomes of each claim, and when to end |
+//! | `search`, `claims`, `bookings`, `ending` | the rules: when to look for tasks, what becomes of each claim, which cores and memory it gets, and when to end |
 
+mod bookings;
 mod claims;
 mod ending;
 mod events;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use bts_core::ids::PublicKey;
 use rand::rngs::StdRng;
 
+use bookings::Bookings;
 pub use events::Worked;
 pub(crate) use events::{
     ClaimId, Effect, End, Event, Look, Mode, Plan, Ran, Search, Searched, Settings, SlotId, Tidied,
@@ -36,6 +38,7 @@ use room::{Next, Room};
 pub(crate) use usage::{Admitted, COUNTED_BY, Usage, key_in};
 
 use crate::error::Error;
+use crate::tasks::record::Resources;
 
 #[derive(Debug)]
 pub(crate) struct Scheduler {
@@ -52,6 +55,7 @@ pub(crate) struct Scheduler {
     next_claim: u64,
     /// The task that runs alone, or is the next to do so.
     alone: Option<ClaimId>,
+    bookings: Bookings,
     searching: Searching,
     looking: Looking,
     grace_ends: Time,
@@ -67,6 +71,8 @@ pub(crate) struct Scheduler {
 pub(crate) struct Report {
     pub(crate) worked: Worked,
     pub(crate) is_failing: bool,
+    /// The largest task that it would start at once.
+    pub(crate) free: Resources,
     /// The submitters whose tasks wait for room.
     pub(crate) full_for: Vec<PublicKey>,
     /// The quota for tuples in bytes, or 0 before the first count.
@@ -78,6 +84,8 @@ pub(crate) struct Report {
 #[derive(Clone, Copy, Debug)]
 struct ClaimState {
     stage: Stage,
+    /// What the worker counts for the task. A program that claims by itself does its own counting.
+    needs: Resources,
     won: Option<Won>,
     /// Whether the worker's health already reflects a failure of this task.
     has_failed: bool,
@@ -98,7 +106,7 @@ enum Stage {
         slot: SlotId,
         since: Time,
     },
-    /// A suspect waits until no other task runs.
+    /// Waits for its cores and memory. A suspect also waits until no other task runs.
     Prepared {
         slot: SlotId,
         since: Time,
@@ -130,6 +138,8 @@ struct Searching {
     contended: u32,
     /// Whether another client has taken a reserved task since the last search began.
     has_lost_a_race: bool,
+    /// What the latest task has needed. The next ones are probably alike.
+    latest_needs: Resources,
 }
 
 /// Finds out whether the worker is still needed.
@@ -156,6 +166,7 @@ impl Scheduler {
             claims: BTreeMap::new(),
             next_claim: 0,
             alone: None,
+            bookings: Bookings::default(),
             searching: Searching::default(),
             looking: Looking::default(),
             grace_ends: Time::MAX,
@@ -185,6 +196,8 @@ impl Scheduler {
             Event::Won(claim, won) => self.on_won(claim, won),
             Event::Prepared(claim) => self.on_prepared(claim),
             Event::Ran(claim, ran) => self.on_ran(claim, ran),
+            Event::RoomElsewhere(claim, has_room) => self.on_room_elsewhere(claim, has_room),
+            Event::Vacated(claim) => self.vacate(claim),
             Event::Ended(claim, end) => self.on_ended(claim, end),
         }
     }
@@ -192,9 +205,11 @@ impl Scheduler {
     /// Returns the effects of the events since the last plan, and of the time that has passed.
     pub(crate) fn plan(&mut self, now: Time) -> Plan {
         self.now = now;
+        self.review_held();
         self.assign_slots();
         self.record_successes();
         self.review_claims();
+        self.ask_for_room();
         self.plan.waits_because = self.search().err();
         if let Some(request) = self.room.next_request() {
             self.emit(
@@ -210,6 +225,7 @@ impl Scheduler {
         Report {
             worked: self.worked,
             is_failing: self.health.is_failing(),
+            free: self.free(),
             full_for: self.room.full_for(),
             quota: self.room.quota(),
             error: self.error.clone(),

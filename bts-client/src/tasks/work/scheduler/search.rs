@@ -11,6 +11,7 @@ use super::events::{ClaimId, Effect, Mode, Search, Searched, Time};
 use super::room::SURVEY_EVERY;
 use super::{ClaimState, Scheduler, Stage};
 use crate::error::Error;
+use crate::tasks::record::Resources;
 
 /// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter. It pauses for this time, so that
 /// the next search finds more.
@@ -31,7 +32,7 @@ impl Scheduler {
         if self.searching.current.is_some() {
             return Ok(());
         }
-        let count = self.wanted()?;
+        let count = self.tasks_for(self.wanted()?);
         // Waiting until half of the tasks ahead are used up makes claims come in batches.
         if self.count(Stage::lacks_slot) > self.usable_slots() + self.ahead() / 2 {
             return Err("it has enough tasks");
@@ -55,11 +56,11 @@ impl Scheduler {
         };
         match answer {
             Ok(Searched::Reserved {
-                count,
+                needs,
                 was_contended,
             }) => {
-                self.claim(count, matches!(search, Search::Reserve { .. }));
-                self.pause_after(&search, began, count, was_contended);
+                self.claim(&needs, matches!(search, Search::Reserve { .. }));
+                self.pause_after(&search, began, needs.len(), was_contended);
             }
             Ok(Searched::Workers(finished)) => self.health.on_workers(self.now, finished),
             Err(error) => self.fail(error),
@@ -70,12 +71,16 @@ impl Scheduler {
         self.searching.paused = self.searching.paused.max((self.now + pause, reason));
     }
 
-    /// Returns how many further tasks the worker should claim, or why it should claim none.
+    /// Returns for how many further slots the worker should claim tasks, or why it should claim none.
     fn wanted(&self) -> Result<usize, &'static str> {
         let capacity = self.usable_slots() + self.ahead();
-        match capacity.saturating_sub(self.count(Stage::lacks_slot)) {
+        let pending = self.pending();
+        match capacity.saturating_sub(pending.cores) {
             _ if self.mode != Mode::Working => Err("it is ending"),
             _ if self.alone.is_some() => Err("a task runs alone"),
+            _ if self.held().is_some() || pending.memory > self.free_memory() => {
+                Err("a task waits for cores or memory")
+            }
             0 if self.usable_slots() < self.free_slots.len() => {
                 Err("its outcomes are not recorded yet")
             }
@@ -84,6 +89,15 @@ impl Scheduler {
             _ if self.health.is_failing() => Ok(1),
             wanted => Ok(wanted.min(RESERVED_AT_ONCE_MAX)),
         }
+    }
+
+    /// Returns how many tasks will probably fill these slots, or the memory. A reservation that the worker does not use holds up others.
+    fn tasks_for(&self, slots: usize) -> usize {
+        let Resources { cores, memory } = self.searching.latest_needs;
+        let by_memory = self.free_memory().checked_div(memory);
+        let by_memory = by_memory.and_then(|tasks| usize::try_from(tasks).ok());
+        let by_cores = slots / cores.max(1);
+        by_cores.min(by_memory.unwrap_or(usize::MAX)).max(1)
     }
 
     fn cancel_useless_search(&mut self) {
@@ -131,18 +145,28 @@ impl Scheduler {
         Ok((Search::ReserveFrom(sources), reason))
     }
 
-    fn claim(&mut self, reserved: usize, assumes_room: bool) {
-        for _ in 0..reserved.min(self.wanted().unwrap_or(0)) {
-            let is_ahead = self.count(Stage::lacks_slot) >= self.usable_slots();
+    fn claim(&mut self, reserved: &[Resources], assumes_room: bool) {
+        for needs in reserved.iter().take(self.wanted().unwrap_or(0)) {
+            let needs = if self.has_own_slots {
+                *needs
+            } else {
+                Resources::ONE_CORE
+            };
+            if self.wanted().is_err() {
+                return;
+            }
+            self.searching.latest_needs = needs;
+            let is_ahead = !needs.fits_into(self.free());
             let claim = ClaimId(self.next_claim);
             self.next_claim += 1;
             let new = ClaimState {
                 stage: Stage::Taking { assumes_room },
+                needs,
                 won: None,
                 has_failed: false,
             };
             self.claims.insert(claim, new);
-            let reason = if is_ahead {
+            let reason = if is_ahead && self.ahead() > 0 {
                 "its tasks are short"
             } else {
                 "a slot is free"

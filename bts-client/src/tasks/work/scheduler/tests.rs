@@ -24,6 +24,7 @@ struct Worker {
 fn settings() -> Settings {
     Settings {
         slots: 2,
+        memory: 100,
         grace: 25_000 * MS,
         until_empty: false,
         files_from_anybody: false,
@@ -57,8 +58,12 @@ fn reserve(count: usize) -> Effect {
 }
 
 fn reserved(count: usize) -> Event {
+    reserved_with(vec![Resources::ONE_CORE; count])
+}
+
+fn reserved_with(needs: Vec<Resources>) -> Event {
     Event::Searched(Ok(Searched::Reserved {
-        count,
+        needs,
         was_contended: false,
     }))
 }
@@ -436,4 +441,89 @@ fn scheduler_forgives_no_failure_because_of_an_error() {
         effects,
         [Effect::Enter(Mode::Failed), Effect::Record(FIRST)]
     );
+}
+
+/// Returns a worker that runs a small task in one of its two slots, and has just won a task that needs both.
+fn holding_worker() -> Worker {
+    let mut worker = Worker::new(settings());
+    worker.start();
+    worker.free_slot();
+    let effects = win_large_task(&mut worker);
+    assert_eq!(
+        effects,
+        [Effect::Prepare(SECOND), Effect::AskForRoom(SECOND)]
+    );
+    worker
+}
+
+fn win_large_task(worker: &mut Worker) -> Vec<Effect> {
+    let claim = ClaimId(worker.scheduler.next_claim);
+    let is_ahead = true;
+    let needs = vec![Resources {
+        cores: 2,
+        memory: 0,
+    }];
+    let effects = worker.on(reserved_with(needs));
+    assert_eq!(effects, [Effect::Claim { claim, is_ahead }]);
+    worker.on(Event::Won(claim, Won::default()))
+}
+
+#[test]
+fn scheduler_holds_a_large_task_until_its_slots_are_free() {
+    let mut worker = holding_worker();
+    assert_eq!(worker.on(Event::Prepared(SECOND)), []);
+    assert_eq!(worker.on(Event::RoomElsewhere(SECOND, false)), []);
+    assert_eq!(worker.after(3_600_000 * MS), [Effect::AskForRoom(SECOND)]);
+    worker.on(Event::Ran(FIRST, Ran::Other));
+    assert_eq!(worker.free_slot(), [Effect::Start(SECOND, SlotId(2))]);
+    assert_eq!(
+        worker.scheduler.booked_slots(SECOND),
+        Some(&[SlotId(3)][..])
+    );
+    // The claim may be lost while its program still runs.
+    assert_eq!(worker.on(Event::Ended(SECOND, End::default())), []);
+    assert_eq!(worker.on(Event::Vacated(SECOND)), [reserve(1)]);
+}
+
+#[test]
+fn scheduler_believes_reports_of_room_less_each_time_that_a_task_comes_back() {
+    let mut worker = holding_worker();
+    let mut claim = SECOND;
+    for seconds in [1, 3, 7] {
+        let effects = worker.on(Event::RoomElsewhere(claim, true));
+        assert_eq!(effects, [Effect::Release(claim)]);
+        worker.on(Event::Ended(claim, End::default()));
+        assert_eq!(worker.wakes_after(1000 * MS), [reserve(1)]);
+        claim.0 += 1;
+        assert_eq!(win_large_task(&mut worker), [Effect::Prepare(claim)]);
+        let effects = worker.wakes_after(seconds * 1000 * MS);
+        assert_eq!(effects, [Effect::AskForRoom(claim)]);
+    }
+}
+
+#[test]
+fn scheduler_claims_only_one_task_beyond_its_memory() {
+    let mut worker = Worker::new(Settings {
+        slots: 3,
+        ..settings()
+    });
+    worker.free_slot();
+    worker.free_slot();
+    let needs = Resources {
+        cores: 1,
+        memory: 60,
+    };
+    let claims = [(FIRST, false), (SECOND, true)];
+    assert_eq!(
+        worker.on(reserved_with(vec![needs; 3])),
+        claims.map(|(claim, is_ahead)| Effect::Claim { claim, is_ahead })
+    );
+    for claim in [FIRST, SECOND] {
+        worker.on(Event::Won(claim, Won::default()));
+    }
+    assert_eq!(worker.on(Event::Prepared(SECOND)), []);
+    let effects = worker.on(Event::Prepared(FIRST));
+    assert_eq!(effects, [Effect::Start(FIRST, SlotId(1))]);
+    let effects = worker.on(Event::Vacated(FIRST));
+    assert_eq!(effects, [Effect::Start(SECOND, SlotId(2)), reserve(1)]);
 }

@@ -3,13 +3,13 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// Returns the resident memory of this process.
-pub(crate) fn resident_memory() -> Option<u64> {
+/// Returns the resident memory of this process, in bytes.
+pub fn resident_memory() -> Option<u64> {
     bytes_in("/proc/self/status", "VmRSS:")
 }
 
-/// Returns the memory of the host, or the limit of a container or service if that is less.
-pub(crate) fn host_memory() -> Option<u64> {
+/// Returns the bytes of memory of the host, or the limit of a container or service if that is less.
+pub fn host_memory() -> Option<u64> {
     let host = bytes_in("/proc/meminfo", "MemTotal:")?;
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit = group_limit(Path::new("/sys/fs/cgroup"), &groups);

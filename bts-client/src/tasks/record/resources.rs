@@ -1,0 +1,98 @@
+//! The cores and the memory that a task needs, or that a worker has.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::tuple::Field;
+
+/// A class keeps this many significant bits of the memory.
+const CLASS_BITS: u32 = 3;
+
+/// What a task [needs](crate::tasks::Tasks::cores), or what a worker has. It displays as a phrase for people.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Resources {
+    /// Each is one slot of a worker.
+    pub cores: usize,
+    /// In bytes. It is [`u64::MAX`] for a worker that does not know its memory.
+    pub memory: u64,
+}
+
+impl Resources {
+    /// What a task needs unless it says otherwise.
+    pub(crate) const ONE_CORE: Self = Self {
+        cores: 1,
+        memory: 0,
+    };
+
+    pub(crate) fn fits_into(self, room: Self) -> bool {
+        self.cores <= room.cores && self.memory <= room.memory
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self {
+            cores: self.cores.saturating_add(other.cores),
+            memory: self.memory.saturating_add(other.memory),
+        }
+    }
+
+    /// Returns the value of [`Position::Class`](super::tuple::Position::Class). Templates have no ranges, so similar needs share a
+    /// *class*, by which replicas count and find tasks.
+    pub(crate) fn class(self) -> Field {
+        if self == Self::ONE_CORE {
+            return false.into();
+        }
+        format!("{} {}", self.cores, self.memory & !spread(self.memory)).into()
+    }
+
+    /// Returns the least and the greatest needs of a class. Junk counts as small, so that workers claim and remove it.
+    pub(crate) fn bounds_of(class: &Field) -> [Self; 2] {
+        let parse = |text: &str| {
+            let (cores, memory) = text.split_once(' ')?;
+            let cores = cores.parse().ok()?;
+            let least: u64 = memory.parse().ok()?;
+            Some([least, least | spread(least)].map(|memory| Self { cores, memory }))
+        };
+        let bounds = match class {
+            Field::Text(text) => parse(text),
+            _ => None,
+        };
+        bounds.unwrap_or([Self::ONE_CORE; 2])
+    }
+}
+
+/// Returns the bits in which the members of this memory's class may differ.
+fn spread(memory: u64) -> u64 {
+    let bits = u64::BITS - memory.leading_zeros();
+    (1 << bits.saturating_sub(CLASS_BITS)) - 1
+}
+
+impl fmt::Display for Resources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.cores == 1 { "" } else { "s" };
+        write!(f, "{} core{plural}", self.cores)?;
+        match self.memory {
+            0 | u64::MAX => Ok(()),
+            bytes => write!(f, " and {} MiB", bytes.div_ceil(1 << 20)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn needs_lie_within_the_narrow_bounds_of_their_class(cores in 1..9usize, bits: u64, shift in 0..64u32) {
+            let needs = Resources { cores, memory: bits >> shift };
+            let [least, greatest] = Resources::bounds_of(&needs.class());
+            prop_assert!(least.fits_into(needs) && needs.fits_into(greatest));
+            prop_assert!(greatest.memory - least.memory <= least.memory / 4);
+            prop_assert_eq!(greatest.class(), needs.class());
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Waits for the first of many tasks.
+
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+
+use super::handle::Handle;
+use crate::calls;
+
+/// Tasks of any queues, which come out in the order in which they finish. The replicas report each end, so this does not poll.
+///
+/// Each task in the set is a blocked operation, of which a client key may have about 5,000. For more, use
+/// [`map_unordered`](super::Tasks::map_unordered) or [`follow`](super::Tasks::follow).
+///
+/// ```
+/// use bts_client::tasks::TaskSet;
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (_cluster, space) = bts_cluster::playground().await?;
+/// let halves = space.tasks::<u64, u64>("halves");
+/// tokio::spawn(halves.worker().run(|number, _| async move { number / 2 }));
+///
+/// let mut running = TaskSet::default();
+/// for number in [8, 40] {
+///     running.insert(halves.push(number).await?, number);
+/// }
+/// let mut steps = Vec::new();
+/// while let Some((task, first)) = running.next().await {
+///     steps.push(first);
+///     let half = task.wait().await?;
+///     if half > 1 {
+///         running.insert(halves.push(half).await?, first);
+///     }
+/// }
+/// assert_eq!(steps.len(), 3 + 5);
+/// # Ok(()) }
+/// ```
+pub struct TaskSet<R, L = ()> {
+    waits: FuturesUnordered<BoxFuture<'static, (Handle<R>, L)>>,
+}
+
+impl<R: 'static, L: Send + 'static> TaskSet<R, L> {
+    /// Adds a task, with any label that is to come out with it.
+    pub fn insert(&mut self, task: Handle<R>, label: L) {
+        let waiting = async move {
+            // The caller meets the same error when it reads the result.
+            let _ = calls::run(task.until_finished()).await;
+            (task, label)
+        };
+        self.waits.push(waiting.boxed());
+    }
+
+    /// Waits until a task has finished, and takes it out of the set. Returns `None` if the set is empty. [`Handle::wait`] then reads its
+    /// result, and saves its files. A task also comes out if waiting for it fails, for example because it is gone.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<(Handle<R>, L)> {
+        self.waits.next().await
+    }
+
+    /// Returns the number of tasks in the set.
+    pub fn len(&self) -> usize {
+        self.waits.len()
+    }
+
+    /// Returns whether the set has no task.
+    pub fn is_empty(&self) -> bool {
+        self.waits.is_empty()
+    }
+}
+
+impl<R, L> Default for TaskSet<R, L> {
+    fn default() -> Self {
+        Self {
+            waits: FuturesUnordered::new(),
+        }
+    }
+}
+
+impl<R, L> fmt::Debug for TaskSet<R, L> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TaskSet of {}", self.waits.len())
+    }
+}

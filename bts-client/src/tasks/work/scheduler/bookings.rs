@@ -1,0 +1,168 @@
+//! Counts the cores and the memory of a worker.
+//!
+//! A task that needs more than one slot *books* the rest when it gets this slot. If the rest is not free, the worker *holds* the task, and
+//! gives slots to no other one. So no large task starves, and only one worker drains for each. No timer ends this, because the draining
+//! would then begin again for ever. The worker *passes* the task *on* only if another one reports room for it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::events::{ClaimId, Effect, SlotId, Time};
+use super::{Scheduler, Stage};
+use crate::tasks::record::Resources;
+
+/// A worker that has passed a task on claims nothing for this time. If the report was wrong, it then gets the task back, and is emptier.
+const PASSING_TIME: Duration = Duration::from_secs(1);
+/// It asks again after this part of the time for which it has held the task, within these limits.
+const ASKING_DIVISOR: u32 = 4;
+const ASKING_MIN: Duration = Duration::from_secs(1);
+const ASKING_MAX: Duration = Duration::from_secs(30);
+/// Number of passed tasks that a worker remembers.
+const PASSED_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Bookings {
+    granted: BTreeMap<ClaimId, Booking>,
+    held: Option<Held>,
+    /// The [places](super::Won::place) of the tasks that the worker has passed on, the latest last.
+    passed: VecDeque<u64>,
+}
+
+/// What a task occupies besides the slot in which it runs. It lasts until that slot has dropped the task, even if the claim ends earlier.
+#[derive(Debug)]
+struct Booking {
+    slots: Vec<SlotId>,
+    memory: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Held {
+    claim: ClaimId,
+    since: Time,
+    /// When to ask whether another worker has room. `None` while the question is open.
+    ask_at: Option<Time>,
+}
+
+impl Scheduler {
+    /// Returns the further slots of a task, if it has booked anything. Its end must then be [reported](super::Event::Vacated).
+    pub(crate) fn booked_slots(&self, id: ClaimId) -> Option<&[SlotId]> {
+        let booking = self.bookings.granted.get(&id)?;
+        Some(&booking.slots)
+    }
+
+    pub(super) fn held(&self) -> Option<ClaimId> {
+        self.bookings.held.map(|held| held.claim)
+    }
+
+    pub(super) fn free_memory(&self) -> u64 {
+        let booked = self.bookings.granted.values().map(|booking| booking.memory);
+        booked.fold(self.settings.memory, u64::saturating_sub)
+    }
+
+    /// Returns what the claims without a slot need together.
+    pub(super) fn pending(&self) -> Resources {
+        let claims = self
+            .claims
+            .values()
+            .filter(|claim| claim.stage.lacks_slot());
+        let needs = claims.map(|claim| claim.needs);
+        needs.fold(Resources::default(), Resources::plus)
+    }
+
+    /// Returns the largest further task that would start at once.
+    pub(super) fn free(&self) -> Resources {
+        if self.held().or(self.alone).is_some() {
+            return Resources::default();
+        }
+        let pending = self.pending();
+        Resources {
+            cores: self.usable_slots().saturating_sub(pending.cores),
+            memory: self.free_memory().saturating_sub(pending.memory),
+        }
+    }
+
+    /// Books the rest for a claim that has just got its slot, or else holds it.
+    pub(super) fn book_or_hold(&mut self, id: ClaimId) {
+        if self.try_to_book(id) {
+            return;
+        }
+        // A liar can report room. So each time that a task comes back, the worker holds it twice as long before it asks.
+        let place = self.won(id).place;
+        let passed = self.bookings.passed.iter();
+        let returns = passed.filter(|passed| **passed == place).count();
+        let delay = ASKING_MIN * ((1 << returns.min(24)) - 1);
+        self.bookings.held = Some(Held {
+            claim: id,
+            since: self.now,
+            ask_at: Some(self.now + delay),
+        });
+        for later in self.ids(Stage::lacks_slot) {
+            self.release(later, "an earlier task waits for cores or memory");
+        }
+    }
+
+    pub(super) fn review_held(&mut self) {
+        if self.held().is_some_and(|id| self.try_to_book(id)) {
+            self.bookings.held = None;
+        }
+    }
+
+    pub(super) fn ask_for_room(&mut self) {
+        let Some(held) = self.bookings.held else {
+            return;
+        };
+        if held.ask_at.is_some_and(|time| self.is_due_or_wake_at(time)) {
+            let ask_at = None;
+            self.bookings.held = Some(Held { ask_at, ..held });
+            let reason = "the task waits for cores or memory";
+            self.emit(Effect::AskForRoom(held.claim), reason);
+        }
+    }
+
+    pub(super) fn on_room_elsewhere(&mut self, id: ClaimId, has_room: bool) {
+        let Some(held) = self.bookings.held.as_mut().filter(|held| held.claim == id) else {
+            return;
+        };
+        if !has_room {
+            let pause = (self.now - held.since) / ASKING_DIVISOR;
+            held.ask_at = Some(self.now + pause.clamp(ASKING_MIN, ASKING_MAX));
+            return;
+        }
+        if self.bookings.passed.len() == PASSED_MAX {
+            self.bookings.passed.pop_front();
+        }
+        self.bookings.passed.push_back(self.won(id).place);
+        let reason = "another worker has room for a task";
+        self.release(id, reason);
+        self.pause(PASSING_TIME, reason);
+    }
+
+    /// Frees what a claim has booked, or ends its wait for that.
+    pub(super) fn vacate(&mut self, id: ClaimId) {
+        self.bookings.held.take_if(|held| held.claim == id);
+        if let Some(booking) = self.bookings.granted.remove(&id) {
+            self.free_slots.extend(booking.slots);
+        }
+    }
+
+    pub(super) fn forget_booked_slot(&mut self, slot: SlotId) {
+        for booking in self.bookings.granted.values_mut() {
+            booking.slots.retain(|booked| *booked != slot);
+        }
+    }
+
+    fn try_to_book(&mut self, id: ClaimId) -> bool {
+        let needs = self.needs(id);
+        if needs == Resources::ONE_CORE {
+            return true;
+        }
+        let further = needs.cores - 1;
+        if further > self.free_slots.len() || needs.memory > self.free_memory() {
+            return false;
+        }
+        let slots = self.free_slots.drain(..further).collect();
+        let memory = needs.memory;
+        self.bookings.granted.insert(id, Booking { slots, memory });
+        true
+    }
+}

@@ -1,0 +1,110 @@
+//! Finds the tasks that fit into a worker, among those that are too large for it.
+//!
+//! Templates have no ranges. So the worker counts the queue by [class](Resources::class), and reads the oldest task of each class that
+//! may fit. This costs the same however many tasks wait.
+
+use std::future::ready;
+use std::pin::pin;
+
+use bts_core::message::FoundVersion;
+use bts_core::template::{Pattern, Template};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::context::Context;
+use crate::error::Error;
+use crate::tasks::record::tuple::Position;
+use crate::tasks::record::{Resources, Task};
+use crate::tasks::store::presence::{self, WorkerInfo};
+use crate::tasks::store::{CONCURRENT, junk};
+
+/// What a worker finds among the matches of a template.
+#[derive(Debug)]
+pub(super) enum Fitting {
+    /// None is too large.
+    All,
+    /// The oldest one that fits, and the template for its class.
+    Oldest(Box<FoundVersion>, Template),
+    Nothing,
+}
+
+/// Returns what a claimable task needs. Junk needs one core, so that any worker claims and removes it.
+pub(super) fn needs_of(found: &FoundVersion) -> Resources {
+    if found.tuple.0.get(Position::Class as usize) == Some(&Resources::ONE_CORE.class()) {
+        return Resources::ONE_CORE;
+    }
+    Task::parse(&found.tuple).map_or(Resources::ONE_CORE, |task| task.needs())
+}
+
+pub(super) fn fits(worker: &Context, found: &FoundVersion) -> bool {
+    needs_of(found).fits_into(worker.settings.total())
+}
+
+pub(super) async fn find_fitting(worker: &Context, template: &Template) -> Result<Fitting, Error> {
+    let queue = worker.queue();
+    let total = worker.settings.total();
+    let by_class = (template.clone(), &[Position::Class as u8][..]);
+    let verify = |found: &FoundVersion| queue.verify(found).map(drop);
+    let counted = junk::count(queue.entries(), by_class, verify).await?;
+    let mut classes = Vec::new();
+    let mut do_all_fit = true;
+    for class in counted.into_iter().flat_map(|(values, _)| values) {
+        let [least, greatest] = Resources::bounds_of(&class);
+        do_all_fit &= greatest.fits_into(total);
+        if least.fits_into(total) {
+            let mut of_class = template.clone();
+            of_class.patterns[Position::Class as usize] = Pattern::Exact(class);
+            classes.push(of_class);
+        }
+    }
+    if do_all_fit {
+        return Ok(Fitting::All);
+    }
+    let read = async |class: Template| {
+        let oldest = oldest_claimable(worker, &class).await?;
+        Ok::<_, Error>(oldest.map(|oldest| (oldest, class)))
+    };
+    let heads = stream::iter(classes).map(read).buffered(CONCURRENT / 4);
+    let heads: Vec<_> = heads.try_collect().await?;
+    let rank = |(head, _): &(FoundVersion, _)| head.attributes.as_ref().and_then(|all| all.rank);
+    Ok(match heads.into_iter().flatten().min_by_key(rank) {
+        Some((oldest, class)) => Fitting::Oldest(Box::new(oldest), class),
+        None => Fitting::Nothing,
+    })
+}
+
+/// Returns whether another worker says that it would start this task at once.
+pub(super) async fn has_other_worker_room(
+    worker: &Context,
+    task: &FoundVersion,
+) -> Result<bool, Error> {
+    let queue = worker.queue();
+    let Ok(stored) = queue.verify(task) else {
+        return Ok(false);
+    };
+    let submitter = queue.name_of(stored.submitter());
+    let has_room = |other: &WorkerInfo| {
+        let is_able = !other.is_failing && !other.full_for.contains(&submitter);
+        let is_free = stored.task.needs().fits_into(other.details.free);
+        other.name != worker.name && is_able && is_free && other.could_run(&stored)
+    };
+    let workers = presence::list(&queue.space, Some(&queue.name)).await?;
+    Ok(workers.iter().any(has_room))
+}
+
+/// Needs one read, unless the oldest match is not for this worker.
+async fn oldest_claimable(
+    worker: &Context,
+    class: &Template,
+) -> Result<Option<FoundVersion>, Error> {
+    let entries = worker.queue().entries();
+    let is_claimable = |found: &FoundVersion| {
+        entries.may_take(found) && fits(worker, found) && worker.setup.scope.may_include(found)
+    };
+    let first = entries.find(class.clone(), false).await?;
+    if first.as_ref().is_none_or(is_claimable) {
+        return Ok(first);
+    }
+    let listed = entries.list(class.clone());
+    let mut claimable = pin!(listed.try_filter(|found| ready(is_claimable(found))));
+    claimable.try_next().await
+}
