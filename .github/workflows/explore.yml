@@ -23,7 +23,7 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the test of upgrades builds the last release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes bubblewrap iproute2 postfix procps python3-venv
+      - run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes bcftools bubblewrap bwa curl iproute2 postfix procps python3-venv samtools
       - run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
       - run: bash .ci/explore
         env:

@@ -1,0 +1,328 @@
+"""Pushes a task for each job, and tells Snakemake how it has ended. One thread waits for all tasks, without polling."""
+
+import asyncio
+import contextlib
+import json
+import logging
+import os
+import re
+import shutil
+import sys
+import threading
+from pathlib import Path
+
+from snakemake_interface_common.exceptions import WorkflowError
+from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
+from snakemake_interface_executor_plugins.executors.real import RealExecutor
+from snakemake_interface_executor_plugins.settings import ExecMode, SharedFSUsage
+
+import bts
+import bts.aio
+
+from .comparison import members
+from .job import LOGS_MARK, UNSHARED
+from .plan import Check, Plan, Planner, check_of
+from .run import Run
+
+# The executor asks why a task waits after this many seconds, and then ever more rarely.
+_QUIET_SECONDS, _QUIET_SECONDS_MAX = 2, 120
+# It names silent attesters once it asks more rarely than this.
+_ATTESTER_SECONDS = 8
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+
+class _Failed(Exception):
+    """A job has failed. The arguments are the reason, and the files that have the output of its workers."""
+
+
+class Executor(RealExecutor):
+    def __post_init__(self) -> None:
+        self._refuse_impossible_settings()
+        self._settings = self.executor_settings
+        self._trusted = self._settings.trust.split(",") if self._settings.trust else None
+        self._assumes_sharing = SharedFSUsage.INPUT_OUTPUT in self.workflow.storage_settings.shared_fs_usage
+        self._is_shared = self._assumes_sharing
+        self._said: set[str] = set()
+        self._queues: dict[tuple, bts.aio.Queue] = {}
+        self._backups: dict[object, dict[Path, Path]] = {}
+        self._jobs: set[asyncio.Task] = set()
+        self._planning, self._leasing = threading.Lock(), asyncio.Lock()
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._loop.run_forever, name="bts", daemon=True).start()
+        try:
+            self._client = self._call(_connect(self._settings.config))
+            self._space = self._client.space(self._settings.space, readers=self._trusted)
+        except (bts.Error, ValueError) as error:
+            raise WorkflowError(f"Cannot use the cluster of BTS: {error}") from None
+        self._warnings = _Warnings(self._say)
+        logging.getLogger("bts").addHandler(self._warnings)
+        self._run = Run()
+        self._planner = Planner(self, self._run)
+        if self.envvars() and not self._trusted:
+            self._say(f"all clients of the space can read {', '.join(self.envvars())}: name the workers with --bts-trust")
+
+    @property
+    def cores(self):
+        return self.workflow.resource_settings.cores
+
+    def get_exec_mode(self) -> ExecMode:
+        return ExecMode.REMOTE
+
+    def get_python_executable(self) -> str:
+        return sys.executable
+
+    def run_job(self, job) -> None:
+        info = SubmittedJobInfo(job)
+        self.report_job_submission(info)
+        self._loop.call_soon_threadsafe(self._begin, info)
+
+    def handle_job_success(self, job) -> None:
+        for copy in self._backups.pop(job, {}).values():
+            shutil.rmtree(copy.parent, ignore_errors=True)
+
+    def handle_job_error(self, job) -> None:
+        # Snakemake has just removed the outputs, also those that the job was only to update.
+        for path, copy in self._backups.pop(job, {}).items():
+            if not path.exists():
+                shutil.move(copy, path)
+
+    def shutdown(self) -> None:
+        """Closing the client removes all its tasks, and so stops those that run."""
+        if self._loop.is_running():
+            self._call(self._close())
+            self._loop.call_soon_threadsafe(self._loop.stop)
+        logging.getLogger("bts").removeHandler(self._warnings)
+        self._run.close()
+
+    cancel = shutdown
+
+    def _refuse_impossible_settings(self) -> None:
+        remote = self.workflow.remote_execution_settings
+        if remote.immediate_submit:
+            raise WorkflowError("--immediate-submit does not work with BTS: Snakemake must stay, because it orders the jobs and saves their outputs.")
+        if remote.jobscript:
+            raise WorkflowError("--jobscript does not work with BTS. Use --precommand, or start the workers with --wrap.")
+        local_jobs = {it.rule.name for it in self.dag.jobs if it.is_local}
+        for rule in self.workflow.rules:
+            if rule.output and "bts_attesters" in rule.resources and (rule.name in local_jobs or self.workflow.is_local(rule)):
+                raise WorkflowError(f"The rule {rule.name} names attesters, but runs on this host. Remove it from the local rules.")
+
+    def _call(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    def _say(self, text: str, topic: str | None = None) -> None:
+        """Warn once for all tasks, or once about a topic."""
+        if (gist := topic or re.sub(r"task [\w-]+", "", text)) not in self._said:
+            self._said.add(gist)
+            self.logger.warning(f"bts: {_printable(text)}")
+
+    def _begin(self, info: SubmittedJobInfo) -> None:
+        running = self._loop.create_task(self._see_through(info))
+        self._jobs.add(running)
+        running.add_done_callback(self._jobs.discard)
+
+    async def _close(self) -> None:
+        for running in self._jobs:
+            running.cancel()
+        await asyncio.gather(*self._jobs, return_exceptions=True)
+        await self._client.close()
+
+    async def _see_through(self, info: SubmittedJobInfo) -> None:
+        try:
+            # An error here ends the run. Snakemake would remove the outputs of a job that has failed.
+            await asyncio.to_thread(self._guard_outputs, info.job)
+            try:
+                handle = await self._execute(info.job)
+            except (_Failed, bts.Error, WorkflowError, OSError, ValueError) as error:
+                reason, logs = error.args if isinstance(error, _Failed) else (error, [])
+                # Snakemake would not show the message of a group.
+                self.logger.error(_printable(f"bts: the job {info.job.name} has failed: {reason}"))
+                return self.report_job_error(info, aux_logs=logs)
+            self.report_job_success(info)
+            await _remove(handle)
+        except Exception as error:
+            self.workflow.scheduler.executor_error_callback(error)
+
+    async def _execute(self, job) -> bts.aio.Handle:
+        """Return the task that has succeeded."""
+        check = check_of(job)
+        while True:
+            is_shared = self._is_shared and not check
+            plan = await asyncio.to_thread(self._prepare, job, is_shared, bool(check))
+            handle, result = await self._submit(job, plan, check)
+            if not is_shared:
+                await asyncio.to_thread(self._touch_and_protect, job)
+                if result:
+                    self._say(f"{job.name} has written files that stay on its worker, because it does not name them as outputs, such as {result!r:.200}", job.name)
+            if not is_shared or result != UNSHARED:
+                return handle
+            self._say("a worker does not see this directory, so files travel from now on; --shared-fs-usage none says so at once")
+            self._is_shared = False
+            await _remove(handle)
+
+    def _guard_outputs(self, job) -> None:
+        for member in members(job):
+            self.workflow.async_run(member.check_protected_output())
+        self._backups[job] = self._planner.back_up(job)
+
+    def _prepare(self, job, is_shared: bool, is_checked: bool) -> Plan:
+        """If files travel, this does here what the worker's Snakemake does before a job."""
+        with self._planning:
+            if is_shared:
+                return self._planner.shared(job)
+            plan = self._planner.private(job, is_checked, self._backups[job])
+        if plan.unsent:
+            self._say(f"{job.name} mentions {', '.join(plan.unsent[:10])}, which it does not get: make them inputs if it reads them", f"unsent {job.name}")
+        for member in members(job):
+            self.workflow.async_run(member.remove_existing_output())
+        return plan
+
+    def _touch_and_protect(self, job) -> None:
+        """Snakemake does this by itself only if it assumes a shared file system. The worker's clock must not decide what is up to date."""
+        for member in [] if self._assumes_sharing else members(job):
+            for file in member.output:
+                if not file.is_storage and os.path.exists(file):
+                    file.touch()
+                    if file in member.protected_output:
+                        file.protect()
+
+    async def _submit(self, job, plan: Plan, check: Check | None) -> tuple[bts.aio.Handle, object]:
+        """Run a task, again if the lease of this process ends. Return it with its result."""
+        memory_mb = job.resources.get("mem_mb")
+        needs = {"cores": max(job.threads, 1), "memory": int(memory_mb * 10**6) if isinstance(memory_mb, (int, float)) else 0}
+        files = {"files": plan.inputs, "returns": plan.outputs, "returns_optional": [] if check else plan.logs}
+        while True:
+            queue = await self._queue(plan.root, check)
+            try:
+                handle = await queue.push(plan.task, **needs, **files)
+                try:
+                    return handle, await self._result(job, plan, handle, bool(check))
+                except bts.TaskGoneError:
+                    # This raises if the task has ended with the lease.
+                    await queue.push_all([])
+                    raise
+            except bts.LeaseLostError:
+                self._say("this process was silent for longer than --bts-lease, so it submits its jobs again")
+                self._queues = {key: it for key, it in self._queues.items() if it is not queue}
+
+    async def _queue(self, root: Path, check: Check | None) -> bts.aio.Queue:
+        async with self._leasing:
+            if not (queue := self._queues.get((root, check))):
+                judges = {"attesters": check.attesters, "agree": check.agree} if check else {"trust": self._trusted}
+                # Snakemake has retries of its own, and owns the names of its outputs.
+                lasting = self._space.queue(self._settings.queue, attempts=1, directory=root, overwrite=True, **judges)
+                queue = self._queues[root, check] = await lasting.ephemeral(self._settings.lease)
+            return queue
+
+    async def _result(self, job, plan: Plan, handle: bts.aio.Handle, is_checked: bool) -> object:
+        explaining = asyncio.create_task(self._explain(job, handle, is_checked))
+        try:
+            result = await handle.result()
+        except bts.TaskError as error:
+            raise await self._failure(job, plan, handle, error, is_checked) from None
+        finally:
+            explaining.cancel()
+        if is_checked:
+            await self._save_receipt(job, plan, handle)
+        return result
+
+    async def _explain(self, job, handle: bts.aio.Handle, is_checked: bool) -> None:
+        pause = _QUIET_SECONDS
+        while True:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _QUIET_SECONDS_MAX)
+            with contextlib.suppress(bts.Error):
+                for holdup in await handle.holdups():
+                    advice = f". On each host, run: bts-snakemake-worker --trust {self._client.name}" if "has no worker" in holdup else ""
+                    self._say(holdup + advice)
+                info = await handle.info()
+                if info.lost_claims:
+                    self._say(f"a worker has stopped responding during a job of {job.name}, which therefore runs again")
+                if is_checked and pause > _ATTESTER_SECONDS and (silent := info.verdict.names("silent")):
+                    self._say(f"{job.name} waits for attesters; these have not begun, so they are busy or have no worker: {', '.join(silent)}")
+
+    async def _failure(self, job, plan: Plan, handle: bts.aio.Handle, error: bts.TaskError, is_checked: bool) -> _Failed:
+        """Save all that tells why a task has failed."""
+        outputs = await _outputs_of_workers(handle)
+        if is_checked:
+            logs = {worker: _logs_in(text) for worker, text in outputs.items()}
+            for name in plan.logs:
+                _write(plan.root / name, "".join(f"[{worker}]\n{it[name]}" for worker, it in logs.items() if name in it))
+        else:
+            await handle.save_remains(plan.logs)
+        info = await handle.info()
+        text = "".join(f"[{worker}]\n{it.partition(LOGS_MARK)[0]}" for worker, it in outputs.items())
+        path = self._run.save(f"logs/{job.name}/{handle.id}.log", text)
+        reason = error.errors[-1] if error.errors else error
+        if info.verdict:
+            reason = f"{reason}{_differences(info.verdict)}"
+        where = f" on {info.worker}" if info.worker else ""
+        await _remove(handle)
+        return _Failed(f"{reason}\nAll that the job has printed{where} is in {path}", [path])
+
+    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> None:
+        verdict = (await handle.info()).verdict
+        agreed = verdict.names("agreed")
+        outputs = await _outputs_of_workers(handle)
+        logs = _logs_in(outputs.get(agreed[0], ""))
+        for name in plan.logs:
+            _write(plan.root / name, logs.get(name, ""))
+        path = self._run.save(f"receipts/{plan.outputs[0]}.json", verdict.receipt)
+        self._run.save(f"receipts/{plan.outputs[0]}.task", plan.task)
+        shutil.copy(self._planner.sources.archive, self._run.home / "receipts")
+        self.logger.info(f"bts: {', '.join(agreed)} agree on the outputs of {job.name}; the receipt is {path}")
+        if differed := verdict.names("differed"):
+            self._say(f"other outputs for {job.name} came from {', '.join(differed)}")
+
+
+class _Warnings(logging.Handler):
+    """Passes on the warnings of the client."""
+
+    def __init__(self, say) -> None:
+        super().__init__(logging.WARNING)
+        self._say = say
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._say(record.getMessage())
+
+
+async def _connect(config: str | None) -> bts.aio.Client:
+    return await bts.aio.connect(config)
+
+
+async def _remove(handle: bts.aio.Handle) -> None:
+    """Free the quota that the files of a task use. If this fails, they go when the run ends."""
+    with contextlib.suppress(bts.Error):
+        await handle.remove()
+
+
+async def _outputs_of_workers(handle: bts.aio.Handle) -> dict[str, str]:
+    outputs: dict[str, str] = {}
+    async for part in handle.logs():
+        gap = f"\n[... {part.omitted} bytes omitted ...]\n" if part.omitted else ""
+        outputs[part.worker] = outputs.get(part.worker, "") + gap + part.text
+    return outputs
+
+
+def _logs_in(output: str) -> dict[str, str]:
+    """An attester has written this, and may lie."""
+    try:
+        return {name: text for name, text in json.loads(output.rpartition(LOGS_MARK)[2]).items() if isinstance(text, str)}
+    except (ValueError, AttributeError, RecursionError):
+        return {}
+
+
+def _differences(verdict: bts.Verdict) -> str:
+    answers = [it for it in verdict.votes if it.files]
+    names = sorted({name for it in answers for name in it.files if len({other.files.get(name) for other in answers}) > 1})
+    return f"\nThe attesters differ in {', '.join(names[:10])}. A checked rule must be deterministic." if names else ""
+
+
+def _write(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text, errors="replace")
+
+
+def _printable(text: str) -> str:
+    """A worker must not be able to send commands to the terminal."""
+    return _CONTROL_CHARACTER.sub("?", text)

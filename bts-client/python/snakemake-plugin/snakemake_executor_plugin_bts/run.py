@@ -1,0 +1,50 @@
+"""The files of the executor in ``.snakemake/bts``."""
+
+import contextlib
+import fcntl
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+
+class Run:
+    """The directory of one run of Snakemake.
+
+    A worker runs a job in the working directory only while it sees the `marker` of its run. A run removes the markers of dead ones, so that
+    their jobs cannot write the same outputs as its own.
+    """
+
+    def __init__(self) -> None:
+        self.home = Path(".snakemake", "bts").absolute()
+        self.home.mkdir(parents=True, exist_ok=True)
+        for marker in self.home.glob("run-*/running"):
+            with contextlib.suppress(OSError), marker.open("a") as file:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                shutil.rmtree(marker.parent)
+        self.directory = self.home / f"run-{os.urandom(6).hex()}"
+        self.directory.mkdir()
+        self._lock = (self.directory / "starting").open("w")
+        # On a file system without locks, no run removes the marker of another.
+        with contextlib.suppress(OSError):
+            fcntl.flock(self._lock, fcntl.LOCK_EX)
+        self.marker = Path(self._lock.name).rename(self.directory / "running")
+
+    def close(self) -> None:
+        self._lock.close()
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    def copy_of(self, path: Path) -> Path:
+        copy = Path(tempfile.mkdtemp(dir=self.directory), path.name)
+        if path.is_dir():
+            shutil.copytree(path, copy, symlinks=True)
+        else:
+            shutil.copy2(path, copy)
+        return copy
+
+    def save(self, name: str, text: str) -> str:
+        """Write a file that outlasts the run, and return its path for people."""
+        path = self.home / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        return os.path.relpath(path)

@@ -1,0 +1,51 @@
+"""Snakemake as a worker runs it. In a private directory, the variable `EXPECTED` names a file that says what the submitter expects."""
+
+import atexit
+import json
+import os
+import sys
+
+from snakemake import cli
+from snakemake.workflow import Workflow
+from snakemake_interface_common.exceptions import WorkflowError
+from snakemake_interface_executor_plugins.executors.base import AbstractExecutor
+
+from .comparison import difference, members, name_of
+from .job import EXPECTED
+
+
+def main() -> None:
+    if path := os.environ.pop(EXPECTED, None):
+        with open(path) as file:
+            expect(**json.load(file))
+    try:
+        cli.main()
+    except SystemExit as end:
+        # Python would wait for all threads: the timers of Snakemake's scheduler, and those that a Snakefile starts for its submitter.
+        atexit._run_exitfuncs()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(int(bool(end.code)))
+
+
+def expect(workdir: str, jobs: dict) -> None:
+    """Let Snakemake run only these jobs, and only in this directory."""
+    announce, change_directory = AbstractExecutor.run_job_pre, Workflow.workdir
+
+    def check(executor, job):
+        for member in members(job):
+            if why := difference(member, jobs.get(name_of(member))):
+                raise WorkflowError(
+                    f"The job {name_of(member)} would differ here from what the submitter means: {why}.\n"
+                    "Probably the Snakefile looks at files that no rule names as inputs. Send them with --bts-send. "
+                    "If it depends on the time, the host or chance, pass these values with --config."
+                )
+        announce(executor, job)
+
+    AbstractExecutor.run_job_pre = check
+    # The directive `workdir` may name an absolute path of the submitter.
+    Workflow.workdir = lambda workflow, _: change_directory(workflow, workdir)
+
+
+if __name__ == "__main__":
+    main()
