@@ -48,6 +48,7 @@ pub struct KeyChange<T> {
     /// The new value, or `None` if the key has none.
     pub value: Option<T>,
     /// The new version. The renewals of a [held](Key::hold) key also count as versions, but a watch does not report them.
+    /// Only after a gap, such as a checkpoint, it reads the key, and may report the same value once more.
     pub version: u64,
     /// The number of versions that the watch skipped just before this one, because it fell behind.
     pub missed: u64,
@@ -266,7 +267,7 @@ impl Key {
                 key: self.clone(),
                 watch,
                 next,
-                has_value: false,
+                value: None,
                 arrived,
             };
             Ok(ResultStream::new(stream::unfold(
@@ -313,8 +314,8 @@ struct Versions {
     key: Key,
     watch: Watch,
     next: u64,
-    /// Whether the last reported version has a value.
-    has_value: bool,
+    /// The value of the last reported version.
+    value: Option<Field>,
     arrived: BTreeMap<u64, (Option<Field>, JournalChange)>,
 }
 
@@ -323,7 +324,10 @@ impl Versions {
     async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
         loop {
             let (version, change) = self.next_version().await?;
-            if change != JournalChange::Renewed || version.missed > 0 {
+            // A replica that has skipped versions takes the return to an earlier value for a renewal.
+            let is_renewal = change == JournalChange::Renewed && version.value == self.value;
+            if !is_renewal || version.missed > 0 {
+                self.value.clone_from(&version.value);
                 return Ok(version);
             }
         }
@@ -343,7 +347,6 @@ impl Versions {
             .arrived
             .pop_first()
             .expect("the loop ends after a version has arrived");
-        self.has_value = value.is_some();
         let missed = version - std::mem::replace(&mut self.next, version + 1);
         Ok((
             KeyChange {
@@ -363,7 +366,7 @@ impl Versions {
             }
             Observed::Missed => {
                 let current = self.key.current().await?;
-                if current.content.is_none() && !self.has_value && self.arrived.is_empty() {
+                if current.content.is_none() && self.value.is_none() && self.arrived.is_empty() {
                     // Only the version of the unwritten key has moved.
                     self.next = self.next.max(current.id.version() + 1);
                 }

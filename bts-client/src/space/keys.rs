@@ -122,7 +122,7 @@ impl Space {
     }
 
     /// Writes a tuple that stays in the space while the returned [`Lease`] is held, for example to announce that this process is
-    /// alive. Watches see each renewal as a swap.
+    /// alive. Watches do not report its renewals.
     ///
     /// ```
     /// use bts_client::template;

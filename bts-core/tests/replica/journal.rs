@@ -3,7 +3,7 @@
 use bts_core::configuration::Allow;
 use bts_core::content::NewTuple;
 use bts_core::message::JournalChange;
-use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
+use bts_core::message::{ClientBody, Cursor, JournalPage, PeerMessage, ReplyBody, WatchRequest};
 use bts_core::tuple::Tuple;
 
 use crate::queries::assert_refused;
@@ -258,4 +258,55 @@ fn journal_r86_existing_lease_is_the_same_event_at_each_renewal() {
         version = fixture.take(&version, Some(renewal));
     }
     assert!(events.iter().all(|event| *event == events[0]), "{events:?}");
+}
+
+/// With one liar, a removal in this journal would make a living service seem to have gone.
+#[test]
+fn journal_r86_skipped_renewals_are_no_removal() {
+    let mut world = World::new(Plan {
+        n: 4,
+        faults: 1,
+        real: vec![0],
+        ..Plan::default()
+    });
+    let client = world.client(1);
+    let attributes = lease_of(client.at.key, 60_000);
+    let mut version = world.target(client.entry_with(1, task(1), attributes.clone()));
+    world.ask(&client, 0, version.write_back());
+    let mut fixture = Fixture {
+        world,
+        client,
+        takes: 0,
+    };
+    let start = fixture.end();
+    for (number, informed) in (0..).zip([&[0][..], &[], &[0]]) {
+        let renewal = NewTuple {
+            tuple: task(1),
+            attributes: attributes.clone(),
+        };
+        let take = fixture.client.take_or_swap(&version, number, Some(renewal));
+        for peer in (1..3).filter(|_| number == 2) {
+            let id = version.id.at(1);
+            fixture
+                .world
+                .peer(peer, 0, PeerMessage::Collected { id, until: 2 });
+        }
+        let decided = fixture.world.decide_take(informed, &take);
+        version = fixture.world.replacement_of(&decided);
+        fixture.world.pass(SECOND);
+    }
+    let mut page = fixture.page(Some(start));
+    let mut events = page.events.clone();
+    while page.has_more {
+        page = fixture.page(Some(page.next));
+        events.extend(page.events.clone());
+    }
+    let seen: Vec<_> = events
+        .iter()
+        .map(|event| (event.id.version(), event.change))
+        .collect();
+    assert_eq!(
+        seen,
+        [1, 3].map(|version| (version, JournalChange::Renewed))
+    );
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::client::op::WatchEvent;
 use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
-use crate::ids::{ReplicaId, ReplicaSet, VersionId};
+use crate::ids::{ReplicaId, ReplicaSet};
 use crate::limits::WATCH_EVENTS_MAX;
 use crate::message::JournalChange::{Taken, Written};
 use crate::message::{JournalChange, JournalEvent};
@@ -17,8 +17,8 @@ const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies an event: the hash of its id, signer, anonymity and tuple, and what has happened to the tuple.
-type EventId = (Digest, JournalChange);
+/// Identifies an event: the hash of its entry, signer, anonymity and tuple, what has happened to the tuple, and its version.
+type EventId = (Digest, JournalChange, u64);
 
 /// Counts the reports of events, and delivers each event once `f+1` replicas have reported it.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl WatchTally {
 
     /// Counts the report of an event.
     pub(super) fn on_event(&mut self, from: ReplicaId, event: JournalEvent, now: Time) {
-        let id = (hash_as(&event.id, &event), event.change);
+        let id = id_of(&event);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
             self.delivered.remove(&id);
@@ -116,20 +116,29 @@ impl WatchTally {
             .is_some_and(|reports| reports.order.len() > WATCH_EVENTS_MAX / 2)
     }
 
-    fn deliver(&mut self, (hash, change): EventId, event: JournalEvent, now: Time) {
-        // Renewals are no events, so the write of a held tuple may be that of its first version.
-        let writes = (change == Taken).then(|| [hash, hash_as(&event.id.at(0), &event)]);
-        let is_awaited = |hash: &Digest| !self.reporters(&(*hash, Written)).is_empty();
-        let due = if let Some(write) = writes.into_iter().flatten().find(is_awaited)
-            && !self.delayed_removals.values.contains_key(&(write, Taken))
+    fn deliver(&mut self, (hash, change, version): EventId, event: JournalEvent, now: Time) {
+        let due = if change == Taken
+            && let Some(write) = self.unconfirmed_write(hash, version)
+            && !self.delayed_removals.values.contains_key(&write)
         {
-            self.delayed_removals.insert((write, Taken), event, now);
+            self.delayed_removals.insert(write, event, now);
             [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
         } else {
-            [Some(event), self.delayed_removals.remove(&(hash, Taken))]
+            [
+                Some(event),
+                self.delayed_removals.remove(&(hash, change, version)),
+            ]
         };
         self.events
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));
+    }
+
+    /// Returns the latest unconfirmed write of a tuple up to this version. Renewals are no events, so it may have any earlier one.
+    fn unconfirmed_write(&self, hash: Digest, version: u64) -> Option<EventId> {
+        let writes = (hash, Written, 0)..=(hash, Written, version);
+        let all = self.unconfirmed.values();
+        let latest = all.filter_map(|reports| reports.values.range(writes.clone()).next_back());
+        latest.map(|(id, _)| *id).max()
     }
 
     /// Remembers a delivered event while a correct replica may still report it.
@@ -153,11 +162,15 @@ impl WatchTally {
     }
 }
 
-/// Returns the hash that identifies an event if it has this version.
-fn hash_as(version: &VersionId, event: &JournalEvent) -> Digest {
-    let written = (version, event.signer, event.is_anonymous, &event.tuple);
+fn id_of(event: &JournalEvent) -> EventId {
+    let written = (
+        event.id.at(0),
+        event.signer,
+        event.is_anonymous,
+        &event.tuple,
+    );
     let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
-    hasher.finish()
+    (hasher.finish(), event.change, event.id.version())
 }
 
 /// A map from events to values, ordered by the time of insertion.
@@ -212,19 +225,22 @@ mod tests {
 
     #[test]
     fn r87_end_of_a_renewed_tuple_waits_for_its_write() {
-        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
         let event = |version, change| JournalEvent {
             signer: crate::ids::PublicKey([1; 32]),
             is_anonymous: false,
-            id: key::id(&SpaceName::new("s").expect("legal"), "k", version),
+            id: key::id(&SpaceName::new("s").expect("legal"), "k", 0).at(version),
             tuple: key::tuple("k", None),
             change,
         };
-        let (written, taken) = (event(0, Written), event(5, Taken));
-        for (replica, event) in [(0, &written), (0, &taken), (1, &taken), (2, &written)] {
-            tally.on_event(ReplicaId(replica), event.clone(), Time::ZERO);
+        for first in [0, 4, 5] {
+            let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+            let written = event(first, Written);
+            let taken = event(5, Taken);
+            for (replica, event) in [(0, &written), (0, &taken), (1, &taken), (2, &written)] {
+                tally.on_event(ReplicaId(replica), event.clone(), Time::ZERO);
+            }
+            assert_eq!(tally.events, [written, taken].map(WatchEvent::Journal));
         }
-        assert_eq!(tally.events, [written, taken].map(WatchEvent::Journal));
     }
 
     #[test]

@@ -245,7 +245,8 @@ impl Journal {
     }
 }
 
-/// Returns whether a content is the next version of a lease, and differs from it only in its expiry.
+/// Returns whether a content is a later version of a lease, and differs from it only in its expiry. If the replica has skipped
+/// versions, their voters report what else has happened.
 fn renews(new: &PresentContent, old: &PresentContent) -> bool {
     let terms_of_lease = |held: &PresentContent| {
         let NewTuple { tuple, attributes } = held.body().into_owned();
@@ -254,8 +255,8 @@ fn renews(new: &PresentContent, old: &PresentContent) -> bool {
         attributes.expiry = None;
         Some((tuple, attributes))
     };
-    let is_next = new.expires && old.expires && new.id() == old.id().next();
-    is_next && terms_of_lease(new).is_some_and(|terms| Some(terms) == terms_of_lease(old))
+    let is_later = new.expires && old.expires && new.id().at(0) == old.id().at(0);
+    is_later && terms_of_lease(new).is_some_and(|terms| Some(terms) == terms_of_lease(old))
 }
 
 impl Removal {
