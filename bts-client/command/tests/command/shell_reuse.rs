@@ -39,6 +39,16 @@ fn shell_job_reuses_no_result_whose_declared_file_has_changed_and_changed_back()
 }
 
 #[test]
+fn shell_job_keeps_no_result_whose_program_has_changed_and_changed_back() {
+    let site = Site::start();
+    let script = r#"printf '#!/bin/sh\nexec sh steps\nold\n' > tool; chmod +x tool; cp tool kept
+        echo '[ ! -e once ] || echo new >> tool; tail -n 1 tool; [ ! -e once ] || { rm once; cp kept tool; }' > steps
+        job() { echo $1 | code bts tasks map q --job $1 -- ./tool 2> log | xargs; }
+        touch once; job undone; echo 'sleep 0.05; touch tool' > steps; job endless"#;
+    step(&site, script, "old code 0\ncode 1\n");
+}
+
+#[test]
 fn shell_job_recognizes_its_outputs_after_their_directory_has_moved() {
     let site = Site::start();
     let script = r#"job() { name=$1; shift; echo a | code bts tasks map q --job $name --file {} --return out "$@" -- sh -c 'mkdir out; cp a out' 2> log; }

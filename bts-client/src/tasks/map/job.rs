@@ -421,7 +421,8 @@ async fn until_changed(queue: Queue, command: Option<(Arc<Command>, u32)>) -> Er
     };
     loop {
         sleep(PROGRAM_CHECK_EVERY).await;
-        match command.current(&queue).await {
+        let current = command.current(&queue).await;
+        match current.map(|revision| revision.hash) {
             Ok(current) if current == hash => {}
             Ok(_) => {
                 return Error::invalid("job")(

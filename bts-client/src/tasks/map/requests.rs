@@ -151,7 +151,7 @@ pub(super) async fn collect(
     if let Some(success) = success.filter(|_| destination.declared.is_some())
         && !Box::pin(confirm(queue, success, destination)).await?
     {
-        let why = "a file of --depends was touched during this run, so nobody knows which version the task has read: repeat the command, or accept the result with --keep-done";
+        let why = "a file of --depends was touched during this run, so nobody knows which version the task has read: repeat the command, or accept the result with --keep-done; if the task itself writes there, such as Python into __pycache__, name only the files that it reads";
         let failed = Failed::new(FailureReason::Invalid, why.into());
         return Ok((Report::Whole(failure(failed)), None));
     }

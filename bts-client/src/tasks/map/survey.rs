@@ -114,7 +114,7 @@ impl Survey {
         };
         // The attesters of a checked task run commands of their own.
         if let (Some(command), None) = (&self.tasks.command, &self.tasks.check) {
-            run.command = Some(command.current(queue).await?);
+            run.command = Some(command.current(queue).await?.hash);
         }
         let mut listed = self.list().await?;
         // The push of an own run finds what the listing has missed.

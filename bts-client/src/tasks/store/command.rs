@@ -17,6 +17,14 @@ pub(crate) struct Command {
     latest: AtomicU32,
 }
 
+/// A command at one instant. Two revisions are equal only if nobody has touched the program between them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Revision {
+    /// The hash of the text, and of the program's bytes.
+    pub(crate) hash: u32,
+    stamps: Option<[u8; 32]>,
+}
+
 impl Command {
     /// Blocks if there is a program.
     pub(crate) fn new(text: Vec<u8>, program: Option<PathBuf>) -> Arc<Self> {
@@ -38,25 +46,24 @@ impl Command {
         self.latest.load(Ordering::Relaxed)
     }
 
-    /// Returns the hash, with the program as it is now.
-    pub(crate) async fn current(self: &Arc<Self>, queue: &Queue) -> Result<u32, Error> {
+    /// Looks at the program as it is now.
+    pub(crate) async fn current(self: &Arc<Self>, queue: &Queue) -> Result<Revision, Error> {
         if self.program.is_none() {
-            return Ok(self.latest());
+            return Ok(self.read());
         }
         let command = Arc::clone(self);
         queue.on_disk(move |_| Ok(command.read())).await
     }
 
     /// A program that cannot be read counts as empty. That is reported when it is to start.
-    fn read(&self) -> u32 {
+    fn read(&self) -> Revision {
+        let program = self.program.as_ref();
+        let digests = program.and_then(|program| program.digests(Instant::now()).ok());
         let mut bytes = self.text.clone();
-        if let Some(program) = &self.program
-            && let Ok(digests) = program.digests(Instant::now())
-        {
-            bytes.extend(digests.contents);
-        }
+        bytes.extend(digests.iter().flat_map(|digests| digests.contents));
         let hash = hash_of(bytes);
         self.latest.store(hash, Ordering::Relaxed);
-        hash
+        let stamps = digests.map(|digests| digests.stamps);
+        Revision { hash, stamps }
     }
 }

@@ -31,7 +31,7 @@ mod trust;
 pub(crate) mod unpack;
 mod watched;
 
-pub(crate) use command::Command;
+pub(crate) use command::{Command, Revision};
 pub(crate) use queue::{
     Applied, CONCURRENT, HEARTBEAT, HEARTBEAT_FIELDS, Queue, Stored, check_author, is_interrupted,
     is_temporary, next_step, patiently, recheck_after,

@@ -34,7 +34,7 @@ use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{Event, FailureReason, LOST_BEFORE_ALONE, TaskState};
 use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
 use held::{Held, State};
-use prepare::{Obstacle, Ready, has_program_changed, is_wanted, prepare};
+use prepare::{Obstacle, Ready, doubt_program, is_wanted, prepare};
 use take::{Take, Taken, take};
 
 /// How long the log stays open for a task that cleans up after its time limit.
@@ -291,17 +291,15 @@ impl ClaimDriver {
                 };
                 held.apply(&event).await
             }
-            // Nobody knows which version has made the outcome.
-            Some(Ending::Outcomes(_))
-                if has_program_changed(&held.worker, &held.claimed.task).await? =>
-            {
-                tracing::warn!(
-                    task = held.execution.task_id,
-                    "returning a task, because the program has changed while it ran"
-                );
-                held.apply(&Event::Release).await
-            }
             Some(Ending::Outcomes(outcomes)) => {
+                if let Some(event) = doubt_program(&held.worker, &held.claimed.task, &means).await?
+                {
+                    tracing::warn!(
+                        task = held.execution.task_id,
+                        "returning a task, because the program has changed while it ran"
+                    );
+                    return held.apply(&event).await;
+                }
                 match held.record(outcomes, means).await {
                     Ok(worked) => self.end.worked = worked,
                     Err(error) => return Err(held.give_up(error).await),

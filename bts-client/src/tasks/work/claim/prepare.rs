@@ -10,8 +10,8 @@ use crate::error::{Error, Unusable};
 use crate::large::reference::Reference;
 use crate::tasks::record::parcel::{Inventory, Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
-use crate::tasks::store::Stored;
 use crate::tasks::store::latch::Progress;
+use crate::tasks::store::{Revision, Stored};
 use crate::tasks::work::context::{Context, Scope, Wanted};
 use crate::tasks::work::parts::Input;
 use crate::tasks::work::workspace::Workspace;
@@ -35,6 +35,8 @@ pub(super) struct Means {
     /// What the run of a checked task signs with its result.
     pub(super) input: Option<Inventory>,
     pub(super) workspace: Option<Arc<Workspace>>,
+    /// The command before the attempt, for the task of a job.
+    program: Option<Revision>,
 }
 
 /// Why a task does not run now.
@@ -71,7 +73,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let task = &claimed.task;
     check_origin(worker, claimed).await?;
     check_files(worker, claimed).map_err(Obstacle::Declined)?;
-    check_command(worker, task).await?;
+    let program = check_command(worker, task).await?;
     if task.has_dependencies() {
         Box::pin(check_dependencies(worker, claimed)).await?;
     }
@@ -111,6 +113,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         means: Means {
             input: inventory,
             workspace,
+            program,
         },
     })
 }
@@ -129,8 +132,9 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
 }
 
 /// A job stores a result as that of its own command.
-async fn check_command(worker: &Context, task: &Task) -> Result<(), Obstacle> {
-    let has_changed = has_program_changed(worker, task).await?;
+async fn check_command(worker: &Context, task: &Task) -> Result<Option<Revision>, Obstacle> {
+    let program = program_for(worker, task).await?;
+    let has_changed = program.is_some_and(|program| Some(program.hash) != task.history.command);
     let wanted = task.terms.recipe.as_ref().and_then(|recipe| recipe.command);
     if has_changed {
         return Err(Obstacle::Event(Event::Release));
@@ -139,17 +143,29 @@ async fn check_command(worker: &Context, task: &Task) -> Result<(), Obstacle> {
         let why = "its job has another command or another version of the program: start the worker with the same one, or repeat the job with today's";
         return Err(Obstacle::Declined(why.into()));
     }
-    Ok(())
+    Ok(program)
 }
 
-/// Returns whether this is the task of a job, and the worker's program is no longer the one that the claim names.
-pub(super) async fn has_program_changed(worker: &Context, task: &Task) -> Result<bool, Error> {
+/// Returns the event that discards the outcome of an attempt, if nobody knows which version of the program has made it.
+pub(super) async fn doubt_program(
+    worker: &Context,
+    task: &Task,
+    means: &Means,
+) -> Result<Option<Event>, Error> {
+    Ok(match means.program.zip(program_for(worker, task).await?) {
+        Some((before, after)) if before.hash != after.hash => Some(Event::Release),
+        // It may have changed and changed back. Lost claims are limited, so a program that touches itself does not run for ever.
+        Some((before, after)) if before != after => Some(Event::Lose),
+        _ => None,
+    })
+}
+
+/// Returns the worker's command as it is now, if this is the task of a job.
+async fn program_for(worker: &Context, task: &Task) -> Result<Option<Revision>, Error> {
     let is_of_job = matches!(task.terms.group, Some(Group::Job(_))) && task.run_of().is_none();
     match &worker.setup.command {
-        Some(command) if is_of_job => {
-            Ok(Some(command.current(worker.queue()).await?) != task.history.command)
-        }
-        _ => Ok(false),
+        Some(command) if is_of_job => command.current(worker.queue()).await.map(Some),
+        _ => Ok(None),
     }
 }
 
