@@ -29,8 +29,8 @@ use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
 use bts_core::reconfiguration::CopyProgress;
 use bts_core::reconfiguration::{
-    Abstention, ChangeReply, ChangeRequest, ConfigurationChange, InvalidChange, Selection,
-    SignedChange,
+    Abstention, ChangeReply, ChangeRequest, ConfigurationChange, InvalidChange, Obstacle,
+    Selection, SignedChange,
 };
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
@@ -40,7 +40,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::config::{Config, OPERATION_TIMEOUT};
+use crate::config::{Config, OPERATION_TIMEOUT, Timeout};
 use crate::driver::connection::printable;
 use crate::error::ErrorKind;
 use crate::transitions::{Follower, Shown};
@@ -58,6 +58,8 @@ pub struct Operator {
     identity: LocalIdentity,
     connect_timeout: Duration,
     change_timeout: Duration,
+    /// Whether the program has chosen this timeout. Otherwise a pause does not count.
+    has_own_timeout: bool,
     /// The replicas that report too little disk space for a change.
     lacking_resources: Vec<String>,
     /// The wait for the copies of files after the last change, if it needs one.
@@ -245,6 +247,10 @@ impl Operator {
                 identity: config.identity.clone(),
                 connect_timeout: config.connect_timeout,
                 change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
+                has_own_timeout: !matches!(
+                    config.timeout,
+                    Timeout::ExceptWaiting(OPERATION_TIMEOUT) | Timeout::Never
+                ),
                 lacking_resources: Vec::new(),
                 copies: None,
                 dissents: BTreeMap::new(),
@@ -738,7 +744,10 @@ impl Operator {
             ));
             replies.insert(replica.name.clone(), Err("it does not answer".into()));
         }
-        let (deadline, mut enough_since) = (Instant::now() + timeout, None);
+        let outlasts_pauses =
+            !self.has_own_timeout && matches!(request, ChangeRequest::Approve(..));
+        let mut deadline = Instant::now() + timeout;
+        let mut enough_since = None;
         loop {
             let count = replies
                 .values()
@@ -776,11 +785,12 @@ impl Operator {
                 }
                 _ if count >= needed => return Ok(Some(Polled::Enough(replies))),
                 _ => {
-                    return Ok(Some(Polled::TimedOut(Unanswered::of(
-                        replies,
-                        is_expected,
-                        cluster,
-                    ))));
+                    let unanswered = Unanswered::of(replies.clone(), is_expected, cluster);
+                    if !outlasts_pauses || !is_under_way(&replies, cluster.configuration().size()) {
+                        return Ok(Some(Polled::TimedOut(unanswered)));
+                    }
+                    tracing::warn!("still waiting for the change; {unanswered}");
+                    deadline = Instant::now() + timeout;
                 }
             }
         }
@@ -801,6 +811,14 @@ impl Operator {
 
 fn is_serving(reply: &ChangeReply) -> bool {
     matches!(reply, ChangeReply::Serving { .. })
+}
+
+/// Returns whether a correct replica pauses or catches up for a change. Others may be too busy to answer.
+fn is_under_way(replies: &Replies, size: ClusterSize) -> bool {
+    use ChangeReply::{Approved, Stopped};
+    let is_busy =
+        |reply: &&ChangeReply| matches!(reply, Stopped(_) | Approved(Some(Obstacle::CatchingUp)));
+    replies.values().flatten().filter(is_busy).count() >= size.weak_quorum()
 }
 
 async fn poll_replica(

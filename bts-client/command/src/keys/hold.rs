@@ -129,10 +129,13 @@ impl Program {
         drop(tree);
         // A failed release is harmless if the lease was held until the program ended, because the lease expires.
         let was_held = lease.is_held();
-        lease
-            .release()
-            .await
-            .or_else(|error| if was_held { Ok(()) } else { Err(error) })?;
+        // The release would wait for the end of a pause.
+        let released = tokio::select! {
+            released = lease.release() => released,
+            () = tokio::time::sleep(Duration::from_secs(self.lease_ttl)) => Err(Error::LeaseLost),
+            () = crate::interrupted() => Err(Error::LeaseLost),
+        };
+        released.or_else(|error| if was_held { Ok(()) } else { Err(error) })?;
         Ok(Exit::Program(code))
     }
 }

@@ -28,14 +28,21 @@ async fn operations_pause_costs_no_lock_and_fails_no_call() -> Outcome {
     );
     site.expect(&lock, 0, "");
     site.until("ls", 0, "locked");
+    let brief = "(exec > brief 2>&1; bts --config ben.toml lock m -- sh -c 'touch running; while [ -e running ]; do sleep 0.2; done' &
+        echo $! > pid; wait $!; echo ended) &";
+    site.expect(brief, 0, "");
+    site.until("ls", 0, "running");
 
     let in_the_way = site.file("replica-0.data/changes/status");
     fs::create_dir_all(&in_the_way)?;
-    let change = "(exec > changed 2>&1; ann --timeout 300 admin change --drop space/unused) &";
+    let change = "(exec > changed 2>&1; ann admin change --drop space/unused; echo code $?) &";
     site.expect(change, 0, "");
     site.until("ann status | cat", 0, "s for a change: clients wait");
     let (key, impatient) = (space.key("k"), space.with_timeout(Duration::from_secs(1)));
     assert!(impatient.out((1,)).await.is_err());
+    // This holder waits to release its lock, but obeys a signal.
+    site.expect("rm running; sleep 1", 0, "");
+    site.until("kill $(cat pid); cat brief", 0, "ended");
     let pause = async {
         sleep(Duration::from_secs(35)).await;
         fs::remove_dir(&in_the_way)
@@ -43,6 +50,7 @@ async fn operations_pause_costs_no_lock_and_fails_no_call() -> Outcome {
     let (written, ended) = tokio::join!(key.set(1), pause);
     written?;
     ended?;
+    site.until("cat changed", 0, "code 0");
 
     held.release().await?;
     site.expect("ben lock l --try -- true", 1, "is busy");
