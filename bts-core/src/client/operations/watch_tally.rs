@@ -117,6 +117,7 @@ impl WatchTally {
     }
 
     fn deliver(&mut self, (hash, change, version): EventId, event: JournalEvent, now: Time) {
+        self.release_removals_before(hash, version);
         let due = if change == Taken
             && let Some(write) = self.unconfirmed_write(hash, version)
             && !self.delayed_removals.values.contains_key(&write)
@@ -131,6 +132,23 @@ impl WatchTally {
         };
         self.events
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));
+    }
+
+    /// Delivers the removals that wait for the write of an earlier version. A replica that has missed the beginning of a lease reports
+    /// such a write alone, and the next lease must not overtake the end of this one.
+    fn release_removals_before(&mut self, hash: Digest, version: u64) {
+        let waiting = self
+            .delayed_removals
+            .values
+            .range((hash, Written, 0)..(hash, Written, version));
+        let overtaken = waiting.filter(|((.., written), (_, removal))| {
+            (written + 1..version).contains(&removal.id.version())
+        });
+        let writes: Vec<_> = overtaken.map(|(write, _)| *write).collect();
+        let removals = writes
+            .iter()
+            .filter_map(|write| self.delayed_removals.remove(write));
+        self.events.extend(removals.map(WatchEvent::Journal));
     }
 
     /// Returns the latest unconfirmed write of a tuple up to this version. Renewals are no events, so it may have any earlier one.
@@ -241,6 +259,13 @@ mod tests {
             }
             assert_eq!(tally.events, [written, taken].map(WatchEvent::Journal));
         }
+        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+        tally.on_event(ReplicaId(3), event(2, Written), Time::ZERO);
+        let confirmed = [event(5, Taken), event(7, Written)];
+        for (replica, event) in [0, 0, 1, 1].into_iter().zip(confirmed.iter().cycle()) {
+            tally.on_event(ReplicaId(replica), event.clone(), Time::ZERO);
+        }
+        assert_eq!(tally.events, confirmed.map(WatchEvent::Journal));
     }
 
     #[test]
