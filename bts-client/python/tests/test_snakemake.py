@@ -197,6 +197,11 @@ def test_checked_rule_needs_agreement_and_gets_a_receipt(workflow, config, clien
     attesters = {it: tomllib.loads(names)["policy"]["names"][it] for it in ("alice", "producer")}
     receipt, task = (workflow.read(f".snakemake/bts/receipts/same.out.{it}") for it in ("json", "task"))
     assert bts.verify(receipt, attesters=attesters, task=task, returns=["same.out"], directory=workflow.directory) == ["alice", "producer"]
+    [archive] = (str(it.relative_to(workflow.directory)) for it in workflow.directory.glob(".snakemake/bts/receipts/*.tar"))
+    assert bts.verify(receipt, attesters=attesters, task=task, files=["in", archive], returns=["same.out"], directory=workflow.directory)
+    workflow.write({"Snakefile": snakefile.replace("bts_attesters", "unused")})
+    workflow.run("far", "same.out", "--force")
+    assert not list(workflow.directory.glob(".snakemake/bts/receipts/same.*"))
     workflow.write({"Snakefile": textwrap.dedent(snakefile) + "localrules: all"})
     assert "names attesters, but runs on this host" in workflow.run("far", "third.out", status=1)
 

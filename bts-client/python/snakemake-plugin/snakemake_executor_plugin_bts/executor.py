@@ -22,7 +22,7 @@ import bts.aio
 from .comparison import members
 from .job import LOGS_MARK, UNSHARED
 from .plan import Check, Plan, Planner, check_of
-from .run import Run
+from .run import Run, receipt_name
 
 # The executor asks why a task waits after this many seconds, and then ever more rarely.
 _QUIET_SECONDS, _QUIET_SECONDS_MAX = 2, 120
@@ -163,6 +163,9 @@ class Executor(RealExecutor):
     def _guard_outputs(self, job) -> None:
         for member in members(job):
             self.workflow.async_run(member.check_protected_output())
+            # An old receipt would make the new output look checked.
+            for output in member.output:
+                self._run.remove_receipt(output)
         self._backups[job] = self._planner.back_up(job)
 
     def _prepare(self, job, is_shared: bool, is_checked: bool) -> Plan:
@@ -239,7 +242,7 @@ class Executor(RealExecutor):
                 if info.lost_claims:
                     self._say(f"a worker has stopped responding during a job of {job.name}, which therefore runs again")
                 if is_checked and pause > _ATTESTER_SECONDS and (silent := info.verdict.names("silent")):
-                    self._say(f"{job.name} waits for attesters; these have not begun, so they are busy or have no worker: {', '.join(silent)}")
+                    self._say(f"{job.name} waits for attesters; these have not begun, so they are busy, have declined, or have no worker: {', '.join(silent)}")
 
     async def _failure(self, job, plan: Plan, handle: bts.aio.Handle, error: bts.TaskError, is_checked: bool) -> _Failed:
         """Save all that tells why a task has failed."""
@@ -267,9 +270,9 @@ class Executor(RealExecutor):
         logs = _logs_in(outputs.get(agreed[0], ""))
         for name in plan.logs:
             _write(plan.root / name, logs.get(name, ""))
-        path = self._run.save(f"receipts/{plan.outputs[0]}.json", verdict.receipt)
-        self._run.save(f"receipts/{plan.outputs[0]}.task", plan.task)
-        shutil.copy(self._planner.sources.archive, self._run.home / "receipts")
+        name = receipt_name(plan.root / plan.outputs[0])
+        path = self._run.save(f"{name}.json", verdict.receipt)
+        self._run.save(f"{name}.task", plan.task)
         self.logger.info(f"bts: {', '.join(agreed)} agree on the outputs of {job.name}; the receipt is {path}")
         if differed := verdict.names("differed"):
             self._say(f"other outputs for {job.name} came from {', '.join(differed)}")

@@ -110,7 +110,8 @@ class Planner:
         named |= self.sources.named_by(word for it in expected.values() for part in ("config", "variables") for word in it.get(part, []))
         unsent = _unrelated(named, inputs | products | self.sources.files)
         inputs = set(_without(_outermost(inputs), outputs | logs | {self._workdir / ".snakemake"}))
-        inputs |= {self.sources.archive, *copies.values()}
+        archive = self._run.keep(self.sources.archive) if is_checked else self.sources.archive
+        inputs |= {archive, *copies.values()}
         root = common_directory([self.sources.base, *(it.parent for it in inputs | outputs | logs)])
         name = lambda path: str(path.relative_to(root))
         plan = Plan("", root, sorted(map(name, inputs)), sorted(map(name, outputs)), sorted(map(name, logs)), sorted(os.path.relpath(it, self._workdir) for it in unsent))
@@ -118,7 +119,7 @@ class Planner:
             self._private_arguments(job),
             directory=name(self._start),
             workdir=name(self._workdir),
-            sources=name(self.sources.archive),
+            sources=name(archive),
             sources_base=name(self.sources.base),
             aliases={name(copy): name(path) for path, copy in copies.items()},
             outputs=plan.outputs,
