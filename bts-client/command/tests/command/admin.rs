@@ -213,7 +213,8 @@ fn admin_changes_after_a_backup_keep_the_data_of_a_single_replica() -> Outcome {
 fn admin_pauses_are_visible_and_new_clients_wait() -> Outcome {
     let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
-    site.expect(
+    // The estimate measures the links, so a busy moment raises it.
+    site.until(
         "ann admin repair replica-0 --dry-run",
         0,
         "would pause for about 1 s",

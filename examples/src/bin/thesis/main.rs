@@ -70,12 +70,13 @@ async fn thesis(arguments: Arguments) -> Result {
     }
 
     let timeout = Duration::from_millis(arguments.timeout.into());
-    let series = async |lie| -> Result<Series> {
+    // One lie after another: on a busy machine, the handshakes of all 90 replicas would make each other time out.
+    let mut all = Vec::new();
+    for lie in [Lie::WrongFile, Lie::AllWin, Lie::AllLose] {
         let runs = (0..=REPLICAS).map(|faulty| measure_embedded(lie, faulty, &files, timeout));
         let scores = try_join_all(runs).await?;
-        Ok(Series { lie, scores })
-    };
-    let all = try_join_all([Lie::WrongFile, Lie::AllWin, Lie::AllLose].map(series)).await?;
+        all.push(Series { lie, scores });
+    }
     report::print_tables(&all);
     let svg = arguments.svg.display();
     fs::write(&arguments.svg, figure::svg(&all)).map_err(|error| format!("{svg}: {error}"))?;
