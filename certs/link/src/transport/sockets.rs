@@ -18,6 +18,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKLOG: i32 = 1024;
 /// How often a listener lets the system choose a port, until one is free for TCP too.
 const PORT_TRIES: u32 = 16;
+/// Room for the datagrams that arrive while the process does not run. Linux's default overflows after 10 ms at 100 Mbit/s, and a
+/// distant sender then slows down for many seconds.
+const UDP_BUFFER_BYTES: usize = 2 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Sockets {
@@ -58,7 +61,10 @@ impl Sockets {
 
 /// Binds a UDP socket. The address `[::]` means all addresses of IPv4 and IPv6, as far as this host has both.
 pub(crate) fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
-    Ok(bind(address, Type::DGRAM)?.into())
+    let socket = bind(address, Type::DGRAM)?;
+    // The system may allow less.
+    let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
+    Ok(socket.into())
 }
 
 /// Binds the same port for UDP and TCP. Must be called within a tokio runtime.

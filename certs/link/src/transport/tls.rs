@@ -37,8 +37,9 @@ const IDLE_TIMEOUT_MS: u32 = 10_000;
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// The initial estimate of the round-trip time. It determines how soon a lost first packet is sent again.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
-/// Maximum number of bytes that a peer has sent and we have not read.
-pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
+/// Maximum number of bytes that a peer has sent and we have not read. A link of 100 Mbit/s holds 1 MB in a round trip of 80 ms, and
+/// quinn returns credit only in eighths of the window.
+pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 3 << 19;
 /// Maximum number of bytes that we have sent and the peer has not acknowledged.
 pub(crate) const SEND_WINDOW_BYTES: u64 = 2 << 20;
 /// The largest datagram that a listener accepts. quinn passes ten at once to the kernel, which takes at most 64 KiB.
