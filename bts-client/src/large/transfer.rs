@@ -8,16 +8,14 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bts_core::configuration::Configuration;
 use bts_core::crypto::sign::SigningContext;
 use bts_core::file::{
-    BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lacking,
-    StorageCertificate, StorageSignature,
+    BLOCK_BYTES, Chain, FileAnswer, FileRef, FileRefusal, FileReply, FileReport, FileRequest,
+    Lacking, StorageCertificate, Uploader,
 };
 use bts_core::ids::{PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
 use bts_core::quorum::reached_by;
-use bts_core::verified::Verifier;
 use bts_link::cluster::Cluster;
 use bts_link::{Download, FileLink, ask_all};
 use futures_util::StreamExt;
@@ -31,7 +29,7 @@ use super::reference::Reference;
 use super::source::{Source, apply_key};
 use crate::calls::{self, CallState};
 use crate::client::Shared;
-use crate::clock::uptime;
+use crate::clock::{Clock, uptime};
 use crate::driver::operation::Overdue;
 use crate::entries::Entries;
 use crate::error::{Effect, Error};
@@ -91,21 +89,6 @@ pub(crate) struct Reader {
     _task: AbortOnDropHandle<Result<(), Error>>,
 }
 
-/// What one replica has answered last.
-#[derive(Clone, Copy, Debug, Default)]
-struct UploadState {
-    blocks: u64,
-    answer: Answer,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-enum Answer {
-    #[default]
-    None,
-    Accepted,
-    Refused(FileRefusal),
-}
-
 impl From<Error> for Unread {
     fn from(error: Error) -> Self {
         Self::Failed(error)
@@ -158,7 +141,10 @@ async fn run<T: Send + 'static>(
 }
 
 /// Fails if the current call has used up its timeout. `answers` has one element for each replica.
-fn check_timeout(entries: &Entries, answers: impl Iterator<Item = Answer>) -> Result<(), Error> {
+fn check_timeout(
+    entries: &Entries,
+    answers: impl Iterator<Item = FileAnswer>,
+) -> Result<(), Error> {
     let shared = &entries.shared;
     let left = shared
         .connections
@@ -166,10 +152,12 @@ fn check_timeout(entries: &Entries, answers: impl Iterator<Item = Answer>) -> Re
     let (Some(after), Some(Duration::ZERO)) = (entries.timeout.duration(), left) else {
         return Ok(());
     };
-    let answered = |(replica, answer): (u16, Answer)| match answer {
-        Answer::None => None,
-        Answer::Accepted => Some((ReplicaId(replica), None)),
-        Answer::Refused(why) => Some((ReplicaId(replica), Some(Refused::Limit(why.to_string())))),
+    let answered = |(replica, answer): (u16, FileAnswer)| match answer {
+        FileAnswer::None => None,
+        FileAnswer::Accepted => Some((ReplicaId(replica), None)),
+        FileAnswer::Refused(why) => {
+            Some((ReplicaId(replica), Some(Refused::Limit(why.to_string()))))
+        }
     };
     let answered = BTreeMap::from_iter((0..).zip(answers).filter_map(answered));
     let overdue = Overdue {
@@ -218,24 +206,21 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
     let (cluster, links) = links(&entries.shared);
     let configuration = cluster.configuration();
     let size = configuration.size();
-    let length = upload.source.root().length;
-    let upload_states = Vec::from_iter(links.iter().map(|_| Mutex::new(UploadState::default())));
-    let mut senders = FuturesUnordered::new();
-    for ((replica, link), upload_state) in configuration.replicas().zip(&links).zip(&upload_states)
-    {
-        let signed = send_to((configuration, replica), link, upload, upload_state);
-        senders.push(async move { (replica, signed.await) });
+    let root = upload.source.root();
+    let mut uploader = Uploader::new(Arc::clone(configuration), upload.anchor.clone(), root);
+    if !upload.may_be_stored {
+        uploader.expect_new_file();
     }
-    let mut certificate = StorageCertificate::default();
+    let uploader = Mutex::new(uploader);
+    let clock = Clock::start();
+    let send = |(replica, link)| send_to(replica, link, &upload.source, &uploader, &clock);
+    let mut senders: FuturesUnordered<_> = configuration.replicas().zip(&links).map(send).collect();
     let mut checks = interval(CHECK_EVERY);
     let mut reached = 0;
-    while certificate.0.len() < size.quorum() {
+    let certificate = loop {
         tokio::select! {
             biased;
-            Some((replica, signature)) = senders.next() => {
-                certificate.0.insert(replica, signature?);
-                continue;
-            }
+            Some(certificate) = senders.next() => break certificate?,
             _ = checks.tick() => {}
         }
         let latest = Arc::clone(entries.shared.cluster().configuration());
@@ -243,22 +228,23 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
         {
             return Ok(None);
         }
-        let now = Vec::from_iter(upload_states.iter().map(|upload_state| *lock(upload_state)));
-        let blocks = reached_by(
-            size.quorum(),
-            now.iter().map(|upload_state| upload_state.blocks),
-        )
-        .unwrap_or(0);
-        if blocks > reached {
-            reached = blocks;
+        let mut uploader = lock(&uploader);
+        uploader.tick(clock.now());
+        if uploader.blocks_at_quorum() > reached {
+            reached = uploader.blocks_at_quorum();
             calls::note_progress();
-            show_progress(entries, blocks, length);
+            show_progress(entries, reached, root.length);
         }
-        check_refusals(&now, size.replicas() - size.quorum())?;
-        check_timeout(entries, now.iter().map(|upload_state| upload_state.answer))?;
-    }
+        // One faulty replica can stall a pipeline. That ends by itself, and must not fail the call.
+        if !uploader.pipelines().is_empty() {
+            calls::note_progress();
+        }
+        let answers = uploader.answers();
+        check_refusals(&answers, size.replicas() - size.quorum())?;
+        check_timeout(entries, answers.into_iter())?;
+    };
     calls::note_progress();
-    show_progress(entries, u64::MAX, length);
+    show_progress(entries, u64::MAX, root.length);
     Ok(Some(Stored {
         certificate,
         context: *configuration.signing_context(),
@@ -266,16 +252,13 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
 }
 
 /// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them is then correct.
-fn check_refusals(upload_states: &[UploadState], spare: usize) -> Result<(), Error> {
+fn check_refusals(answers: &[FileAnswer], spare: usize) -> Result<(), Error> {
     let reason = |of: fn(&FileRefusal) -> bool| {
-        let refusals = upload_states
-            .iter()
-            .filter_map(|upload_state| match upload_state.answer {
-                Answer::Refused(why) => Some(why).filter(of),
-                Answer::None | Answer::Accepted => None,
-            });
-        let refusals = Vec::from_iter(refusals);
-        refusals.get(spare).map(ToString::to_string)
+        let mut refusals = answers.iter().filter_map(|answer| match answer {
+            FileAnswer::Refused(why) => Some(*why).filter(of),
+            FileAnswer::None | FileAnswer::Accepted => None,
+        });
+        refusals.nth(spare).map(|why| why.to_string())
     };
     use FileRefusal::{DiskFull, QuotaFull, TooLarge, WrongBlock};
     if let Some(why) = reason(|refusal| matches!(refusal, TooLarge { .. } | WrongBlock)) {
@@ -287,66 +270,40 @@ fn check_refusals(upload_states: &[UploadState], spare: usize) -> Result<(), Err
     }
 }
 
-/// Sends a file to one replica, until it has signed for it in this configuration.
+/// Carries the requests of an uploader to one replica, until a quorum has signed.
 async fn send_to(
-    (configuration, replica): (&Arc<Configuration>, ReplicaId),
+    replica: ReplicaId,
     link: &FileLink,
-    upload: &Sending,
-    upload_state: &Mutex<UploadState>,
-) -> Result<StorageSignature, Error> {
-    let Sending { anchor, source, .. } = upload;
-    let root = source.root();
-    let is_valid = |signature: StorageSignature| {
-        let verifier = Verifier::new(Arc::clone(configuration));
-        signature.is_valid(&verifier, replica, anchor, root)
-    };
-    let put = |block| {
-        let anchor = anchor.clone();
-        link.request(FileRequest::Put {
-            anchor,
-            root,
-            block,
-        })
-    };
-    // `None` until the replica has said which block it needs.
-    let mut next = (root.blocks() == 1 && !upload.may_be_stored).then_some(0);
+    source: &Arc<Source>,
+    uploader: &Mutex<Uploader>,
+    clock: &Clock,
+) -> Result<StorageCertificate, Error> {
+    let next_put = || lock(uploader).next_put(replica);
     let mut pending = VecDeque::new();
-    let mut pause = PAUSE_MIN;
     loop {
-        while let Some(index) =
-            next.filter(|index| *index < root.blocks() && link.has_room(pending.len()))
+        while link.has_room(pending.len())
+            && let Some(put) = next_put()
         {
-            let block = source.block(index).await?;
-            pending.push_back((Some(index), put(Some((index, block)))));
-            next = Some(index + 1);
+            let block = match put.index {
+                Some(index) => Some(source.block(index).await?),
+                None => None,
+            };
+            pending.push_back(link.request(put.with(block)));
         }
-        let (sent, reply) = pending.pop_front().unwrap_or_else(|| (None, put(None)));
-        let answer = match reply.await {
-            Ok(FileReply::Stored(signature)) if is_valid(signature) => {
-                *lock(upload_state) = UploadState::accepted(root.blocks());
-                return Ok(signature);
+        let pause = match pending.pop_front() {
+            Some(reply) => {
+                let reply = reply.await.ok();
+                lock(uploader).on_reply(clock.now(), replica, reply)
             }
-            Ok(FileReply::Has(blocks)) if sent < Some(blocks) && blocks < root.blocks() => {
-                *lock(upload_state) = UploadState::accepted(blocks);
-                next = next.filter(|_| sent.is_some()).max(Some(blocks));
-                pause = PAUSE_MIN;
-                continue;
-            }
-            Ok(FileReply::Refused(why)) => Answer::Refused(why),
-            _ => Answer::None,
+            None => Some(Uploader::POLL),
         };
-        lock(upload_state).answer = answer;
-        pending.clear();
-        next = None;
-        sleep(pause).await;
-        pause = PAUSE_MAX.min(2 * pause);
-    }
-}
-
-impl UploadState {
-    fn accepted(blocks: u64) -> Self {
-        let answer = Answer::Accepted;
-        Self { blocks, answer }
+        if let Some(certificate) = lock(uploader).certificate() {
+            return Ok(certificate.clone());
+        }
+        if let Some(pause) = pause {
+            pending.clear();
+            sleep(Duration::from_micros(pause.as_micros())).await;
+        }
     }
 }
 
@@ -418,7 +375,7 @@ async fn receive(
                 lacking
                     .0
                     .get(key)
-                    .map_or(Answer::None, |_| Answer::Accepted)
+                    .map_or(FileAnswer::None, |_| FileAnswer::Accepted)
             };
             check_timeout(entries, configuration.keys().iter().map(answer))?;
             sleep(pause).await;
@@ -456,13 +413,13 @@ pub(crate) async fn usage(entries: &Entries) -> Result<FileUsage, Error> {
             let (cluster, links) = links(&own.shared);
             let quorum = cluster.configuration().size().quorum();
             let mut replies = ask_all(&links, &FileRequest::Report);
-            let mut answers = vec![Answer::None; links.len()];
+            let mut answers = vec![FileAnswer::None; links.len()];
             let mut reports = Vec::new();
             while reports.len() < quorum
                 && let Ok(Some((index, reply))) = timeout(REPORT_TIMEOUT, replies.next()).await
             {
                 if let Some(FileReply::Report(report)) = reply {
-                    answers[index] = Answer::Accepted;
+                    answers[index] = FileAnswer::Accepted;
                     reports.push(report);
                 }
             }

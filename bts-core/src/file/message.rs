@@ -9,6 +9,8 @@ use crate::ids::{PublicKey, VersionId};
 
 /// Maximum length of an encoded request or reply.
 pub const FRAME_BYTES_MAX: usize = BLOCK_BYTES + 1024;
+/// Maximum number of blocks that are under way on one connection.
+pub const WINDOW_BLOCKS: usize = 32;
 /// Maximum number of clients in a [`FileReport`].
 pub const REPORTED_CLIENTS_MAX: usize = 256;
 /// Maximum number of lost files in a [`FileReport`].
@@ -22,6 +24,9 @@ pub enum FileRequest {
         anchor: VersionId,
         root: Root,
         block: Option<(u64, Block)>,
+        /// The only replica whose `Forward` counts. It and the successor replace those of the previous request.
+        predecessor: Option<PublicKey>,
+        successor: Option<Successor>,
     },
     /// Requests the block with this index.
     Get(FileRef, u64),
@@ -30,6 +35,20 @@ pub enum FileRequest {
     Pin(u64),
     Unpin,
     Report,
+    /// A replica passes a block of an upload to its successor, which replies `Has`, or `Done` if the file is whole.
+    Forward {
+        anchor: VersionId,
+        root: Root,
+        block: (u64, Block),
+    },
+}
+
+/// The replica to which another one is to forward the blocks of an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Successor {
+    pub key: PublicKey,
+    /// The number of blocks that it has already.
+    pub blocks: u64,
 }
 
 /// The reply to a [`FileRequest`].

@@ -6,11 +6,14 @@
 //! | `chain` | the blocks of a file, and their hashes |
 //! | `anchor` | the versions that keep a file, and the certificate which proves that replicas have stored it |
 //! | `message` | the requests and replies on a connection for files |
+//! | `uploader`, `routing` | the writer's state machine, and the ways that it chooses for the blocks |
 //! | `verdict` | what readers and operators conclude from the answers of replicas |
 
 mod anchor;
 mod chain;
 mod message;
+mod routing;
+mod uploader;
 mod verdict;
 
 use serde::{Deserialize, Serialize};
@@ -26,8 +29,10 @@ pub use chain::{
 };
 pub use message::{
     FRAME_BYTES_MAX, FileCount, FileRefusal, FileReply, FileReport, FileRequest, FileSummary, Lack,
-    REPORTED_CLIENTS_MAX, REPORTED_LOST_MAX,
+    REPORTED_CLIENTS_MAX, REPORTED_LOST_MAX, Successor, WINDOW_BLOCKS,
 };
+pub(crate) use routing::DIRECT_BLOCKS_MAX;
+pub use uploader::{FileAnswer, PlannedPut, Uploader};
 pub use verdict::{Lacking, lost_files};
 
 /// Maximum length of a file, in bytes.

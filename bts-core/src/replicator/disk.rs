@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Connection;
 use crate::file::{Block, Chain, FileRef, FileRefusal, VerifiedBlock};
 use crate::hash::Digest;
+use crate::ids::PublicKey;
 use crate::time::Time;
 
 /// The files of one replica, by their [names](FileRef::name). A file is a *part* until it is whole and synced. The only errors are
@@ -56,6 +57,18 @@ pub(super) enum Access {
     Append(Digest, Chain, Block),
     Delete(Digest),
     Read(Reading),
+    /// Reads a block for a successor.
+    Forward(FileRef, Forwarding),
+}
+
+/// Names a block on its way to a successor.
+#[derive(Clone, Copy, Debug)]
+pub struct Forwarding {
+    /// The key of the successor.
+    pub to: PublicKey,
+    pub(super) name: Digest,
+    pub(super) route: u64,
+    pub(super) index: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -76,6 +89,7 @@ pub(super) enum Outcome {
     Holds(Digest, Result<Held, FileRefusal>),
     Deleted(Digest, Result<(), FileRefusal>),
     Read(Reading, Result<Option<Block>, FileRefusal>),
+    Forward(Forwarding, Option<Block>),
 }
 
 impl DiskOp {
@@ -92,6 +106,10 @@ impl DiskOp {
             Access::Read(reading) => {
                 let block = disk.read(&reading.file, reading.index);
                 Outcome::Read(reading, block)
+            }
+            Access::Forward(file, forwarding) => {
+                let block = disk.read(&file, forwarding.index);
+                Outcome::Forward(forwarding, block.ok().flatten())
             }
         })
     }

@@ -73,6 +73,9 @@ pub(super) struct Write {
 pub(super) enum Supplier {
     /// The author, for the anchor in this entry.
     Writer(VersionId),
+    /// A replica that forwards the author's blocks, for the anchor in this entry.
+    Predecessor(VersionId),
+    /// A replica from which this one fetches a stored file.
     Peer,
 }
 

@@ -10,8 +10,10 @@
 //! | a stored one | the same, and counts it | also fetches it, and says that it is behind |
 //!
 //! `index` has the state of each file, `requests` answers the connections, and `work` starts the disk operations and fetches.
+//! `forwarder` passes the blocks of uploads on to other replicas.
 
 mod disk;
+mod forwarder;
 mod index;
 mod requests;
 mod work;
@@ -30,7 +32,8 @@ use crate::quorum::ClusterSize;
 use crate::replica::{EntryAnchors, Replica, Timeliness};
 use crate::time::Time;
 
-pub use disk::{Disk, DiskOp, Done, Held, Listed, Listing};
+pub use disk::{Disk, DiskOp, Done, Forwarding, Held, Listed, Listing};
+use forwarder::Forwarder;
 use index::{DiskOpState, File, Index, Sign, Urgency};
 
 /// Decides what happens to the files of one replica.
@@ -45,6 +48,7 @@ pub struct Replicator {
     /// The last record of the write-ahead log that is durable.
     synced: Lsn,
     index: Index,
+    forwarder: Forwarder,
     /// The files without a place in the index that are being deleted.
     strays: BTreeSet<Digest>,
     pins: BTreeMap<Connection, Pin>,
@@ -103,6 +107,8 @@ pub enum Input {
     Fetched(Connection, Digest, u64, Block),
     /// A fetch has ended. If no replica had the next block, this has the answers of all that could be reached.
     FetchEnded(Digest, Lacking),
+    /// The reply of a successor, or `None` if it cannot be reached.
+    Forwarded(Forwarding, Option<FileReply>),
     Done(Done),
     /// The driver has listed the disk, beginning at this time. It does so every few seconds.
     Audited(Time, Listing, Limits),
@@ -121,6 +127,8 @@ pub enum Action {
     /// Fetches the rest of a file from the current and the previous replicas. Passes [`Input::Fetched`] for each block, and then
     /// [`Input::FetchEnded`]. The driver may end a fetch at any time.
     Fetch(FileRef, Chain),
+    /// Sends a request to a successor, after the earlier ones, and passes [`Input::Forwarded`].
+    Forward(Forwarding, FileRequest),
     /// Tells the operator that a whole file is damaged or gone.
     ReportDamage(Digest),
 }
@@ -158,6 +166,7 @@ impl Replicator {
             entries: BTreeMap::new(),
             synced: Lsn(0),
             index: Index::default(),
+            forwarder: Forwarder::default(),
             strays: BTreeSet::new(),
             pins: BTreeMap::new(),
             fetches: 0,
@@ -176,11 +185,15 @@ impl Replicator {
             Input::Request(connection, from, request) => {
                 self.on_request(now, connection, from, request, out);
             }
-            Input::Closed(connection) => self.unpin(now, connection, out),
+            Input::Closed(connection) => {
+                self.forwarder.on_closed(connection);
+                self.unpin(now, connection, out);
+            }
             Input::Fetched(connection, name, index, block) => {
                 self.on_fetched(now, connection, &name, (index, block), out);
             }
             Input::FetchEnded(name, lacking) => self.on_fetch_ended(now, &name, &lacking, out),
+            Input::Forwarded(forwarding, reply) => self.forwarder.on_reply(forwarding, reply),
             Input::Done(done) => self.on_done(now, done, out),
             Input::Audited(began, listing, limits) => {
                 self.limits = limits;
@@ -190,6 +203,7 @@ impl Replicator {
             Input::Tick => {}
         }
         self.run_timers(now, out);
+        self.forwarder.read_ahead(out);
     }
 
     /// Returns how many stored files the replica holds and lacks.
@@ -315,7 +329,10 @@ impl Replicator {
             names.insert(self.count_anchor(now, anchor, Sign::Add));
         }
         for (anchor, _) in &earlier {
-            names.insert(self.count_anchor(now, anchor, Sign::Remove));
+            let name = self.count_anchor(now, anchor, Sign::Remove);
+            if names.insert(name) {
+                self.forwarder.on_anchor_removed(&name, &entry);
+            }
         }
         let with_record = |anchor: Anchor| {
             let same = earlier.iter().find(|(old, _)| old.file == anchor.file);

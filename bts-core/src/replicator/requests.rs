@@ -4,12 +4,15 @@ use super::disk::{Access, DiskOp, Reading};
 use super::index::{File, Supplier, Write};
 use super::{Action, Connection, Phase, Pin, Replicator};
 use crate::file::{
-    Block, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lack, REPORTED_LOST_MAX, Root,
-    StorageSignature,
+    DIRECT_BLOCKS_MAX, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lack,
+    REPORTED_LOST_MAX, Root, StorageSignature, Successor,
 };
 use crate::hash::Digest;
 use crate::ids::{Lsn, PublicKey, VersionId};
 use crate::time::Time;
+
+/// A forwarded block waits behind at most this many others: one of the writer, and one of a fetch.
+const WRITES_AHEAD_MAX: usize = 2;
 
 /// The role of the sender of a request, in the newest configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,27 +77,41 @@ impl Replicator {
         out: &mut Vec<Action>,
     ) -> Result<Answer, FileRefusal> {
         let role = self.role_of(&from).ok_or(FileRefusal::Forbidden)?;
-        // A replica that was removed, or has just restarted, may have the only copy of a file.
-        let is_rescue = match (role, &request) {
-            (Role::Replica, _) => true,
-            (Role::Operator, FileRequest::Get(file, _)) => {
-                self.is_on_disk(&file.name()) || self.is_removed()
-            }
-            (Role::Operator | Role::Client, _) => false,
-        };
-        if !is_rescue && self.serving().is_none() {
+        if !self.is_rescue(role, &request) && self.serving().is_none() {
             return Err(FileRefusal::NotYet);
         }
+        let write = |supplier, block| Write {
+            connection,
+            supplier,
+            block,
+        };
         match request {
+            FileRequest::Put { anchor, .. } if anchor.creator() != Some(&from) => {
+                Err(FileRefusal::Forbidden)
+            }
             FileRequest::Put {
                 anchor,
                 root,
                 block,
+                predecessor,
+                successor,
             } => {
-                if anchor.creator() != Some(&from) {
-                    return Err(FileRefusal::Forbidden);
-                }
-                self.put(now, connection, (anchor, root), block, out)
+                let name = self.follow_writer(connection, &anchor, root, predecessor, successor)?;
+                self.queue_write(now, &name, write(Supplier::Writer(anchor), block), out);
+                Ok(Answer::Later)
+            }
+            FileRequest::Forward { .. } if role != Role::Replica => Err(FileRefusal::Forbidden),
+            FileRequest::Forward {
+                anchor,
+                root,
+                block,
+            } => {
+                let name = self
+                    .expected(from, &anchor, root)
+                    .ok_or(FileRefusal::NotYet)?;
+                let supplier = Supplier::Predecessor(anchor);
+                self.queue_write(now, &name, write(supplier, Some(block)), out);
+                Ok(Answer::Later)
             }
             // A client cannot tell a file that it may not read from one that does not exist.
             FileRequest::Get(file, _) if role == Role::Client && !self.may_read(from, &file) => {
@@ -128,6 +145,17 @@ impl Replicator {
         }
     }
 
+    /// A replica that was removed, or has just restarted, may have the only copy of a file.
+    fn is_rescue(&self, role: Role, request: &FileRequest) -> bool {
+        match (role, request) {
+            (Role::Replica, _) => true,
+            (Role::Operator, FileRequest::Get(file, _)) => {
+                self.is_on_disk(&file.name()) || self.is_removed()
+            }
+            (Role::Operator | Role::Client, _) => false,
+        }
+    }
+
     fn role_of(&self, key: &PublicKey) -> Option<Role> {
         let policy = self.latest.policy();
         match self.latest.replica_of(key) {
@@ -151,29 +179,45 @@ impl Replicator {
         Some((&anchor.file, *lsn))
     }
 
-    fn put(
+    /// Notes that the writer of a lease is connected, and whom it names as neighbours. Returns the name of the file.
+    fn follow_writer(
         &mut self,
-        now: Time,
         connection: Connection,
-        (entry, root): (VersionId, Root),
-        block: Option<(u64, Block)>,
-        out: &mut Vec<Action>,
-    ) -> Result<Answer, FileRefusal> {
-        let (file, _) = self.anchored(&entry, root).ok_or(FileRefusal::NotYet)?;
+        entry: &VersionId,
+        root: Root,
+        predecessor: Option<PublicKey>,
+        successor: Option<Successor>,
+    ) -> Result<Digest, FileRefusal> {
+        let (file, _) = self.anchored(entry, root).ok_or(FileRefusal::NotYet)?;
         let name = file.name();
-        let write = Write {
-            connection,
-            supplier: Supplier::Writer(entry),
-            block,
-        };
-        self.queue_write(now, &name, write, out);
-        Ok(Answer::Later)
+        if root.blocks() > DIRECT_BLOCKS_MAX {
+            let is_peer = |Successor { key, .. }: &Successor| {
+                *key != self.own_key() && self.latest.replica_of(key).is_some()
+            };
+            let successor = successor.filter(is_peer);
+            self.forwarder
+                .on_put(connection, entry, file.clone(), predecessor, successor);
+        }
+        Ok(name)
+    }
+
+    /// Returns the name of a file whose writer is connected, and has named this predecessor. The predecessor's connection also
+    /// carries the blocks of other authors, so none may have to wait long.
+    fn expected(&self, from: PublicKey, entry: &VersionId, root: Root) -> Option<Digest> {
+        let name = self.anchored(entry, root)?.0.name();
+        let file = self.index.get(&name)?;
+        let is_prompt = file.held.is_some() && file.writes.len() <= WRITES_AHEAD_MAX;
+        let is_named = self.forwarder.predecessor(&name, entry) == Some(from);
+        (is_named && is_prompt).then_some(name)
+    }
+
+    fn own_key(&self) -> PublicKey {
+        PublicKey(self.key.verifying_key().to_bytes())
     }
 
     /// A removed replica never starts again, so it tells an operator at once that it lacks a file.
     fn is_removed(&self) -> bool {
-        let own = PublicKey(self.key.verifying_key().to_bytes());
-        self.latest.replica_of(&own).is_none()
+        self.latest.replica_of(&self.own_key()).is_none()
     }
 
     fn is_on_disk(&self, name: &Digest) -> bool {

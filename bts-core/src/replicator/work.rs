@@ -137,16 +137,15 @@ impl Replicator {
     pub(super) fn on_done(&mut self, now: Time, Done(outcome): Done, out: &mut Vec<Action>) {
         let (name, held) = match outcome {
             Outcome::Read(reading, block) => return self.on_read(now, reading, block, out),
+            Outcome::Forward(forwarding, block) => {
+                return self.forwarder.on_read(forwarding, block, out);
+            }
             Outcome::Holds(name, held) => (name, held.map(Some)),
             Outcome::Deleted(name, deleted) => (name, deleted.map(|()| None)),
         };
         self.strays.remove(&name);
-        let is_appending = |file: &File| {
-            let supplier = file.writes.front().map(|write| &write.supplier);
-            file.disk_op == DiskOpState::Appending && matches!(supplier, Some(Supplier::Peer))
-        };
-        if held.is_ok() && self.index.get(&name).is_some_and(is_appending) {
-            self.on_appended(now, &name);
+        if held.is_ok() {
+            self.note_appended(now, &name);
         }
         let end = |file: &mut File| end_disk_op(now, file, held, out);
         self.index.update(now, &name, end);
@@ -207,8 +206,24 @@ impl Replicator {
         Some((at.max(self.progress_at + OVERDUE_AFTER), name))
     }
 
+    /// Credits the supplier of a block, if the disk operation that has just succeeded has appended one.
+    fn note_appended(&mut self, now: Time, name: &Digest) {
+        if let Some(file) = self.index.get(name)
+            && file.disk_op == DiskOpState::Appending
+            && let Some(write) = file.writes.front()
+            && let Some(Held::Part(before)) = file.held
+        {
+            match &write.supplier {
+                Supplier::Writer(entry) | Supplier::Predecessor(entry) => {
+                    self.forwarder.on_received(name, entry, before.index());
+                }
+                Supplier::Peer => self.on_repaired(now, name),
+            }
+        }
+    }
+
     /// Notes that a fetched block has reached the disk. If its file was lost, a replica has returned that may have the other lost ones too.
-    fn on_appended(&mut self, now: Time, name: &Digest) {
+    fn on_repaired(&mut self, now: Time, name: &Digest) {
         let Some(repair) = self.index.get(name).and_then(|file| file.repair.as_ref()) else {
             return;
         };
@@ -230,14 +245,14 @@ impl Replicator {
             return idle_step(file);
         };
         let is_wanted = match write.supplier {
-            Supplier::Writer(_) => file.is_anchored(),
+            Supplier::Writer(_) | Supplier::Predecessor(_) => file.is_anchored(),
             Supplier::Peer => file.repair.is_some(),
         };
         let chain = match (file.held, &write.supplier) {
             (Some(Held::Whole), Supplier::Writer(entry)) => {
                 return Step::Reply(self.acknowledge(entry, file.id.root));
             }
-            (Some(Held::Whole), Supplier::Peer) => return Step::Reply(FileReply::Done),
+            (Some(Held::Whole), _) => return Step::Reply(FileReply::Done),
             _ if !is_wanted => return Step::Reply(FileReply::Refused(FileRefusal::NotYet)),
             (None, _) => return Step::Examine,
             (Some(Held::Part(chain)), _) => chain,

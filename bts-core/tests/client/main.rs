@@ -23,6 +23,7 @@ mod stragglers;
 mod swap;
 mod take;
 mod thrifty;
+mod uploads;
 mod wait;
 mod watch;
 mod writeback;

@@ -3,7 +3,7 @@
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::file::{
     BLOCK_BYTES, Block, Chain, ChainBuilder, FileCount, FileRef, FileRefusal, FileReply,
-    FileReport, FileRequest, FileSummary, Lack, Lacking, Root, StorageSignature,
+    FileReport, FileRequest, FileSummary, Lack, Lacking, Root, StorageSignature, Successor,
 };
 use bts_core::ids::{ClusterId, PublicKey};
 use bts_core::replicator::Limits;
@@ -19,20 +19,33 @@ impl Samples {
             author: *anchor.origin(),
             root,
         };
-        let block = blocks.pop().map(|block| (0, block));
+        let block = (0, blocks.remove(0));
         vec![
             (
                 "file.put",
                 FileRequest::Put {
-                    anchor,
+                    anchor: anchor.clone(),
                     root,
-                    block,
+                    block: Some(block.clone()),
+                    predecessor: Some(PublicKey([1; 32])),
+                    successor: Some(Successor {
+                        key: PublicKey([2; 32]),
+                        blocks: 5,
+                    }),
                 },
             ),
             ("file.get", FileRequest::Get(file, 0)),
             ("file.pin", FileRequest::Pin(7)),
             ("file.unpin", FileRequest::Unpin),
             ("file.ask_report", FileRequest::Report),
+            (
+                "file.forward",
+                FileRequest::Forward {
+                    anchor,
+                    root,
+                    block,
+                },
+            ),
         ]
     }
 

@@ -99,7 +99,10 @@ impl Files {
 
 fn index_of(request: &FileRequest) -> u64 {
     match request {
-        FileRequest::Get(_, index) => *index,
+        FileRequest::Get(_, index)
+        | FileRequest::Forward {
+            block: (index, _), ..
+        } => *index,
         FileRequest::Put { block, .. } => block.as_ref().map_or(0, |(index, _)| *index),
         FileRequest::Pin(_) | FileRequest::Unpin | FileRequest::Report => 0,
     }
@@ -116,7 +119,7 @@ pub fn lie_about_files(signer: &Signer, request: &FileRequest) -> FileReply {
             next: file.root.hash,
             bytes: vec![0xee; file.root.block_bytes(*index)],
         }),
-        FileRequest::Pin(_) | FileRequest::Unpin => FileReply::Done,
+        FileRequest::Pin(_) | FileRequest::Unpin | FileRequest::Forward { .. } => FileReply::Done,
         FileRequest::Report => FileReply::Report(FileReport {
             initial_generation: u64::MAX,
             ..FileReport::default()

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bts_core::file::{BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, Lacking};
 use bts_core::ids::PublicKey;
 use bts_core::replicator::{Action, Disk, DiskOp, Input};
+use bts_link::cluster::Cluster;
 use bts_link::{Download, FileLink};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +32,22 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 struct Peers {
     /// The number of the configuration to which they belong.
     number: u64,
-    links: BTreeMap<PublicKey, FileLink>,
+    for_fetches: BTreeMap<PublicKey, FileLink>,
+    /// Uploads have their own connections, so that no repair waits behind them.
+    for_uploads: BTreeMap<PublicKey, FileLink>,
+}
+
+impl Peers {
+    /// Ends the links of an earlier configuration.
+    fn follow(&mut self, current: &Cluster) {
+        let number = current.configuration().number();
+        if self.number != number {
+            *self = Self {
+                number,
+                ..Self::default()
+            };
+        }
+    }
 }
 
 impl Files {
@@ -87,6 +103,17 @@ impl Files {
                 let links = self.links(peers);
                 running.spawn(Arc::clone(self).fetch(file, chain, links));
             }
+            Action::Forward(forwarding, request) => {
+                let Some(link) = self.link_to_successor(peers, forwarding.to) else {
+                    return self.handle(Input::Forwarded(forwarding, None));
+                };
+                let reply = link.request(request);
+                let files = Arc::clone(self);
+                running.spawn(async move {
+                    files.handle(Input::Forwarded(forwarding, reply.await.ok()));
+                    Ok(())
+                });
+            }
             Action::ReportDamage(name) => {
                 tracing::error!("the file {name} is damaged or gone: the replica fetches it again");
             }
@@ -100,14 +127,21 @@ impl Files {
         Ok(())
     }
 
+    /// Returns `None` if the key belongs to no current replica.
+    fn link_to_successor(&self, peers: &mut Peers, key: PublicKey) -> Option<FileLink> {
+        let history = self.history();
+        let current = &history.settings.cluster;
+        peers.follow(current);
+        let (_, replica) = current.replicas().find(|(_, replica)| replica.key == key)?;
+        let open = || FileLink::open(&self.host.borrow().identity, current, replica);
+        Some(peers.for_uploads.entry(key).or_insert_with(open).clone())
+    }
+
     /// Returns links to the other current replicas, and to the previous ones while files are inherited or lost.
     fn links(&self, peers: &mut Peers) -> Vec<FileLink> {
         let history = self.history();
         let current = &history.settings.cluster;
-        let number = current.configuration().number();
-        if std::mem::replace(&mut peers.number, number) != number {
-            peers.links.clear();
-        }
+        peers.follow(current);
         let needs_previous = self.summary().needs_previous_replicas();
         let previous = history.previous.iter().filter(|_| needs_previous);
         let all = previous
@@ -118,7 +152,7 @@ impl Files {
         let host = self.host.borrow();
         let link = |(key, replica)| {
             let open = || FileLink::open(&host.identity, current, replica);
-            peers.links.entry(key).or_insert_with(open).clone()
+            peers.for_fetches.entry(key).or_insert_with(open).clone()
         };
         others.into_iter().map(link).collect()
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::file::{
-    Chain, FRAME_BYTES_MAX, FileRef, FileReply, FileRequest, Lacking, VerifiedBlock,
+    Chain, FRAME_BYTES_MAX, FileRef, FileReply, FileRequest, Lacking, VerifiedBlock, WINDOW_BLOCKS,
 };
 use bts_core::ids::PublicKey;
 use bts_core::message::HelloRole;
@@ -25,9 +25,8 @@ use crate::poller::{PollError, connect_as};
 use crate::transport::dial::ReplicaDialer;
 use crate::transport::link::{Link, LinkLimits};
 
-/// The first and the largest window, in requests.
+/// The first window, in requests.
 const WINDOW_FIRST: usize = 2;
-const WINDOW_MAX: usize = 32;
 /// How long a reply may take before the window shrinks.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 /// A connection ends after this time without a request, or without a reply.
@@ -247,7 +246,7 @@ impl Connection {
         } else {
             window + usize::from(!self.exchanges.is_empty())
         };
-        let next = next.clamp(1, WINDOW_MAX);
+        let next = next.clamp(1, WINDOW_BLOCKS);
         self.state.window.store(next, Ordering::Relaxed);
     }
 }

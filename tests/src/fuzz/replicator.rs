@@ -10,11 +10,14 @@ use bts_core::configuration::Configuration;
 use bts_core::file::{
     Anchor, AnchorState, BLOCK_BYTES, Block, ChainBuilder, FILE_BYTES_MAX, FileRef, FileReply,
     FileReport, FileRequest, FileSummary, Lack, Lacking, StorageCertificate, StorageSignature,
+    Successor,
 };
 use bts_core::hash::Digest;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, Seq, Session, VersionId};
 use bts_core::replica::{EntryAnchors, Timeliness};
-use bts_core::replicator::{Action, Connection, DiskOp, Input, Limits, Listing, Replicator};
+use bts_core::replicator::{
+    Action, Connection, DiskOp, Forwarding, Input, Limits, Listing, Replicator,
+};
 use bts_core::time::{Span, Time};
 
 use crate::kit::constants::shared;
@@ -36,6 +39,7 @@ struct Harness {
     files: Vec<(FileRef, Vec<Block>)>,
     disk_ops: Vec<DiskOp>,
     fetches: Vec<Digest>,
+    forwardings: Vec<Forwarding>,
     /// The requests without a reply, each with the name of the file that it uploads.
     open: BTreeMap<Connection, Option<Digest>>,
 }
@@ -60,6 +64,11 @@ pub(super) fn messages() -> [(&'static str, Vec<u8>); 5] {
         anchor: entry_of(&file, &mut Rng::new(1)),
         root: file.root,
         block: Some((0, blocks[0].clone())),
+        predecessor: None,
+        successor: Some(Successor {
+            key: PublicKey([2; 32]),
+            blocks: 0,
+        }),
     };
     let report = FileReport {
         used_bytes: vec![(file.author, 1 << 20)],
@@ -87,11 +96,14 @@ impl Harness {
         setup.policy.operators.insert(operator);
         let configuration = setup.configuration();
         let author = public(&setup.client_key(0));
-        let mut files = Vec::from_iter([1, BLOCK_BYTES + 1].map(|length| file_of(author, length)));
+        let lengths = [1, BLOCK_BYTES + 1, 16 * BLOCK_BYTES + 1];
+        let mut files = lengths.map(|length| file_of(author, length)).to_vec();
+        // The replicator forwards only the blocks of long files. A run reaches only the first ones.
+        files[2].1.truncate(3);
         let mut longest = files[0].0.clone();
         longest.root.length = FILE_BYTES_MAX;
         files.push((longest, Vec::new()));
-        let (key, limits) = (setup.replica_key(0), limits_of(1 << 20));
+        let (key, limits) = (setup.replica_key(0), limits_of(1 << 21));
         let mut harness = Self {
             replicator: Replicator::new(key, Arc::clone(&configuration), Listing::new(), limits),
             disk: FileDisk::default(),
@@ -106,6 +118,7 @@ impl Harness {
             files,
             disk_ops: Vec::new(),
             fetches: Vec::new(),
+            forwardings: Vec::new(),
             open: BTreeMap::new(),
         };
         harness.start_without_anchors();
@@ -128,7 +141,8 @@ impl Harness {
             }
             7 => self.handle(Input::Closed(connection)),
             8 | 9 => self.end_disk_op(rng),
-            10 => self.end_fetch(rng),
+            10 if self.forwardings.is_empty() => self.end_fetch(rng),
+            10 => self.end_forwarding(rng),
             11 => self.handle(Input::Synced(Lsn(rng.below(3)))),
             12 => self.audit(limits_of(1 << rng.below(22))),
             _ if rng.chance(800) => self.end_generation(),
@@ -159,12 +173,17 @@ impl Harness {
         rng: &mut Rng,
     ) {
         let generation = self.configuration.generation().number;
-        let (sender, request) = match rng.below(8) {
+        let (sender, request) = match rng.below(9) {
             0..=3 => {
                 let request = FileRequest::Put {
                     anchor: entry_of(&file, rng),
                     root: file.root,
                     block: rng.chance(800).then(|| draw_block(blocks, rng)),
+                    predecessor: rng.chance(800).then_some(self.senders[2]),
+                    successor: rng.chance(800).then(|| Successor {
+                        key: rng.one_of([self.senders[2], self.senders[2], file.author]),
+                        blocks: rng.one_of([0, 0, 1, u64::MAX]),
+                    }),
                 };
                 (file.author, request)
             }
@@ -174,6 +193,14 @@ impl Harness {
             }
             5 => (self.senders[1], FileRequest::Pin(generation)),
             6 => (rng.one_of(self.senders), FileRequest::Report),
+            7 => {
+                let request = FileRequest::Forward {
+                    anchor: entry_of(&file, rng),
+                    root: file.root,
+                    block: draw_block(blocks, rng),
+                };
+                (self.senders[2], request)
+            }
             _ => {
                 let decoded = codec::decode_client(&rng.chunk());
                 (
@@ -213,6 +240,15 @@ impl Harness {
         self.handle(Input::FetchEnded(name, Lacking(lacking.collect())));
     }
 
+    fn end_forwarding(&mut self, rng: &mut Rng) {
+        let forwarding = self.forwardings.remove(0);
+        let claim = FileReply::Has(rng.one_of([0, 1, 2, u64::MAX]));
+        self.handle(Input::Forwarded(
+            forwarding,
+            rng.chance(800).then_some(claim),
+        ));
+    }
+
     fn audit(&mut self, limits: Limits) {
         self.handle(Input::Audited(self.now, self.disk.list(), limits));
     }
@@ -245,6 +281,10 @@ impl Harness {
                 }
                 Action::Run(disk_op) => self.disk_ops.push(disk_op),
                 Action::Fetch(file, _) => self.fetches.push(file.name()),
+                Action::Forward(forwarding, _) => {
+                    assert!(self.configuration.keys().contains(&forwarding.to));
+                    self.forwardings.push(forwarding);
+                }
                 Action::ReportDamage(name) => panic!("nobody has damaged {name}"),
             }
         }

@@ -35,7 +35,7 @@ use crate::sim::world::World;
 pub(super) enum Order {
     Connect(usize, ClientId, mpsc::UnboundedSender<LinkEvent>),
     Send(usize, ReplicaId, Arc<ClientRequest>),
-    File(usize, ReplicaId, Exchange),
+    File(usize, ReplicaId, Box<Exchange>),
     /// Ends the connections of a process, and allows no new ones for this time.
     CutOff(usize, Duration),
     Crash(usize),

@@ -149,7 +149,7 @@ impl SimulatedHost for Process {
         tokio::spawn(async move {
             while let Some(exchange) = exchanges.recv().await {
                 sleep(FILE_DELAY).await;
-                let _ = orders.send(Order::File(number, to, exchange));
+                let _ = orders.send(Order::File(number, to, Box::new(exchange)));
             }
         });
     }

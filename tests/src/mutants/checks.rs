@@ -19,8 +19,8 @@ use crate::sim::seeds::catch_panic;
 use crate::sim::{accidents, files};
 
 /// The rules that only runs with files can see broken.
-const FILE_RULES: [&str; 7] = [
-    "R-8.13", "R-8.14", "R-8.15", "R-8.16", "R-8.17", "R-8.18", "R-8.19",
+const FILE_RULES: [&str; 9] = [
+    "R-8.13", "R-8.14", "R-8.15", "R-8.16", "R-8.17", "R-8.18", "R-8.19", "R-8.21", "R-8.22",
 ];
 
 const ACCIDENT_RULES: [&str; 3] = ["R-9.17", "R-9.18", "R-9.19"];

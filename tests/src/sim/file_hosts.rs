@@ -1,17 +1,17 @@
 //! The simulator's state for files: the replicator and the directory of each process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
-use bts_core::file::FileReply;
+use bts_core::file::{FileReply, FileRequest};
 use bts_core::hash::Digest;
-use bts_core::ids::ReplicaId;
-use bts_core::replicator::{Connection, Limits, Replicator};
+use bts_core::ids::{PublicKey, ReplicaId, VersionId};
+use bts_core::replicator::{Connection, Forwarding, Limits, Replicator};
 
 use super::file_disk::FileDisk;
-use crate::adversary::file_liar::FileLiar;
+use crate::adversary::file_liar::{FileLiar, ForwardingLiar};
 use crate::kit::rng::Rng;
 
 /// The environment of the replicators. Times are in microseconds.
@@ -39,6 +39,7 @@ pub(super) struct Replicators<W> {
     pub(super) fetched: BTreeSet<Digest>,
     pub(super) rng: Rng,
     pub(super) connections: u64,
+    pub(super) closed: BTreeSet<Connection>,
 }
 
 /// The replicator of one process, and its directory.
@@ -47,6 +48,12 @@ pub(super) struct FileHost<W> {
     pub(super) replicator: Replicator,
     pub(super) disk: FileDisk,
     pub(super) liar: Option<FileLiar>,
+    /// Takes the place of `liar` in uploads.
+    pub(super) forwarding_liar: Option<ForwardingLiar>,
+    /// By the entries of their leases.
+    pub(super) uploads: BTreeMap<VersionId, SeenUpload>,
+    /// The requests to each successor that have no reply.
+    pub(super) forwards: BTreeMap<PublicKey, VecDeque<(Forwarding, FileRequest)>>,
     /// The number of the configuration in which this process last began to serve, and when it first did so.
     pub(super) started: Option<(u64, u64)>,
     /// The damaged files that the replicator has not reported yet.
@@ -57,6 +64,18 @@ pub(super) struct FileHost<W> {
     pub(super) life: u64,
     pub(super) waiting: BTreeMap<Connection, Waiting<W>>,
     pub(super) tick_us: Option<u64>,
+}
+
+/// What has reached and left a replica under one lease.
+#[derive(Debug, Default)]
+pub(super) struct SeenUpload {
+    /// The connection of the writer's last request.
+    pub(super) writer: Option<Connection>,
+    /// All predecessors that the writer has named.
+    pub(super) predecessors: BTreeSet<PublicKey>,
+    /// The indexes of the blocks that have reached the replica.
+    pub(super) offered: Vec<u64>,
+    pub(super) forwarded: usize,
 }
 
 /// Gets a reply, or `None` if the replica cannot be reached.

@@ -46,6 +46,7 @@ mod events;
 mod faults;
 mod fetches;
 mod first_start;
+mod forwards;
 mod guards;
 mod handshakes;
 mod host;

@@ -32,6 +32,9 @@ impl World {
                 replicator: self.new_replicator(*id, &disk, setup.limits),
                 disk,
                 liar: None,
+                forwarding_liar: None,
+                uploads: BTreeMap::new(),
+                forwards: BTreeMap::new(),
                 started: None,
                 unnoticed: BTreeSet::new(),
                 receives_until_us: 0,
@@ -49,6 +52,7 @@ impl World {
             fetched: BTreeSet::new(),
             rng: Rng::new(self.setup.seed ^ 0xf11e),
             connections: 0,
+            closed: BTreeSet::new(),
         });
         for id in ids {
             self.start_replicator(id);
@@ -79,7 +83,13 @@ impl World {
         if !self.replicas[&to].alive {
             return on_reply(self, None);
         }
-        if let Some(liar) = self.replicators().hosts[&to].liar {
+        let host = &self.replicators().hosts[&to];
+        let is_upload = matches!(
+            request,
+            FileRequest::Put { .. } | FileRequest::Forward { .. }
+        );
+        let forwarding_liar = host.forwarding_liar.filter(|_| is_upload);
+        if let Some(liar) = host.liar.filter(|_| forwarding_liar.is_none()) {
             let latest = self.replicas[&to].host.reconfigurer.configuration();
             let signer = signer(latest, self.setup.replica_key(to.0));
             return on_reply(self, liar.reply(&signer, &request));
@@ -88,7 +98,19 @@ impl World {
             FileRequest::Put { anchor, root, .. } => Some((anchor.clone(), *root)),
             _ => None,
         };
-        let on_reply = move |world: &mut Self, reply: Option<FileReply>| {
+        let may_obey = self.note_upload(to, connection, from, &request);
+        let only_asks = matches!(request, FileRequest::Put { block: None, .. });
+        let on_reply = move |world: &mut Self, mut reply: Option<FileReply>| {
+            if !may_obey && matches!(reply, Some(FileReply::Has(_))) {
+                world.violation(format!(
+                    "{to} accepts a block that no connected writer has announced"
+                ));
+            }
+            if let (Some(liar), Some(reply)) = (forwarding_liar, &mut reply)
+                && only_asks
+            {
+                liar.misreport(reply);
+            }
             if let (Some((anchor, root)), Some(FileReply::Stored(_))) = (upload, &reply) {
                 world.check_signature(to, &anchor, root);
             }
@@ -135,6 +157,7 @@ impl World {
                 }
                 Action::Run(disk_op) => self.run_disk_op(id, disk_op),
                 Action::Fetch(file, chain) => self.begin_fetch(id, file, chain),
+                Action::Forward(forwarding, request) => self.forward_block(id, forwarding, request),
                 Action::ReportDamage(name) => self.on_damage_reported(id, name),
             }
         }
@@ -185,6 +208,7 @@ impl World {
         host.life += 1;
         host.tick_us = None;
         host.started = None;
+        host.forwards.clear();
         host.disk.cut_power(rng);
         // The next process cannot know of damage that this one has found but has not yet marked on the disk.
         host.unnoticed.extend(host.disk.damaged());
@@ -229,7 +253,7 @@ impl World {
     }
 
     /// Plans a function call, unless the process of the replica crashes first.
-    fn after_in(
+    pub(super) fn after_in(
         &mut self,
         id: ReplicaId,
         delay_us: u64,

@@ -9,6 +9,7 @@ use bts_client::backup::{self, IfLost};
 use bts_client::{Client, Error, ReplicaId, Space, template};
 use bts_core::file::{
     Anchor, BLOCK_BYTES, ChainBuilder, FileRef, FileRefusal, FileReply, FileRequest, Lack, Root,
+    Successor,
 };
 use bts_core::ids::{DiskId, SpaceName};
 use bts_core::reconfiguration::Preparation;
@@ -217,6 +218,8 @@ async fn partial_uploads_burden_only_their_author() -> Outcome {
             anchor: anchors.out(Anchor::lease(links.root())).await?.0,
             root: links.root(),
             block: Some((0, links.block(0, bytes[..BLOCK_BYTES].into()))),
+            predecessor: None,
+            successor: None,
         };
         let link = link(&cluster, 2, replica);
         let is_taken = async || (ask(&link, put.clone()).await == FileReply::Has(1)).then_some(());
@@ -358,5 +361,46 @@ async fn file_is_closed_to_a_client_that_knows_its_hash() -> Outcome {
     assert_eq!(ask(2, get).await, FileReply::Lacks(Lack::Absent));
     let refused = FileReply::Refused(FileRefusal::Forbidden);
     assert_eq!(ask(2, FileRequest::Pin(0)).await, refused);
+    Ok(())
+}
+
+#[tokio::test]
+async fn r821_replicas_sign_for_a_file_that_only_the_first_has_got_from_its_writer() -> Outcome {
+    let cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let bytes = random(3_000_000);
+    let mut builder = ChainBuilder::default();
+    bytes
+        .chunks(BLOCK_BYTES)
+        .for_each(|block| builder.push(block));
+    let hashes = builder.finish();
+    let anchors = cluster.space(2, "files#files").await.raw();
+    let anchor = anchors.out(Anchor::lease(hashes.root())).await?.0;
+    let links = [0, 1, 2, 3].map(|replica| link(&cluster, 2, replica));
+    let put = |place: usize, block| {
+        let successor = links.get(place + 1).map(|next| Successor {
+            key: next.replica(),
+            blocks: 0,
+        });
+        let request = FileRequest::Put {
+            anchor: anchor.clone(),
+            root: hashes.root(),
+            block,
+            predecessor: links[..place].last().map(FileLink::replica),
+            successor,
+        };
+        ask(&links[place], request)
+    };
+    for place in 0..4 {
+        let is_ready = async || (put(place, None).await == FileReply::Has(0)).then_some(());
+        until("the replica knows the lease", is_ready).await;
+    }
+    for (index, block) in (0..).zip(bytes.chunks(BLOCK_BYTES)) {
+        put(0, Some((index, hashes.block(index, block.into())))).await;
+    }
+    for place in 0..4 {
+        let has_signed =
+            async || matches!(put(place, None).await, FileReply::Stored(_)).then_some(());
+        until("the replica signs", has_signed).await;
+    }
     Ok(())
 }

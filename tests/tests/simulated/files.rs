@@ -16,6 +16,7 @@ fn files_seeds_hold() {
         "replicas replaced",
         "cluster restored",
         "lost file dropped",
+        "pipeline: split",
     ] {
         assert!(batch.coverage.contains_key(situation), "never: {situation}");
     }

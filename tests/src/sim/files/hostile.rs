@@ -2,12 +2,15 @@
 //! Each anchor with a certificate that it gets counts as acknowledged, so that the checks demand its file.
 
 use bts_core::expiry::Patch;
-use bts_core::file::{Anchor, FileReply, FileRequest, Root, StorageCertificate, StorageSignature};
+use bts_core::file::{
+    Anchor, FileReply, FileRequest, Root, StorageCertificate, StorageSignature, Successor,
+};
 use bts_core::hash::Digest;
+use bts_core::ids::ReplicaId;
 use bts_core::tuple::{Field, Tuple};
 
 use super::plan::{HOSTILE, Procedure, TOTAL_BYTES};
-use super::stage::Stage;
+use super::stage::{Asker, Stage};
 use super::writers::{self, Content, Upload};
 use crate::kit::rng::Rng;
 use crate::sim::cluster::expiring;
@@ -17,6 +20,9 @@ const DELETION_US: u64 = 500_000;
 
 pub(super) async fn attack(stage: &Stage) {
     let mut rng = stage.rng();
+    if stage.plan.has_long_files && stage.plan.attacks > 0 {
+        abuse_forwarding(stage, &mut rng).await;
+    }
     for _ in 0..stage.plan.attacks {
         stage.pause(rng.below(1_500_000)).await;
         let content = Content::draw(&mut rng);
@@ -31,6 +37,58 @@ pub(super) async fn attack(stage: &Stage) {
             7 | 8 => fill_zone(stage, &mut rng).await,
             _ => exceed_rights(stage).await,
         };
+    }
+}
+
+/// Sends a file to one replica, and tries to make the replicas forward much more: again and again, under another lease, to
+/// itself, to replicas that it has not asked, and after it has left. The world checks what they do.
+async fn abuse_forwarding(stage: &Stage, rng: &mut Rng) -> Option<()> {
+    stage.mark("attack: forwarding");
+    let content = Content::long(rng);
+    let mut members = stage.world().honest_members();
+    rng.shuffle(&mut members);
+    let mut upload = Upload::begin(stage, HOSTILE, content.clone()).await?;
+    let sent = rng.one_of([2, 40]);
+    upload.send(stage, members[0], sent).await;
+    if rng.chance(300) {
+        upload = Upload::begin(stage, HOSTILE, content).await?;
+        upload.send(stage, members[0], sent + 2).await;
+    }
+    let asker = stage.connect(stage.key_of(HOSTILE));
+    let mut keys = stage.configuration().keys().to_vec();
+    keys.push(asker.1);
+    for _ in 0..rng.between(1, 20) {
+        stage.sleep(rng.below(20_000)).await;
+        let any = *rng.pick(&members)?;
+        let successor = Successor {
+            key: *rng.pick(&keys)?,
+            blocks: rng.one_of([0, 0, 1, u64::MAX]),
+        };
+        let request = FileRequest::Put {
+            anchor: upload.version.0.at(0),
+            root: upload.content.root,
+            block: None,
+            predecessor: rng.pick(&keys).copied(),
+            successor: Some(successor),
+        };
+        stage
+            .ask(asker, rng.one_of([members[0], any]), request)
+            .await;
+    }
+    pose_as_predecessor(stage, asker, &upload, members[0]).await;
+    stage.world().close_for_files(asker.0);
+    Some(())
+}
+
+/// The reply would tell a client about the upload of another one.
+async fn pose_as_predecessor(stage: &Stage, asker: Asker, upload: &Upload, to: ReplicaId) {
+    let request = FileRequest::Forward {
+        anchor: upload.version.0.at(0),
+        root: upload.content.root,
+        block: (0, upload.content.blocks[0].clone()),
+    };
+    if let Some(FileReply::Has(_)) = stage.ask(asker, to, request).await {
+        stage.violate(format!("{to} lets a client forward a block"));
     }
 }
 
@@ -153,6 +211,8 @@ async fn exceed_rights(stage: &Stage) -> Option<()> {
             anchor: entry.clone(),
             root: kept.file.root,
             block: None,
+            predecessor: None,
+            successor: None,
         });
         requests.extend(
             kept.is_secret

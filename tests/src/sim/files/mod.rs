@@ -8,7 +8,7 @@
 //! | `plan` | what a seed decides |
 //! | `stage` | what the actors share, and how they wait |
 //! | `ledger` | which files must exist, and the checks that run all the time |
-//! | `writers`, `hostile` | the clients |
+//! | `writers`, `uploads`, `hostile` | the clients |
 //! | `operator`, `backup` | the procedures |
 
 mod backup;
@@ -17,6 +17,7 @@ mod ledger;
 mod operator;
 mod plan;
 mod stage;
+mod uploads;
 mod writers;
 
 use std::collections::BTreeMap;

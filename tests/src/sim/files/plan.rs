@@ -4,7 +4,7 @@ use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::ids::SpaceName;
 use bts_core::replicator::Limits;
 
-use crate::adversary::file_liar::FileLiar;
+use crate::adversary::file_liar::{FileLiar, ForwardingLiar};
 use crate::kit::constants::{shared, trusted};
 use crate::kit::rng::Rng;
 use crate::sim::file_hosts::FileSetup;
@@ -25,6 +25,9 @@ pub(super) struct Plan {
     pub(super) spares: u16,
     /// The lies of the replicas with the lowest numbers.
     pub(super) liars: Vec<FileLiar>,
+    pub(super) forwarding_liars: Vec<ForwardingLiar>,
+    /// Whether some files are long enough for pipelines. Over slow links, their repairs would take too long.
+    pub(super) has_long_files: bool,
     pub(super) files: FileSetup,
     /// The longest sync of a write-ahead log, in microseconds.
     sync_us: u64,
@@ -70,6 +73,8 @@ impl Plan {
             size,
             spares: rng.one_of([1, 1, 2, 4]),
             liars: (0..liars).map(|_| FileLiar::draw(&mut rng)).collect(),
+            forwarding_liars: Vec::new(),
+            has_long_files: false,
             files: draw_files(&mut rng),
             sync_us: rng.one_of([500, 5_000, 60_000]),
             procedures: draw_procedures(&mut rng),
@@ -84,6 +89,14 @@ impl Plan {
             plan.files.failures_per_mille = 0;
             plan.crashes = 0;
         }
+        plan.has_long_files = plan.files.block_us <= 1_000;
+        if plan.has_long_files {
+            // The first procedure meets the uploads at any point.
+            plan.procedures[0] = Procedure::Wait(rng.between(2, 9));
+        }
+        if plan.has_long_files && rng.chance(800) {
+            plan.forwarding_liars = (0..liars).map(|_| ForwardingLiar::draw(&mut rng)).collect();
+        }
         plan
     }
 
@@ -95,6 +108,7 @@ impl Plan {
             procedures: rest.collect(),
             writes: 1,
             attacks: 0,
+            has_long_files: false,
             ..self.clone()
         }
     }

@@ -47,6 +47,9 @@ impl Stage {
         for (number, liar) in (0..).zip(&plan.liars) {
             world.add_file_liar(ReplicaId(number), *liar);
         }
+        for (number, liar) in (0..).zip(&plan.forwarding_liars) {
+            world.file_host(ReplicaId(number)).forwarding_liar = Some(*liar);
+        }
         let session = world.configuration.generation().number + 1;
         for number in 0..=HOSTILE {
             world.add_client_of(world.setup.client_key(number), Session(session));

@@ -17,8 +17,12 @@ use bts_core::verified::Verifier;
 use super::ledger::Kept;
 use super::plan::{HOSTILE, space_of};
 use super::stage::{Asker, RETRY_US, Stage};
+use super::uploads;
 use crate::kit::rng::Rng;
 use crate::sim::cluster::compare_and_swap;
+
+/// The number of full blocks in a long file.
+const LONG_BLOCKS: usize = 44;
 
 /// The bytes of a file.
 #[derive(Clone, Debug)]
@@ -41,11 +45,12 @@ pub(super) async fn write(stage: &Stage, client: usize) {
     let mut rng = stage.rng();
     let mut own: Vec<Upload> = Vec::new();
     stage.pause(rng.sometimes(300, 0, 1_500_000)).await;
-    for _ in 0..stage.plan.writes {
+    for round in 0..stage.plan.writes {
         let moved = own.pop_if(|_| rng.chance(200));
         let moved = moved.filter(|upload| stage.ledger().needs(&upload.file().name()));
         let content = match &moved {
             Some(upload) => upload.content.clone(),
+            None if round == 0 && stage.plan.has_long_files => Content::long(&mut rng),
             None => Content::draw(&mut rng),
         };
         own.extend(store(stage, client, content).await);
@@ -60,13 +65,18 @@ pub(super) async fn write(stage: &Stage, client: usize) {
     }
 }
 
-/// Stores a file at exactly `q` replicas. Returns `None` if a change voids the signatures.
+/// Stores a long file as the library does, and a short one at exactly `q` replicas. Returns `None` if a change voids the signatures.
 pub(super) async fn store(stage: &Stage, client: usize, content: Content) -> Option<Upload> {
     let mut upload = Upload::begin(stage, client, content).await?;
-    let configuration = stage.configuration();
+    let mut configuration = stage.configuration();
+    let certificate = if upload.content.blocks.len() > LONG_BLOCKS {
+        upload.send_by_uploader(stage, &mut configuration).await
+    } else {
+        let quorum = configuration.size().quorum();
+        upload.collect(stage, &configuration, quorum).await
+    };
     let quorum = configuration.size().quorum();
-    let certificate = upload.collect(stage, &configuration, quorum).await;
-    if certificate.0.len() == quorum && upload.attach(stage, &certificate).await {
+    if certificate.0.len() >= quorum && upload.attach(stage, &certificate).await {
         check_not_missing(stage, &upload.file()).await;
         return Some(upload);
     }
@@ -160,7 +170,15 @@ pub(super) async fn next_block(
 impl Content {
     /// Returns a file of one to three blocks.
     pub(super) fn draw(rng: &mut Rng) -> Self {
-        let mut parts = vec![vec![0; BLOCK_BYTES]; rng.index(3)];
+        Self::with_full_blocks(rng.index(3), rng)
+    }
+
+    pub(super) fn long(rng: &mut Rng) -> Self {
+        Self::with_full_blocks(LONG_BLOCKS, rng)
+    }
+
+    fn with_full_blocks(count: usize, rng: &mut Rng) -> Self {
+        let mut parts = vec![vec![0; BLOCK_BYTES]; count];
         parts.push(rng.bytes().into());
         let mut builder = ChainBuilder::default();
         parts.iter().for_each(|bytes| builder.push(bytes));
@@ -214,6 +232,25 @@ impl Upload {
             space: entry.space().clone(),
             author: *entry.origin(),
             root: self.content.root,
+        }
+    }
+
+    /// Continues under the same lease after a change, and updates `configuration`.
+    async fn send_by_uploader(
+        &self,
+        stage: &Stage,
+        configuration: &mut Arc<Configuration>,
+    ) -> StorageCertificate {
+        let Content { root, blocks, .. } = &self.content;
+        loop {
+            let anchor = self.version.0.at(0);
+            if let Some(certificate) =
+                uploads::run(stage, configuration, anchor, *root, blocks).await
+            {
+                stage.ledger().certified.insert(self.file().name());
+                return certificate;
+            }
+            *configuration = stage.configuration();
         }
     }
 
@@ -272,6 +309,8 @@ impl Upload {
                 anchor: self.version.0.at(0),
                 root: self.content.root,
                 block,
+                predecessor: None,
+                successor: None,
             };
             match stage.ask(asker, to, request).await? {
                 FileReply::Stored(signature) => return Some(signature),
