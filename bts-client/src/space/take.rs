@@ -317,7 +317,13 @@ impl<M: Mode> Taken<M> {
         space.entries = space.entries.even_if_sealed();
         let stream = self.stream.take();
         async move {
-            let written = space.encode_and_write(new, stream).await;
+            let written = loop {
+                match space.encode_and_write(new.clone(), stream.clone()).await {
+                    // Nothing was written, and this is the only copy.
+                    Err(error) if matches!(error.reason(), Error::UploadStalled) => {}
+                    written => break written,
+                }
+            };
             drop(undelivered);
             written.map(drop)
         }

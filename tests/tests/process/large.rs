@@ -1,6 +1,8 @@
 //! Large values, and many tuples at once, beside a lying replica.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bts_client::{Access, Client, Event, Field, Query, Space, WatchOptions, template};
@@ -148,6 +150,26 @@ async fn large_value_survives_a_closing_taker() -> Outcome {
     };
     taker.close().await;
     assert_eq!(kept + files(&writer).rd_all(&query).await?.len(), 40);
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_value_is_put_back_although_its_upload_stalls() -> Outcome {
+    let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;
+    let query = template!["file", ?Vec<u8>];
+    writer.space("files")?.out(("file", random(70_000))).await?;
+    let must_stall = Arc::new(AtomicBool::new(false));
+    let stalls = Arc::clone(&must_stall);
+    // This blocks the thread that renews the lease of the upload.
+    let space = files(&taker).with_progress(move |_, _| {
+        if stalls.swap(false, Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_secs(9));
+        }
+    });
+    let taken = space.take_stream(&query, 1, true).await?.expect("it waits");
+    must_stall.store(true, Ordering::Relaxed);
+    taken.put_back().await?;
+    assert_eq!(files(&writer).rd_all(&query).await?.len(), 1);
     Ok(())
 }
 
