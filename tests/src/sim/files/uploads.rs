@@ -13,6 +13,8 @@ use super::stage::{Asker, Stage};
 
 /// The time for one block on the writer's link, in microseconds.
 const BLOCK_US: u64 = 100_000;
+/// No slack is as long as this, in microseconds.
+const STANDSTILL_MAX_US: u64 = 30_000_000;
 const LIAR_AT: [&str; 4] = [
     "pipeline: a liar is first",
     "pipeline: a liar is second",
@@ -28,6 +30,9 @@ struct Driver<'a> {
     uploader: RefCell<Uploader>,
     /// The writer's link is busy until this time.
     sends_until_us: Cell<u64>,
+    /// The blocks at a quorum and the number of pipelines, and since when they have been so.
+    state: Cell<(u64, usize)>,
+    since_us: Cell<u64>,
 }
 
 /// Sends a file until a quorum has signed. Returns `None` if a change voids the signatures first.
@@ -45,6 +50,8 @@ pub(super) async fn run(
         blocks,
         uploader: RefCell::new(Uploader::new(Arc::clone(configuration), anchor, root)),
         sends_until_us: Cell::new(0),
+        state: Cell::default(),
+        since_us: Cell::new(0),
     };
     let members = stage.world().members(configuration);
     let targets = configuration.replicas().zip(members);
@@ -71,10 +78,22 @@ impl Driver<'_> {
                 self.note_situation(place, id);
                 let now = Time::from_micros(self.stage.world().now_us());
                 pause = self.uploader.borrow_mut().on_reply(now, place, reply);
+                self.check_standstill(now.as_micros());
             }
             if let Some(pause) = pause {
                 self.stage.sleep(pause.as_micros()).await;
             }
+        }
+    }
+
+    fn check_standstill(&self, now_us: u64) {
+        let uploader = self.uploader.borrow();
+        let state = (uploader.blocks_at_quorum(), uploader.pipelines().len());
+        if self.state.replace(state) != state || uploader.pipelines().is_empty() {
+            self.since_us.set(now_us);
+        } else if now_us > self.since_us.get() + STANDSTILL_MAX_US {
+            self.stage
+                .violate("a writer keeps a pipeline that stands still".into());
         }
     }
 
