@@ -155,7 +155,7 @@ def task_is_opened_and_a_dissent_is_not_green(page):
     picture(page, "task.png")
     with page.expect_download() as download:
         page.get_by_text("Download the receipt").click()
-    bts(*space, "tasks", "wait", "builds", "hello", "--receipt", "hello.json")
+    bts(*space, "tasks", "wait", "builds", "hello", "--receipt", "hello.json", "--results", "built")
     assert Path(download.value.path()).read_text() == Path("hello.json").read_text()
     bts(*space, "tasks", "rm", "builds", "hello")
     expect(page.locator("#task-note")).to_have_text("This task has left the queue.")
