@@ -151,7 +151,7 @@ pub(super) async fn collect(
     if let Some(success) = success.filter(|_| destination.declared.is_some())
         && !Box::pin(confirm(queue, success, destination)).await?
     {
-        let why = "a file of --depends was touched during this run, so nobody knows which version the task has read: repeat the command, or accept the result with --keep-done; if the task itself writes there, such as Python into __pycache__, name only the files that it reads";
+        let why = "a file of --depends, or a directory above it, was touched during this run, so nobody knows which version the task has read: repeat the command, or accept the result with --keep-done; if the task itself writes there, such as Python into __pycache__, name only the files that it reads";
         let failed = Failed::new(FailureReason::Invalid, why.into());
         return Ok((Report::Whole(failure(failed)), None));
     }
@@ -194,7 +194,9 @@ pub(super) async fn collect(
 async fn confirm(queue: &Queue, success: &Found, destination: &Destination) -> Result<bool, Error> {
     let (input, now) = (destination.input.clone(), Instant::now());
     let declared = queue.on_disk(move |files| Ok(files.hash_of_declared(&input, now)));
-    if declared.await?.ok().flatten() != destination.declared {
+    let after = declared.await?.ok().flatten();
+    let readings = destination.declared.as_ref().zip(after);
+    if !readings.is_some_and(|(before, after)| after.is_untouched_since(before)) {
         return Ok(false);
     }
     if let Found::Ordinary(_) = success {

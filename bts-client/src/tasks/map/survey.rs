@@ -352,7 +352,8 @@ impl Listed {
     fn has_declared(&self, today: Option<&Declared>) -> bool {
         match (&self.declared, today) {
             (Some(then), Some(today)) if self.is_confirmed() => then.contents == today.contents,
-            (then, today) => then.as_ref() == today,
+            (Some(then), Some(today)) => today.is_untouched_since(then),
+            (then, today) => then.is_none() && today.is_none(),
         }
     }
 

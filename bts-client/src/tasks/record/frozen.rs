@@ -40,7 +40,7 @@ fn frozen_terms_are_kept() {
         r#"[{},
             {"priority": "high", "not_before": 2, "access": "a",
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6}, "needs": {"cores": 2, "memory": 3},
-             "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "declared": {"contents": "c", "stamps": "d"}, "round": 1}, "form": {"batch": 8},
+             "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "declared": {"contents": "c", "stamps": "d", "ancestors": {"touched": 2, "renamed": 1}}, "round": 1}, "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
             {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
             {"form": "files"}]"#,

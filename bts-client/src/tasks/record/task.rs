@@ -100,6 +100,40 @@ pub(crate) struct Recipe {
 pub(crate) struct Declared {
     pub(crate) contents: String,
     pub(crate) stamps: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) ancestors: Ancestors,
+}
+
+/// What the times of the directories above some files say about renames, in nanoseconds since 1970.
+///
+/// Their stamps cannot be compared, because each new file in such a directory sets both its `ctime` and its `mtime`. A rename sets only
+/// the `ctime` of the directory, and the `mtime` of its parent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Ancestors {
+    /// The latest `ctime` that differs from its `mtime`. This may also be from `chmod` or `rsync`.
+    pub(crate) touched: u64,
+    /// The latest of these times at or after which the parent was modified.
+    pub(crate) renamed: u64,
+}
+
+impl Declared {
+    /// Returns whether nobody has touched the files between an earlier reading and this one.
+    pub(crate) fn is_untouched_since(&self, earlier: &Self) -> bool {
+        self.contents == earlier.contents
+            && self.stamps == earlier.stamps
+            && !self.ancestors.were_renamed_since(earlier.ancestors)
+    }
+}
+
+impl Ancestors {
+    pub(crate) fn were_renamed_since(self, earlier: Self) -> bool {
+        self.renamed > earlier.touched
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.touched = self.touched.max(other.touched);
+        self.renamed = self.renamed.max(other.renamed);
+    }
 }
 
 /// The random number of a `map`, and the position of one of its inputs.

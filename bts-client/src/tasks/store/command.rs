@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use super::queue::Queue;
-use super::watched::Watched;
+use super::watched::{Digests, Watched};
 use crate::error::Error;
 use crate::tasks::record::hash_of;
 
@@ -17,12 +17,19 @@ pub(crate) struct Command {
     latest: AtomicU32,
 }
 
-/// A command at one instant. Two revisions are equal only if nobody has touched the program between them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A command at one instant.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Revision {
     /// The hash of the text, and of the program's bytes.
     pub(crate) hash: u32,
-    stamps: Option<[u8; 32]>,
+    program: Digests,
+}
+
+impl Revision {
+    /// Returns whether nobody has touched the program between an earlier instant and this one.
+    pub(crate) fn is_untouched_since(&self, earlier: &Self) -> bool {
+        self.program.is_untouched_since(&earlier.program)
+    }
 }
 
 impl Command {
@@ -63,7 +70,7 @@ impl Command {
         bytes.extend(digests.iter().flat_map(|digests| digests.contents));
         let hash = hash_of(bytes);
         self.latest.store(hash, Ordering::Relaxed);
-        let stamps = digests.map(|digests| digests.stamps);
-        Revision { hash, stamps }
+        let program = digests.unwrap_or_default();
+        Revision { hash, program }
     }
 }

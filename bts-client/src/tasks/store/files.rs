@@ -19,7 +19,7 @@ use crate::large::source::{Bytes, FileKey, Source};
 use crate::mutex::lock;
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Packed};
-use crate::tasks::record::{Declared, Form, TextTemplate};
+use crate::tasks::record::{Ancestors, Declared, Form, TextTemplate};
 use crate::tuple::Field;
 use crate::value::untyped;
 
@@ -353,6 +353,7 @@ impl Files {
         let names: Result<BTreeSet<_>, _> = self.declared.iter().map(name_for).collect();
         let mut contents = Sha256::new();
         let mut stamps = Sha256::new();
+        let mut ancestors = Ancestors::default();
         for name in names? {
             let path = self.directory.join(&name);
             let new = || Arc::new(Watched::new(path.clone()));
@@ -361,11 +362,13 @@ impl Files {
             contents.update(Sha256::digest(name));
             contents.update(digests.contents);
             stamps.update(digests.stamps);
+            ancestors.add(digests.ancestors);
         }
         let short = |hash: Sha256| BASE64_NOPAD.encode(&hash.finalize()[..DECLARED_HASH_BYTES]);
         Ok((!self.declared.is_empty()).then(|| Declared {
             contents: short(contents),
             stamps: short(stamps),
+            ancestors,
         }))
     }
 

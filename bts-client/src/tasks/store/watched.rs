@@ -13,6 +13,7 @@ use walkdir::WalkDir;
 use super::disk::{hash_of_file, is_executable, modified_ns};
 use crate::mutex::lock;
 use crate::scratch::directory_of;
+use crate::tasks::record::Ancestors;
 
 /// A file that is younger than this may change again without getting a new time.
 const TIME_RESOLUTION: Duration = Duration::from_secs(2);
@@ -42,12 +43,13 @@ pub(crate) struct Watched {
 }
 
 /// What a [`Watched`] path holds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Digests {
     /// The hash of the names, bytes and executable bits.
     pub(super) contents: Hash,
     /// A hash that differs after each change, also after one that was undone. It is the same on all hosts that share the file system.
     pub(super) stamps: Hash,
+    pub(super) ancestors: Ancestors,
 }
 
 #[derive(Debug)]
@@ -89,6 +91,12 @@ impl Stamp {
     }
 }
 
+impl Digests {
+    pub(super) fn is_untouched_since(&self, earlier: &Self) -> bool {
+        self.stamps == earlier.stamps && !self.ancestors.were_renamed_since(earlier.ancestors)
+    }
+}
+
 impl Watched {
     pub(super) fn new(path: PathBuf) -> Self {
         Self {
@@ -114,6 +122,7 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
     let mut files = BTreeMap::new();
     let mut digest = Sha256::new();
     let mut stamps = Sha256::new();
+    let mut ancestors = Ancestors::default();
     root.metadata()?;
     for entry in WalkDir::new(root).follow_links(true).sort_by_file_name() {
         let entry = match entry {
@@ -126,7 +135,7 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
         digest.update([0, metadata.is_file().into()]);
         Stamp::of(&metadata).add_to(&mut stamps);
         if entry.depth() == 0 || entry.path_is_symlink() {
-            stamp_links(entry.path(), &mut stamps)?;
+            ancestors.add(stamp_links(entry.path(), &mut stamps)?);
         }
         if metadata.is_file() {
             let stamp = Stamp::of(&metadata);
@@ -148,18 +157,23 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
         digests: Digests {
             contents: digest.finalize().into(),
             stamps: stamps.finalize().into(),
+            ancestors,
         },
         files,
     })
 }
 
-/// Adds the stamps of all symbolic links on the way to a file.
-fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<()> {
+/// Adds the stamps of all symbolic links on the way to a file, and returns the times of all directories on it.
+fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<Ancestors> {
+    let mut ancestors = Ancestors::default();
     // A slash at the end would hide a link.
     let mut way: PathBuf = path.components().collect();
     for _ in 0..=LINKS_MAX {
+        for times in way.ancestors().skip(1).filter_map(times_if_touched) {
+            ancestors.add(times);
+        }
         let Some(link) = way.ancestors().filter(|part| part.is_symlink()).last() else {
-            return Ok(());
+            return Ok(ancestors);
         };
         Stamp::of(&link.symlink_metadata()?).add_to(stamps);
         let rest = way.strip_prefix(link).map_err(io::Error::other)?;
@@ -167,6 +181,22 @@ fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<()> {
         way = next.components().collect();
     }
     Err(io::Error::other("it is behind too many symbolic links"))
+}
+
+/// Returns the times of a directory, unless its latest change has added or removed an entry.
+fn times_if_touched(directory: &Path) -> Option<Ancestors> {
+    let stamp = Stamp::of(&directory.metadata().ok()?);
+    let touched = u64::try_from(stamp.changed.as_nanos()).ok()?;
+    if touched == stamp.modified_ns {
+        return None;
+    }
+    let parent = directory.join("..").metadata().ok()?;
+    let parent_modified = Duration::from_nanos(modified_ns(&parent));
+    let may_be_renamed = parent_modified + TIME_RESOLUTION >= stamp.changed;
+    Some(Ancestors {
+        touched,
+        renamed: if may_be_renamed { touched } else { 0 },
+    })
 }
 
 /// Returns whether a link is dangling, or leads to a directory that contains it. It then adds no bytes to its tree.
@@ -218,22 +248,43 @@ mod tests {
             ("current/", "ln -sfn v2 current; ln -sfn v1 current"),
             ("current/model", "ln -sfn v2 current; ln -sfn v1 current"),
             ("alias/model", "ln -sfn v2 current; ln -sfn v1 current"),
+            ("v1/model", "mv v1 away; mv away v1"),
+            ("alias/model", "mv v1 v2/away; mv v2/away v1; touch other"),
+            ("v2/link", "mv v2 away; mv away v2"),
+            ("v2", "mv v1 away; mv away v1"),
         ];
         for (declared, change) in cases {
-            let directory = tempfile::tempdir()?;
-            let run = |script: &str| {
-                let mut shell = std::process::Command::new("sh");
-                shell.args(["-c", script]).current_dir(&directory).status()
-            };
-            // File systems take their times from a coarse clock.
-            run("mkdir v1 v2; touch v1/model; ln -s v1 current; ln -s current alias; sleep 0.05")?;
-            let watched = Watched::new(directory.path().join(declared));
-            let before = watched.digests(Instant::now())?;
-            run(change)?;
-            let after = watched.digests(Instant::now())?;
-            assert_eq!(before.contents, after.contents);
-            assert_ne!(before.stamps, after.stamps, "{declared}: {change}");
+            assert!(!stays_untouched(declared, change)?, "{declared}: {change}");
         }
         Ok(())
+    }
+
+    #[test]
+    fn stamps_ignore_work_beside_a_file() -> io::Result<()> {
+        for change in [
+            "touch other",
+            "touch v1/other other",
+            "touch v1/copy; touch -d @5 v1",
+        ] {
+            assert!(stays_untouched("v1/model", change)?, "{change}");
+        }
+        Ok(())
+    }
+
+    fn stays_untouched(declared: &str, change: &str) -> io::Result<bool> {
+        let directory = tempfile::tempdir()?;
+        let run = |script: &str| {
+            let mut shell = std::process::Command::new("sh");
+            shell.args(["-c", script]).current_dir(&directory).status()
+        };
+        run("mkdir v1 v2; touch v1/model; ln -s v1 current; ln -s current alias")?;
+        // File systems take their times from a coarse clock.
+        run("ln -s ../v1/model v2/link; touch -d @1 . v1; sleep 0.05")?;
+        let watched = Watched::new(directory.path().join(declared));
+        let before = watched.digests(Instant::now())?;
+        run(change)?;
+        let after = watched.digests(Instant::now())?;
+        assert_eq!(before.contents, after.contents);
+        Ok(after.is_untouched_since(&before))
     }
 }

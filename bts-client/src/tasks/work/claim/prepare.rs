@@ -155,7 +155,7 @@ pub(super) async fn doubt_program(
     Ok(match means.program.zip(program_for(worker, task).await?) {
         Some((before, after)) if before.hash != after.hash => Some(Event::Release),
         // It may have changed and changed back. Lost claims are limited, so a program that touches itself does not run for ever.
-        Some((before, after)) if before != after => Some(Event::Lose),
+        Some((before, after)) if !after.is_untouched_since(&before) => Some(Event::Lose),
         _ => None,
     })
 }
