@@ -1,5 +1,5 @@
 //! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for a new
-//! version with the same tuple. The replicas start the TTL when they store a version, so a version lives for at least one TTL
+//! version with the same content. The replicas start the TTL when they store a version, so a version lives for at least one TTL
 //! after it is sent. While the cluster pauses, no renewal succeeds, and the [attestations](crate::driver::attestations) of the
 //! replicas extend the lease instead.
 //!
@@ -137,13 +137,14 @@ impl Lease {
         let write = |entries| async move {
             let (entries, ttl) = for_leases(entries);
             let sent_at = uptime();
-            let (id, hash) = entries.write(entries.options.apply(tuple.clone())).await?;
+            let content = entries.options.apply(tuple);
+            let (id, hash) = entries.write(content.clone()).await?;
             let held = Held {
                 entries,
                 ttl,
                 id: id.clone(),
                 hash,
-                tuple,
+                content,
                 sent_at,
                 shutdown,
             };
@@ -166,12 +167,13 @@ impl Lease {
         let shutdown = entries.shared.shutdown.guard();
         let acquire = |entries| async move {
             let (entries, ttl) = for_leases(entries);
+            let content = entries.options.apply(tuple);
             let mut held = Held {
                 entries,
                 ttl,
                 id,
                 hash,
-                tuple,
+                content,
                 sent_at: uptime(),
                 shutdown,
             };
@@ -200,7 +202,8 @@ struct Held {
     ttl: Duration,
     id: VersionId,
     hash: ContentHash,
-    tuple: Tuple,
+    /// Each renewal repeats it, with its time, by which watches recognize the lease.
+    content: NewTuple,
     /// The uptime at which the client began to write this version.
     sent_at: Duration,
     shutdown: ShutdownGuard,
@@ -298,7 +301,8 @@ impl Held {
 
     /// Replaces the entry by `last`, or else removes it.
     async fn remove(&self, last: Option<NewTuple>) -> Result<(), Error> {
-        let last = last.or_else(|| key::deleted_tuple(&self.id, &self.tuple).map(Into::into));
+        let last =
+            last.or_else(|| key::deleted_tuple(&self.id, &self.content.tuple).map(Into::into));
         let removed = self.entries.compare_and_swap(&self.id, self.hash, last);
         removed.await?.map(drop).ok_or(Error::LeaseLost)
     }
@@ -306,7 +310,7 @@ impl Held {
     /// Writes the next version. Returns false if the current version was replaced or removed.
     async fn write_next(&mut self) -> Result<bool, Error> {
         let sent_at = uptime();
-        let next = self.entries.options.apply(self.tuple.clone());
+        let next = self.content.clone();
         let swap = self
             .entries
             .compare_and_swap(&self.id, self.hash, Some(next));

@@ -54,6 +54,12 @@ impl Attributes {
         })
     }
 
+    /// Returns when a lease was acquired, by its holder's clock, or `None` for other contents. Renewals repeat this time.
+    pub fn leased_at_ms(author: PublicKey, attributes: Option<&Self>) -> Option<u64> {
+        let expiry = attributes?.expiry.as_ref()?;
+        Self::are_of_lease(author, attributes).then_some(expiry.written_at_ms)
+    }
+
     pub fn is_permanent(&self) -> bool {
         self.read.is_none() && self.take == Self::PERMANENT.take && self.expiry.is_none()
     }

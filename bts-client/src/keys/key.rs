@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bts_core::client::KeyVersion;
 use bts_core::content::{Attributes, NewTuple};
+use bts_core::ids::PublicKey;
 use bts_core::key;
-use bts_core::message::JournalChange;
 use bts_core::tuple::Field;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
@@ -48,7 +48,6 @@ pub struct KeyChange<T> {
     /// The new value, or `None` if the key has none.
     pub value: Option<T>,
     /// The new version. The renewals of a [held](Key::hold) key also count as versions, but a watch does not report them.
-    /// Only after a gap, such as a checkpoint, it reads the key, and may report the same value once more.
     pub version: u64,
     /// The number of versions that the watch skipped just before this one, because it fell behind.
     pub missed: u64,
@@ -261,13 +260,12 @@ impl Key {
             let watch = self.0.watch().await?;
             let current = self.current().await?;
             let next = current.id.version();
-            let arrived =
-                BTreeMap::from([(next, (current.value().cloned(), JournalChange::Written))]);
+            let arrived = BTreeMap::from([(next, KeyState::of(&current))]);
             let versions = Versions {
                 key: self.clone(),
                 watch,
                 next,
-                value: None,
+                last: KeyState::default(),
                 arrived,
             };
             Ok(ResultStream::new(stream::unfold(
@@ -314,26 +312,47 @@ struct Versions {
     key: Key,
     watch: Watch,
     next: u64,
-    /// The value of the last reported version.
+    /// The last reported version.
+    last: KeyState,
+    arrived: BTreeMap<u64, KeyState>,
+}
+
+/// What a watch knows about one version of a key.
+#[derive(Default, PartialEq)]
+struct KeyState {
     value: Option<Field>,
-    arrived: BTreeMap<u64, (Option<Field>, JournalChange)>,
+    /// The holder, and when it acquired the key.
+    lease: Option<(PublicKey, u64)>,
+}
+
+impl KeyState {
+    fn of(version: &KeyVersion) -> Self {
+        Self {
+            value: version.value().cloned(),
+            lease: version.signer.zip(version.leased_at_ms()),
+        }
+    }
 }
 
 impl Versions {
     /// Skips the renewals of a version that was reported.
     async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
         loop {
-            let (version, change) = self.next_version().await?;
-            // A replica that has skipped versions takes the return to an earlier value for a renewal.
-            let is_renewal = change == JournalChange::Renewed && version.value == self.value;
-            if !is_renewal || version.missed > 0 {
-                self.value.clone_from(&version.value);
-                return Ok(version);
+            let (version, state) = self.next_version().await?;
+            let missed = version - std::mem::replace(&mut self.next, version + 1);
+            if state.lease.is_none() || state != self.last {
+                let value = state.value.clone();
+                self.last = state;
+                return Ok(KeyChange {
+                    value,
+                    version,
+                    missed,
+                });
             }
         }
     }
 
-    async fn next_version(&mut self) -> Result<(KeyChange<Field>, JournalChange), Error> {
+    async fn next_version(&mut self) -> Result<(u64, KeyState), Error> {
         let shared = Arc::clone(&self.key.0.entries.shared);
         // The timer starts when `select!` first polls it.
         let mut overdue = pin!(shared.sleep(REORDER_WAIT));
@@ -343,43 +362,30 @@ impl Versions {
                 () = &mut overdue, if !self.arrived.is_empty() => break,
             }
         }
-        let (version, (value, change)) = self
-            .arrived
-            .pop_first()
-            .expect("the loop ends after a version has arrived");
-        let missed = version - std::mem::replace(&mut self.next, version + 1);
-        Ok((
-            KeyChange {
-                value,
-                version,
-                missed,
-            },
-            change,
-        ))
+        let first = self.arrived.pop_first();
+        Ok(first.expect("the loop ends after a version has arrived"))
     }
 
     async fn on_event(&mut self, event: Observed) -> Result<(), Error> {
-        let (id, value, change) = match event {
+        let (id, state) = match event {
             Observed::Event(event) => {
                 let value = key::parse(&event.tuple).and_then(|(_, value)| value.cloned());
-                (event.id, value, event.change)
+                let lease = event.leased_at_ms.map(|at| (event.signer, at));
+                (event.id, KeyState { value, lease })
             }
             Observed::Missed => {
                 let current = self.key.current().await?;
-                if current.content.is_none() && self.value.is_none() && self.arrived.is_empty() {
+                if current.content.is_none() && self.last.value.is_none() && self.arrived.is_empty()
+                {
                     // Only the version of the unwritten key has moved.
                     self.next = self.next.max(current.id.version() + 1);
                 }
-                (
-                    current.id.clone(),
-                    current.value().cloned(),
-                    JournalChange::Written,
-                )
+                (current.id.clone(), KeyState::of(&current))
             }
         };
         // A malicious client can write other keys with the same name.
         if id.at(0) == self.key.0.id(0) && id.version() >= self.next {
-            self.arrived.insert(id.version(), (value, change));
+            self.arrived.insert(id.version(), state);
         }
         Ok(())
     }

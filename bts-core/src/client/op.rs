@@ -314,6 +314,11 @@ impl KeyVersion {
         }
     }
 
+    /// Returns when the signer acquired the key, by its own clock, if it holds the key as a lease.
+    pub fn leased_at_ms(&self) -> Option<u64> {
+        Attributes::leased_at_ms(self.signer?, self.content.as_ref()?.attributes.as_ref())
+    }
+
     /// Returns the signer, unless the version is anonymous.
     pub fn author(&self) -> Option<PublicKey> {
         let attributes = self.content.as_ref()?.attributes.as_ref();

@@ -89,6 +89,8 @@ pub struct JournalEvent {
     pub is_anonymous: bool,
     pub tuple: Tuple,
     pub change: JournalChange,
+    /// When the holder acquired the tuple, if it is a lease. All versions of one lease have the same time.
+    pub leased_at_ms: Option<u64>,
 }
 
 /// What has happened to the tuple of a [`JournalEvent`].
@@ -97,7 +99,7 @@ pub enum JournalChange {
     Written,
     /// It was taken or replaced, or has expired.
     Taken,
-    /// The holder of a lease has written it again, with a later expiry. No event reports the end of the previous version.
+    /// The holder of a lease has written it again, which restarts its TTL. No event reports the end of the previous version.
     Renewed,
 }
 

@@ -92,6 +92,7 @@ fn written(number: u64) -> JournalEvent {
         id: VersionId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
         tuple: tuple(number),
         change: JournalChange::Written,
+        leased_at_ms: None,
     }
 }
 

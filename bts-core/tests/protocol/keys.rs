@@ -79,6 +79,7 @@ impl Samples {
             id: content.id.clone(),
             tuple: content.tuple.clone(),
             change: JournalChange::Taken,
+            leased_at_ms: Some(7),
         };
         let page = JournalPage {
             from: Some(CURSOR),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bts_core::client::{Handle, Op, WatchEvent};
 use bts_core::configuration::Configuration;
+use bts_core::content::Attributes;
 use bts_core::ids::{PublicKey, ReplicaId, SpaceName, VersionId};
 use bts_core::message::JournalChange::{Taken, Written};
 use bts_core::message::{JournalEvent, JournalPage};
@@ -179,6 +180,10 @@ impl WatchCheck {
                 is_anonymous: stored.is_anonymous(),
                 tuple: stored.new.tuple.clone(),
                 change,
+                leased_at_ms: Attributes::leased_at_ms(
+                    stored.author,
+                    stored.new.attributes.as_ref(),
+                ),
             };
             let counts =
                 removed.is_some() || stored.id.version() > 0 || is_acknowledged(&stored.id);

@@ -7,7 +7,7 @@ use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ReplicaId, ReplicaSet};
 use crate::limits::WATCH_EVENTS_MAX;
-use crate::message::JournalChange::{Taken, Written};
+use crate::message::JournalChange::{Renewed, Taken, Written};
 use crate::message::{JournalChange, JournalEvent};
 use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
@@ -17,8 +17,8 @@ const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies an event: the hash of its entry, signer, anonymity and tuple, what has happened to the tuple, and its version.
-type EventId = (Digest, JournalChange, u64);
+/// Identifies an event: the hash of all that it says about the tuple, and what has happened to the tuple.
+type EventId = (Digest, JournalChange);
 
 /// Counts the reports of events, and delivers each event once `f+1` replicas have reported it.
 #[derive(Debug)]
@@ -26,8 +26,8 @@ pub(super) struct WatchTally {
     size: ClusterSize,
     /// The events that the caller has not received yet.
     pub(super) events: Vec<WatchEvent>,
-    /// For each replica, the events that it has reported and that were not delivered.
-    unconfirmed: BTreeMap<ReplicaId, ByAge<()>>,
+    /// For each replica, the events that it has reported and that were not delivered, each with its version.
+    unconfirmed: BTreeMap<ReplicaId, ByAge<u64>>,
     /// The delivered events that some replica has not reported yet, each with the replicas that have.
     delivered: ByAge<ReplicaSet>,
     /// Confirmed removals that wait until the write of their tuple is delivered. A faulty replica could otherwise reverse the two
@@ -65,9 +65,14 @@ impl WatchTally {
             return self.remember(id, reporters, delivered_at);
         }
         let own = self.unconfirmed.entry(from).or_insert_with(ByAge::new);
-        own.insert(id, (), now);
-        let reporters = self.reporters(&id);
-        if reporters.len() >= self.size.weak_quorum() {
+        own.insert(id, event.id.version(), now);
+        let reports = self
+            .unconfirmed
+            .values()
+            .filter_map(|reports| reports.values.get(&id));
+        let equal = reports.filter(|(_, version)| *version == event.id.version());
+        if equal.count() >= self.size.weak_quorum() {
+            let reporters = self.reporters(&id);
             for reports in self.unconfirmed.values_mut() {
                 reports.remove(&id);
             }
@@ -116,47 +121,15 @@ impl WatchTally {
             .is_some_and(|reports| reports.order.len() > WATCH_EVENTS_MAX / 2)
     }
 
-    fn deliver(&mut self, (hash, change, version): EventId, event: JournalEvent, now: Time) {
-        self.release_removals_before(hash, version);
-        let due = if change == Taken
-            && let Some(write) = self.unconfirmed_write(hash, version)
-            && !self.delayed_removals.values.contains_key(&write)
-        {
-            self.delayed_removals.insert(write, event, now);
+    fn deliver(&mut self, (hash, change): EventId, event: JournalEvent, now: Time) {
+        let due = if change == Taken && !self.reporters(&(hash, Written)).is_empty() {
+            self.delayed_removals.insert((hash, Taken), event, now);
             [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
         } else {
-            [
-                Some(event),
-                self.delayed_removals.remove(&(hash, change, version)),
-            ]
+            [Some(event), self.delayed_removals.remove(&(hash, Taken))]
         };
         self.events
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));
-    }
-
-    /// Delivers the removals that wait for the write of an earlier version. A replica that has missed the beginning of a lease reports
-    /// such a write alone, and the next lease must not overtake the end of this one.
-    fn release_removals_before(&mut self, hash: Digest, version: u64) {
-        let waiting = self
-            .delayed_removals
-            .values
-            .range((hash, Written, 0)..(hash, Written, version));
-        let overtaken = waiting.filter(|((.., written), (_, removal))| {
-            (written + 1..version).contains(&removal.id.version())
-        });
-        let writes: Vec<_> = overtaken.map(|(write, _)| *write).collect();
-        let removals = writes
-            .iter()
-            .filter_map(|write| self.delayed_removals.remove(write));
-        self.events.extend(removals.map(WatchEvent::Journal));
-    }
-
-    /// Returns the latest unconfirmed write of a tuple up to this version. Renewals are no events, so it may have any earlier one.
-    fn unconfirmed_write(&self, hash: Digest, version: u64) -> Option<EventId> {
-        let writes = (hash, Written, 0)..=(hash, Written, version);
-        let all = self.unconfirmed.values();
-        let latest = all.filter_map(|reports| reports.values.range(writes.clone()).next_back());
-        latest.map(|(id, _)| *id).max()
     }
 
     /// Remembers a delivered event while a correct replica may still report it.
@@ -180,15 +153,21 @@ impl WatchTally {
     }
 }
 
+/// All versions of a held tuple share its write and its removal, because a replica that has missed some reports another one. A watch of a
+/// key needs each version, and compares them itself.
 fn id_of(event: &JournalEvent) -> EventId {
+    let is_held = event.leased_at_ms.is_some() && !event.id.is_key();
+    let version = (!is_held || event.change == Renewed).then(|| event.id.version());
     let written = (
         event.id.at(0),
+        version,
+        event.leased_at_ms,
         event.signer,
         event.is_anonymous,
         &event.tuple,
     );
     let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
-    (hasher.finish(), event.change, event.id.version())
+    (hasher.finish(), event.change)
 }
 
 /// A map from events to values, ordered by the time of insertion.
@@ -238,34 +217,57 @@ impl<V> ByAge<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::SpaceName;
+    use crate::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
     use crate::key;
+
+    fn held(version: u64, change: JournalChange) -> JournalEvent {
+        let signer = PublicKey([1; 32]);
+        let space = SpaceName::new("s").expect("legal");
+        JournalEvent {
+            signer,
+            is_anonymous: false,
+            id: VersionId::written(space, signer, Session(1), Seq(1)).at(version),
+            tuple: key::tuple("k", None),
+            change,
+            leased_at_ms: Some(7),
+        }
+    }
+
+    /// Each report has a replica, a version of one lease, and a change.
+    fn events_of(reports: &[(u16, u64, JournalChange)]) -> Vec<WatchEvent> {
+        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+        for &(replica, version, change) in reports {
+            tally.on_event(ReplicaId(replica), held(version, change), Time::ZERO);
+        }
+        tally.events
+    }
 
     #[test]
     fn r87_end_of_a_renewed_tuple_waits_for_its_write() {
-        let event = |version, change| JournalEvent {
-            signer: crate::ids::PublicKey([1; 32]),
-            is_anonymous: false,
-            id: key::id(&SpaceName::new("s").expect("legal"), "k", 0).at(version),
-            tuple: key::tuple("k", None),
-            change,
-        };
-        for first in [0, 4, 5] {
-            let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
-            let written = event(first, Written);
-            let taken = event(5, Taken);
-            for (replica, event) in [(0, &written), (0, &taken), (1, &taken), (2, &written)] {
-                tally.on_event(ReplicaId(replica), event.clone(), Time::ZERO);
-            }
-            assert_eq!(tally.events, [written, taken].map(WatchEvent::Journal));
+        let events = events_of(&[
+            (0, 0, Written),
+            (0, 5, Taken),
+            (1, 5, Taken),
+            (2, 0, Written),
+        ]);
+        assert_eq!(
+            events,
+            [held(0, Written), held(5, Taken)].map(WatchEvent::Journal)
+        );
+    }
+
+    #[test]
+    fn r87_liar_and_a_replica_that_has_missed_renewals_repeat_no_event() {
+        for change in [Written, Taken] {
+            let events = events_of(&[
+                (0, 2, change),
+                (1, 2, change),
+                (2, 3, change),
+                (3, 3, change),
+            ]);
+            assert_eq!(events, [WatchEvent::Journal(held(2, change))]);
+            assert_eq!(events_of(&[(0, 2, change), (3, 99, change)]), []);
         }
-        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
-        tally.on_event(ReplicaId(3), event(2, Written), Time::ZERO);
-        let confirmed = [event(5, Taken), event(7, Written)];
-        for (replica, event) in [0, 0, 1, 1].into_iter().zip(confirmed.iter().cycle()) {
-            tally.on_event(ReplicaId(replica), event.clone(), Time::ZERO);
-        }
-        assert_eq!(tally.events, confirmed.map(WatchEvent::Journal));
     }
 
     #[test]
@@ -278,6 +280,7 @@ mod tests {
             id,
             tuple: key::tuple("k", None),
             change: Written,
+            leased_at_ms: None,
         };
         for replica in 0..3 {
             tally.on_event(

@@ -245,18 +245,12 @@ impl Journal {
     }
 }
 
-/// Returns whether a content is a later version of a lease, and differs from it only in its expiry. If the replica has skipped
-/// versions, their voters report what else has happened.
+/// Returns whether a content repeats an earlier version of a lease.
 fn renews(new: &PresentContent, old: &PresentContent) -> bool {
-    let terms_of_lease = |held: &PresentContent| {
-        let NewTuple { tuple, attributes } = held.body().into_owned();
-        let is_lease = Attributes::are_of_lease(held.author(), attributes.as_ref());
-        let mut attributes = attributes.filter(|_| is_lease)?;
-        attributes.expiry = None;
-        Some((tuple, attributes))
+    let is_lease = |held: &PresentContent| {
+        held.expires && Attributes::are_of_lease(held.author(), held.body().attributes.as_ref())
     };
-    let is_later = new.expires && old.expires && new.id().at(0) == old.id().at(0);
-    is_later && terms_of_lease(new).is_some_and(|terms| Some(terms) == terms_of_lease(old))
+    is_lease(new) && is_lease(old) && new.id().at(0) == old.id().at(0) && new.body() == old.body()
 }
 
 impl Removal {

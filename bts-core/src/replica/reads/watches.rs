@@ -4,7 +4,7 @@
 use super::Readers;
 use super::journal::Journal;
 use super::waiters::{Waiter, WaiterKind};
-use crate::content::NewTuple;
+use crate::content::{Attributes, NewTuple};
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{
@@ -121,6 +121,7 @@ fn read_journal(
                     .is_some_and(|attributes| attributes.is_anonymous),
                 tuple: tuple.clone(),
                 change,
+                leased_at_ms: Attributes::leased_at_ms(item.held.author(), attributes.as_ref()),
             });
         }
     }

@@ -332,6 +332,7 @@ impl RandomMessages<'_> {
         let events = self.one_or_several(|random| {
             let id = random.id()?;
             Some(JournalEvent {
+                leased_at_ms: (id.version() % 2 == 1).then_some(1),
                 signer: *id.origin(),
                 is_anonymous: false,
                 id,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bts_client::{Event, WatchOptions, template};
 use bts_cluster::{Cluster, durable};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::site::{Outcome, Site};
 
@@ -78,10 +78,35 @@ fn operations_idle_replica_leaves_its_disk_alone() {
 }
 
 #[tokio::test]
+async fn operations_pause_repeats_no_held_key_in_a_watch() -> Outcome {
+    let site = Site::with_processes(1, "", "");
+    let space = site.client("alice").await.space("default")?;
+    let key = space.key("service");
+    let held = key.hold("here").await?;
+    let mut values = key.watch::<String>().await?;
+    let first = values.next().await.expect("it has no end")?;
+    site.expect("alice admin change --drop space/unused > changed", 0, "");
+    // The watch reads the key when it gets to the gap, and then finds a renewal that it has not seen.
+    let after_pause = key.get::<String>().await?.version;
+    while key.get::<String>().await?.version == after_pause {
+        sleep(Duration::from_millis(100)).await;
+    }
+    let repeated = timeout(Duration::from_secs(4), values.next()).await;
+    assert!(repeated.is_err(), "{first:?}, then {repeated:?}");
+    held.release().await?;
+    let _again = key.hold("here").await?;
+    for expected in [None, Some("here")] {
+        let change = values.next().await.expect("it has no end")?;
+        assert_eq!(change.value.as_deref(), expected);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn operations_renewals_wake_no_watch() -> Outcome {
     let site = Site::start();
     let space = site.client("alice").await.space("default")?;
-    let holder = space.with_lease_ttl(Duration::from_secs(6));
+    let holder = space.with_lease_ttl(Duration::from_secs(12));
     let key = holder.key("service");
     let renewed = async |times: u64| {
         let first = key.get::<String>().await?.version;
