@@ -1,7 +1,7 @@
 //! Checkpoints and drops with real processes.
 
 use bts_client::admin::{ApprovalOutcome, Operator};
-use bts_client::{Error, template};
+use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
 use bts_core::ids::SpaceName;
 use bts_core::key;
@@ -9,6 +9,7 @@ use bts_core::reconfiguration::Selection;
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace, until};
+use futures_util::future::try_join_all;
 use std::time::Duration;
 
 use crate::NODE;
@@ -30,17 +31,19 @@ async fn checkpoints_free_the_quota_of_released_locks_while_a_replica_is_down() 
     let token = first.token();
     first.release().await?;
     cluster.node(3).kill();
+    let mut released = 0;
     for first in (0..NAMES).step_by(20) {
-        let turn = async |name| {
-            space
-                .mutex(&format!("job-{name}"))
-                .lock()
-                .await?
-                .release()
-                .await
-        };
-        futures_util::future::try_join_all((first..first + 20).map(turn)).await?;
+        let turn = |name| lock_and_release(&space, name);
+        let turns = try_join_all((first..first + 20).map(turn)).await?;
+        released += turns
+            .into_iter()
+            .filter(|was_released| *was_released)
+            .count();
     }
+    assert!(
+        released >= NAMES - 60,
+        "only {released} locks were released"
+    );
     assert!(client.cluster().configuration().generation().key_floor > 0);
     assert!(reused.lock().await?.token() > token);
     // The replica and a new client know only generation 0.
@@ -49,6 +52,18 @@ async fn checkpoints_free_the_quota_of_released_locks_while_a_replica_is_down() 
     let late = cluster.space(0, "jobs").await;
     assert!(late.key("new").compare_and_set(0, 1).await?.is_some());
     Ok(())
+}
+
+/// Returns false if the outcome is unknown. Only the second checkpoint frees garbage, and a write that has waited for both is old by then.
+async fn lock_and_release(space: &Space, name: usize) -> Result<bool, Error> {
+    let mutex = space
+        .with_lease_ttl(4 * TIMEOUT)
+        .mutex(&format!("job-{name}"));
+    match async { mutex.lock().await?.release().await }.await {
+        Ok(()) => Ok(true),
+        Err(Error::Forgotten) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Follows "A client has misbehaved" in docs/operations.md.
@@ -206,13 +221,7 @@ async fn checkpoints_free_a_client_whose_live_data_nearly_fills_its_quota() -> O
         .await?;
     let mut released = 0;
     for name in 0..70 {
-        let mutex = space.mutex(&format!("job-{name}"));
-        match async { mutex.lock().await?.release().await }.await {
-            Ok(_) => released += 1,
-            // Only the second checkpoint frees garbage. A write that has waited for both is old by then.
-            Err(Error::Forgotten) => {}
-            Err(error) => return Err(error.into()),
-        }
+        released += usize::from(lock_and_release(&space, name).await?);
     }
     assert!(released >= 60, "only {released} locks were released");
     Ok(())

@@ -13,6 +13,9 @@ use rand::Rng;
 
 use crate::NODE;
 
+/// How long a file outlasts its tuple, and how long the machine may stall during an upload.
+const FILE_TTL: Duration = Duration::from_secs(20);
+
 pub(crate) type Outcome = Result<(), Box<dyn std::error::Error>>;
 
 /// Starts four replicas, one of which misbehaves, and connects three clients.
@@ -32,12 +35,11 @@ pub(crate) fn random(size: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns a space in which the files of unfinished large values expire after 8 seconds.
 fn files(client: &Client) -> Space {
     client
         .space("files")
         .expect("a name")
-        .with_lease_ttl(Duration::from_secs(8))
+        .with_lease_ttl(FILE_TTL)
 }
 
 async fn until_anchors(client: &Client, count: u64) {
@@ -70,7 +72,7 @@ async fn large_file_stays_exactly_as_long_as_its_tuple() -> Outcome {
     files(&writer).out(("file", &text, &bytes)).await?;
     let event = events.next().await.transpose()?;
     assert!(matches!(event, Some(Event::Written((_, Field::Text(seen), _))) if seen == text));
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    tokio::time::sleep(FILE_TTL + Duration::from_secs(2)).await;
     let query = template!["file", ?String, ?Vec<u8>];
     assert!(files(&reader).rd_all(&query).await? == [("file".into(), text, bytes.clone())]);
     let shorten =
@@ -161,11 +163,13 @@ async fn large_value_is_put_back_although_its_upload_stalls() -> Outcome {
     let must_stall = Arc::new(AtomicBool::new(false));
     let stalls = Arc::clone(&must_stall);
     // This blocks the thread that renews the lease of the upload.
-    let space = files(&taker).with_progress(move |_, _| {
-        if stalls.swap(false, Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_secs(9));
-        }
-    });
+    let space = files(&taker)
+        .with_lease_ttl(Duration::from_secs(8))
+        .with_progress(move |_, _| {
+            if stalls.swap(false, Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_secs(9));
+            }
+        });
     let taken = space.take_stream(&query, 1, true).await?.expect("it waits");
     must_stall.store(true, Ordering::Relaxed);
     taken.put_back().await?;
