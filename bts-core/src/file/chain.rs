@@ -167,6 +167,15 @@ impl ChainBuilder {
 }
 
 impl Links {
+    /// Hashes a file that is in memory.
+    pub fn of(bytes: &[u8]) -> Self {
+        let mut builder = ChainBuilder::default();
+        for block in bytes.chunks(BLOCK_BYTES) {
+            builder.push(block);
+        }
+        builder.finish()
+    }
+
     pub fn root(&self) -> Root {
         Root {
             hash: self.chain_from(0),

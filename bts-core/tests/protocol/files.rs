@@ -2,8 +2,8 @@
 
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::file::{
-    BLOCK_BYTES, Block, Chain, ChainBuilder, FileCount, FileRef, FileRefusal, FileReply,
-    FileReport, FileRequest, FileSummary, Lack, Lacking, Root, StorageSignature, Successor,
+    BLOCK_BYTES, Block, Chain, FileCount, FileRef, FileRefusal, FileReply, FileReport, FileRequest,
+    FileSummary, Lack, Lacking, Links, Root, StorageSignature, Successor,
 };
 use bts_core::ids::{ClusterId, PublicKey};
 use bts_core::replicator::Limits;
@@ -82,11 +82,7 @@ impl Samples {
 
 fn file(length: usize) -> (Root, Vec<Block>) {
     let bytes = Vec::from_iter((0..length).map(|offset| (offset % 251) as u8));
-    let mut builder = ChainBuilder::default();
-    bytes
-        .chunks(BLOCK_BYTES)
-        .for_each(|chunk| builder.push(chunk));
-    let links = builder.finish();
+    let links = Links::of(&bytes);
     let block = |(bytes, index): (&[u8], u64)| links.block(index, bytes.into());
     let blocks = bytes.chunks(BLOCK_BYTES).zip(0..).map(block).collect();
     (links.root(), blocks)

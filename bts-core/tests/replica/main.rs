@@ -12,6 +12,7 @@ mod durability;
 mod evidence;
 mod expiry;
 mod flooding;
+mod forwarding;
 mod full_disk;
 mod gc;
 mod generations;

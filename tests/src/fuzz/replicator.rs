@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::file::{
-    Anchor, AnchorState, BLOCK_BYTES, Block, ChainBuilder, FILE_BYTES_MAX, FileRef, FileReply,
-    FileReport, FileRequest, FileSummary, Lack, Lacking, StorageCertificate, StorageSignature,
+    Anchor, AnchorState, BLOCK_BYTES, Block, FILE_BYTES_MAX, FileRef, FileReply, FileReport,
+    FileRequest, FileSummary, Lack, Lacking, Links, StorageCertificate, StorageSignature,
     Successor,
 };
 use bts_core::hash::Digest;
@@ -318,11 +318,7 @@ impl Harness {
 
 fn file_of(author: PublicKey, length: usize) -> (FileRef, Vec<Block>) {
     let bytes = vec![7; length];
-    let mut builder = ChainBuilder::default();
-    bytes
-        .chunks(BLOCK_BYTES)
-        .for_each(|part| builder.push(part));
-    let links = builder.finish();
+    let links = Links::of(&bytes);
     let parts = (0..).zip(bytes.chunks(BLOCK_BYTES));
     let file = FileRef {
         space: shared().files(),

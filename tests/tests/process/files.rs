@@ -8,8 +8,7 @@ use bts_client::admin::Operator;
 use bts_client::backup::{self, IfLost};
 use bts_client::{Client, Error, ReplicaId, Space, template};
 use bts_core::file::{
-    Anchor, BLOCK_BYTES, ChainBuilder, FileRef, FileRefusal, FileReply, FileRequest, Lack, Root,
-    Successor,
+    Anchor, BLOCK_BYTES, FileRef, FileRefusal, FileReply, FileRequest, Lack, Links, Root, Successor,
 };
 use bts_core::ids::{DiskId, SpaceName};
 use bts_core::reconfiguration::Preparation;
@@ -209,11 +208,7 @@ async fn partial_uploads_burden_only_their_author() -> Outcome {
     let anchors = cluster.space(2, "files#files").await.raw();
     for replica in 0..4 {
         let bytes = random(1_900_000);
-        let mut builder = ChainBuilder::default();
-        bytes
-            .chunks(BLOCK_BYTES)
-            .for_each(|block| builder.push(block));
-        let links = builder.finish();
+        let links = Links::of(&bytes);
         let put = FileRequest::Put {
             anchor: anchors.out(Anchor::lease(links.root())).await?.0,
             root: links.root(),
@@ -368,11 +363,7 @@ async fn file_is_closed_to_a_client_that_knows_its_hash() -> Outcome {
 async fn r821_replicas_sign_for_a_file_that_only_the_first_has_got_from_its_writer() -> Outcome {
     let cluster = Cluster::start(NODE, deployment(), &[]).await;
     let bytes = random(3_000_000);
-    let mut builder = ChainBuilder::default();
-    bytes
-        .chunks(BLOCK_BYTES)
-        .for_each(|block| builder.push(block));
-    let hashes = builder.finish();
+    let hashes = Links::of(&bytes);
     let anchors = cluster.space(2, "files#files").await.raw();
     let anchor = anchors.out(Anchor::lease(hashes.root())).await?.0;
     let links = [0, 1, 2, 3].map(|replica| link(&cluster, 2, replica));
