@@ -228,13 +228,14 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
         {
             return Ok(None);
         }
-        let mut uploader = lock(&uploader);
-        uploader.tick(clock.now());
-        if uploader.blocks_at_quorum() > reached {
-            reached = uploader.blocks_at_quorum();
+        lock(&uploader).tick(clock.now());
+        let blocks = lock(&uploader).blocks_at_quorum();
+        if blocks > reached {
+            reached = blocks;
             calls::note_progress();
             show_progress(entries, reached, root.length);
         }
+        let uploader = lock(&uploader);
         // One faulty replica can stall a pipeline. That ends by itself, and must not fail the call.
         if !uploader.pipelines().is_empty() {
             calls::note_progress();

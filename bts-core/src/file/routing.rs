@@ -198,14 +198,14 @@ impl Routing {
         members.retain(|replica| progress[replica] < self.blocks);
         // Then each replica has the next block of its successor, and those with slow links come last.
         members.sort_by_key(|replica| Reverse(progress[replica]));
+        let lost_hops = self.size.quorum() * (self.size.replicas() - 1);
+        let first_retry = HOP_TIME.times(RETRY_FACTOR * lost_hops as u64);
+        self.next_trial = Some(now + first_retry.doubled(self.trials - 1));
         let saved_copies = members.len().saturating_sub(1) as u64;
         if block_time.times(saved_copies * (self.blocks - reached)) < slack.times(2) {
             self.phase = Phase::Direct;
             return;
         }
-        let lost_hops = self.size.quorum() * (self.size.replicas() - 1);
-        let first_retry = HOP_TIME.times(RETRY_FACTOR * lost_hops as u64);
-        self.next_trial = Some(now + first_retry.doubled(self.trials - 1));
         self.phase = Phase::Pipelined(Pipelines {
             members: vec![members],
             block_time,

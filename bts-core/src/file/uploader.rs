@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::routing::{Progress, Routing};
+use super::routing::{DIRECT_BLOCKS_MAX, Progress, Routing};
 use super::{
     Block, FileRefusal, FileReply, FileRequest, Root, StorageCertificate, StorageSignature,
     Successor, WINDOW_BLOCKS,
@@ -154,6 +154,9 @@ impl Uploader {
 
     /// Changes the routes if the upload is late. The driver calls this several times a second.
     pub fn tick(&mut self, now: Time) {
+        if self.root.blocks() <= DIRECT_BLOCKS_MAX {
+            return;
+        }
         let targets = self.targets.iter();
         let accepting = targets.filter(|(_, target)| target.answer == FileAnswer::Accepted);
         let progress: Progress = accepting.map(|(id, target)| (*id, target.blocks)).collect();
