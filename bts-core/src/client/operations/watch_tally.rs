@@ -62,10 +62,12 @@ impl WatchTally {
             reporters.insert(from);
             self.delivered.remove(&id);
             // The event keeps its age. Otherwise a faulty replica could choose which event is evicted next.
-            return self.remember(id, reporters, delivered_at);
+            return self.remember(id, &event, reporters, delivered_at);
         }
         let own = self.unconfirmed.entry(from).or_insert_with(ByAge::new);
-        own.insert(id, event.id.version(), now);
+        if !own.values.contains_key(&id) {
+            own.insert(id, event.id.version(), now);
+        }
         let reports = self
             .unconfirmed
             .values()
@@ -76,7 +78,7 @@ impl WatchTally {
             for reports in self.unconfirmed.values_mut() {
                 reports.remove(&id);
             }
-            self.remember(id, reporters, now);
+            self.remember(id, &event, reporters, now);
             return self.deliver(id, event, now);
         }
         let own = self.unconfirmed.get_mut(&from);
@@ -132,9 +134,16 @@ impl WatchTally {
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));
     }
 
-    /// Remembers a delivered event while a correct replica may still report it.
-    fn remember(&mut self, id: EventId, reporters: ReplicaSet, delivered_at: Time) {
-        if reporters.len() < self.size.replicas() {
+    /// Remembers a delivered event while a correct replica may still report it. After a gap, it takes a renewal for the write of its lease.
+    fn remember(
+        &mut self,
+        id: EventId,
+        event: &JournalEvent,
+        reporters: ReplicaSet,
+        delivered_at: Time,
+    ) {
+        let may_recur = event.change == Written && is_held_tuple(event);
+        if may_recur || reporters.len() < self.size.replicas() {
             self.delivered.insert(id, reporters, delivered_at);
             self.delivered.pop_over(WATCH_EVENTS_MAX);
         }
@@ -156,8 +165,7 @@ impl WatchTally {
 /// All versions of a held tuple share its write and its removal, because a replica that has missed some reports another one. A watch of a
 /// key needs each version, and compares them itself.
 fn id_of(event: &JournalEvent) -> EventId {
-    let is_held = event.leased_at_ms.is_some() && !event.id.is_key();
-    let version = (!is_held || event.change == Renewed).then(|| event.id.version());
+    let version = (!is_held_tuple(event) || event.change == Renewed).then(|| event.id.version());
     let written = (
         event.id.at(0),
         version,
@@ -168,6 +176,10 @@ fn id_of(event: &JournalEvent) -> EventId {
     );
     let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
     (hasher.finish(), event.change)
+}
+
+fn is_held_tuple(event: &JournalEvent) -> bool {
+    event.leased_at_ms.is_some() && !event.id.is_key()
 }
 
 /// A map from events to values, ordered by the time of insertion.
@@ -267,6 +279,18 @@ mod tests {
             ]);
             assert_eq!(events, [WatchEvent::Journal(held(2, change))]);
             assert_eq!(events_of(&[(0, 2, change), (3, 99, change)]), []);
+        }
+    }
+
+    #[test]
+    fn r87_renewal_after_a_gap_neither_hides_nor_repeats_the_write() {
+        let reports = [(0, 0), (0, 3), (1, 0), (2, 0), (3, 0), (0, 4), (3, 4)];
+        let reports = reports.map(|(replica, version)| (replica, version, Written));
+        for count in [3, 7] {
+            assert_eq!(
+                events_of(&reports[..count]),
+                [WatchEvent::Journal(held(0, Written))]
+            );
         }
     }
 

@@ -85,7 +85,7 @@ async fn operations_pause_repeats_no_held_key_in_a_watch() -> Outcome {
     let held = key.hold("here").await?;
     let mut values = key.watch::<String>().await?;
     let first = values.next().await.expect("it has no end")?;
-    site.expect("alice admin change --drop space/unused > changed", 0, "");
+    site.expect("ann admin change --drop space/unused > changed", 0, "");
     // The watch reads the key when it gets to the gap, and then finds a renewal that it has not seen.
     let after_pause = key.get::<String>().await?.version;
     while key.get::<String>().await?.version == after_pause {
