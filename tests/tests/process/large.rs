@@ -14,7 +14,7 @@ use rand::Rng;
 use crate::NODE;
 
 /// How long a file outlasts its tuple, and how long the machine may stall during an upload.
-const FILE_TTL: Duration = Duration::from_secs(20);
+const FILE_TTL: Duration = Duration::from_secs(15);
 
 pub(crate) type Outcome = Result<(), Box<dyn std::error::Error>>;
 

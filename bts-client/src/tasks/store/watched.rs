@@ -167,7 +167,7 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
 fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<Ancestors> {
     let mut ancestors = Ancestors::default();
     // A slash at the end would hide a link.
-    let mut way: PathBuf = path.components().collect();
+    let mut way: PathBuf = std::path::absolute(path)?.components().collect();
     for _ in 0..=LINKS_MAX {
         for times in way.ancestors().skip(1).filter_map(times_if_touched) {
             ancestors.add(times);
