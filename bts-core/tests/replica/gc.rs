@@ -311,6 +311,13 @@ fn gc_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
 /// A restart brings back collected swaps. With them, the replica's snapshot would differ from those of its peers in every chunk.
 #[test]
 fn gc_r91_replica_catches_up_until_it_has_collected_replayed_decisions() {
+    for outage in [0..0, 30..120] {
+        catch_up_with(outage);
+    }
+}
+
+/// The peers do not answer during these tenths of a second.
+fn catch_up_with(outage: std::ops::Range<u32>) {
     let (mut world, client, mut version) = World::with_entry_of_settled_client();
     for number in 0..20 {
         version = world.swap(&client, &ALL, &version, number).1;
@@ -324,7 +331,12 @@ fn gc_r91_replica_catches_up_until_it_has_collected_replayed_decisions() {
         world.step(0, Input::PeerConnected(ReplicaId(peer), 0));
     }
     assert!(world.replica(0).summary().kept_decisions > kept + 10);
-    for _ in 0..80 {
+    for tenth in 0..80 + outage.end {
+        if outage.contains(&tenth) {
+            world.isolate(0);
+        } else if tenth > 0 && tenth == outage.end {
+            world.heal();
+        }
         world.pass_ms(100);
         let replica = world.replica(0);
         assert!(replica.is_catching_up() || replica.summary().kept_decisions == kept);

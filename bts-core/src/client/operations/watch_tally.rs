@@ -299,7 +299,7 @@ mod tests {
         let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
         let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
         let event = JournalEvent {
-            signer: crate::ids::PublicKey([1; 32]),
+            signer: PublicKey([1; 32]),
             is_anonymous: false,
             id,
             tuple: key::tuple("k", None),

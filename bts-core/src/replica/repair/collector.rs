@@ -1,10 +1,10 @@
 //! Schedules garbage collection: asks the kernel in batches which decisions are collectable, and asks peers about
 //! decisions that the replica has kept for a long time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::counters;
-use crate::ids::{ClientId, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId};
+use crate::ids::{ClientId, ReplicaId, ReplicaSet, RequestId, TakeHash, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::context::Context;
 use crate::replica::id_map::{HashedId, IdMap};
@@ -24,7 +24,7 @@ const ASK_AFTER_MAX: Span = Span::from_millis(600_000);
 const ASK_BATCH_MAX: usize = 64;
 /// This many kept decisions make a snapshot differ no more than operations in flight do.
 const FEW_DECISIONS: usize = 8;
-/// The time in which the replica checks a batch of decisions, or gets the answers about it.
+/// The time in which the replica checks a batch of decisions.
 const BATCH_TIME: Span = Span::from_millis(700);
 /// Minimum time for which the last watermark of a session waits for decisions that the replica has not applied yet.
 pub(in crate::replica) const LAST_WATERMARK_WAITS: Span = Span::from_millis(60_000);
@@ -38,8 +38,10 @@ pub(in crate::replica) struct Collector {
     due: BTreeSet<(Time, HashedId)>,
     /// Requests that are due by this time concern decisions that the replica has replayed or fetched late.
     late_until: Time,
-    /// When the answers to the last of these requests should have arrived.
-    answered_by: Time,
+    /// Those of these requests that lack answers, each with the peers that have answered. On a full link, that takes many seconds.
+    unanswered: BTreeMap<VersionId, ReplicaSet>,
+    /// When the replica will have checked the latest of these answers.
+    checked_by: Time,
 }
 
 impl Collector {
@@ -51,7 +53,20 @@ impl Collector {
     /// Returns whether the replica still keeps many decisions that its peers may have collected long ago.
     pub(in crate::replica) fn is_behind(&self, now: Time) -> bool {
         let is_checking = now + ASK_AFTER < self.late_until && self.changed.len() > FEW_DECISIONS;
-        is_checking || self.has_late_requests() || now < self.answered_by
+        let is_asking = self.has_late_requests() || self.unanswered.len() > FEW_DECISIONS;
+        is_checking || is_asking || now < self.checked_by
+    }
+
+    /// Notes that a peer has said whether it has a decision.
+    pub(super) fn on_answer(&mut self, ctx: &Context, from: ReplicaId, id: &VersionId) {
+        let Some(answered) = self.unanswered.get_mut(id) else {
+            return;
+        };
+        answered.insert(from);
+        if answered.len() + 1 >= ctx.size.all_but_f() {
+            self.unanswered.remove(id);
+            self.checked_by = ctx.now + BATCH_TIME;
+        }
     }
 
     fn has_late_requests(&self) -> bool {
@@ -120,9 +135,6 @@ impl Collector {
         }
         ctx.kernel.collect(collectable, &mut ctx.accounts);
         log_watermarks(ctx, winners);
-        if self.has_late_requests() {
-            self.answered_by = ctx.now + BATCH_TIME;
-        }
         self.ask_due(ctx);
         let next = self.due.first().map(|(at, _)| *at);
         let more = (!self.changed.is_empty()).then(|| ctx.now + COLLECT_AFTER);
@@ -139,6 +151,7 @@ impl Collector {
         hash: TakeHash,
         from: ReplicaId,
     ) {
+        self.on_answer(ctx, from, id);
         if ctx.kernel.note_applied_by(id, hash, from) {
             self.check(ctx, id.clone());
         }
@@ -158,6 +171,7 @@ impl Collector {
     }
 
     fn cancel_request(&mut self, id: &VersionId) {
+        self.unanswered.remove(id);
         if let Some((at, _)) = self.asked.remove(id) {
             self.due.remove(&(at, id.clone().into()));
         }
@@ -167,10 +181,11 @@ impl Collector {
     fn ask_due(&mut self, ctx: &mut Context) {
         for _ in 0..ASK_BATCH_MAX {
             let due = self.due.first().filter(|(at, _)| *at <= ctx.now);
-            let Some((_, id)) = due.cloned() else {
+            let Some((due_at, id)) = due.cloned() else {
                 return;
             };
             let after = self.asked.get(id.id()).map_or(ASK_AFTER, |(_, a)| *a);
+            let is_late = due_at <= self.late_until || self.unanswered.contains_key(id.id());
             self.cancel_request(id.id());
             let Some(kept) = ctx.state().kept(id.id()) else {
                 continue;
@@ -180,6 +195,9 @@ impl Collector {
                 continue;
             }
             let known = kept.collected_by;
+            if is_late && !ctx.connected.is_empty() {
+                self.unanswered.insert(id.id().clone(), known);
+            }
             for peer in ctx.connected.iter() {
                 if !known.contains(peer) {
                     let request = PeerMessage::Fetch(FetchTarget::Decision(id.id().clone()));

@@ -114,6 +114,7 @@ impl Repair {
         self.anti_entropy.note_answer(from);
         if ctx.state().kept(id).is_some() {
             ctx.kernel.note_collected_by(id, from);
+            self.collector.on_answer(ctx, from, id);
             self.collector.check(ctx, id.clone());
             return false;
         }
