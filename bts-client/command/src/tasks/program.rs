@@ -150,7 +150,7 @@ impl Program {
         let waiting = async {
             let status = tree.child().wait().await;
             let is_late = task.time_limit.is_some_and(|limit| began.elapsed() > limit);
-            let has_ended = pipes.drain(&tree).await;
+            let has_ended = pipes.drain(&mut tree, directory.as_deref()).await;
             drop(tree);
             pipes.exited.cancel();
             Ok(match status? {
@@ -201,7 +201,9 @@ impl Program {
                     Err(ErrorKind::Interrupted.into())
                 }
             };
-            if status.as_ref().is_ok_and(ExitStatus::success) && !pipes.drain(&tree).await {
+            if status.as_ref().is_ok_and(ExitStatus::success)
+                && !pipes.drain(&mut tree, attempt.directory()).await
+            {
                 status = Err(io::Error::other(OUTLIVED));
             }
             drop(tree);
@@ -411,12 +413,15 @@ struct Pipes {
 
 impl Pipes {
     /// Waits a moment until all pipes and children have ended, because a filter such as `tee` may outlive the program. Returns whether
-    /// they have.
-    async fn drain(&self, tree: &ProcessTree) -> bool {
+    /// they have. If the task has a `directory`, a descendant without any of the pipes may still write an output there.
+    async fn drain(&self, tree: &mut ProcessTree, directory: Option<&Path>) -> bool {
         self.open.close();
         let ended = async {
             self.open.wait().await;
             tree.until_childless().await;
+            if directory.is_some() {
+                tree.until_strays_end().await;
+            }
         };
         tokio::time::timeout(DRAIN_TIME, ended).await.is_ok()
     }

@@ -93,6 +93,14 @@ fn shell_output_that_cannot_be_written_fails_only_its_input() {
 }
 
 #[test]
+fn shell_attempt_fails_if_a_writer_in_another_process_group_outlives_it() {
+    let site = Site::start();
+    let script = r#"run="timeout 99 sh -c 'echo \$\$ > $PWD/pids; echo 1; exec sleep 99' > out 2>&1 & until [ -s out ]; do sleep 0.05; done"
+        echo a | code bts tasks map q --attempts 1 --return out -- sh -c "$run" 2> log; test ! -e out; eventually 'dead pids'"#;
+    step(&site, script, "code 1\n");
+}
+
+#[test]
 fn shell_attempt_fails_if_its_worker_has_to_kill_a_writer_and_so_does_debug() {
     let site = Site::start();
     let script = r#"for id in filter quiet; do echo $id | push q --id $id --attempts 1 --return out; done

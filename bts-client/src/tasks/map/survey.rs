@@ -244,7 +244,7 @@ impl Survey {
                 )
             } else {
                 format!(
-                    "the latest run of {name:?} has not submitted all its inputs: wait for it, or repeat it as {submitter}"
+                    "the latest run of {name:?} has not submitted all its inputs, or its results have expired: wait for it, or repeat it as {submitter}"
                 )
             }));
         };

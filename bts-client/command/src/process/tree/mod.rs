@@ -48,6 +48,8 @@ mod unix {
         /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
         signalled: Vec<Pid>,
         was_signalled: bool,
+        /// Whether descendants outside its group have to end with the program.
+        has_strays: bool,
         placement: Placement,
         watch: Registration,
     }
@@ -58,7 +60,7 @@ mod unix {
             if is_running {
                 self.signalled.push(self.root);
             }
-            if is_running || self.was_signalled {
+            if is_running || self.was_signalled || self.has_strays {
                 self.watch.kill(&self.signalled);
             }
             if self.placement == Placement::Isolated {
@@ -91,6 +93,7 @@ mod unix {
                 neighbours,
                 signalled: Vec::new(),
                 was_signalled: false,
+                has_strays: false,
                 placement,
                 watch,
             })
@@ -109,6 +112,14 @@ mod unix {
                 None => !cfg!(target_os = "linux") || !living_in(self.root).is_empty(),
             };
             while has_children() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+
+        /// Also waits for descendants in other process groups, such as those of `timeout`. This reads the list of all processes.
+        pub(crate) async fn until_strays_end(&mut self) {
+            while self.watch.has_marked() {
+                self.has_strays = self.placement == Placement::Isolated;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -201,6 +212,8 @@ mod other {
         }
 
         pub(crate) async fn until_childless(&self) {}
+
+        pub(crate) async fn until_strays_end(&mut self) {}
 
         pub(crate) async fn wait(&mut self, _interrupted: impl Future) -> io::Result<u8> {
             let code = self.0.wait().await?.code();

@@ -102,6 +102,11 @@ impl Registration {
         self.root = Some(root);
     }
 
+    /// Returns whether a living process has the mark.
+    pub(super) fn has_marked(&self) -> bool {
+        !marked(std::slice::from_ref(&self.mark)).is_empty()
+    }
+
     /// Kills these processes and those that have the mark, as the watchdog would.
     pub(super) fn kill(&self, processes: &[Pid]) {
         kill(processes, std::slice::from_ref(&self.mark));
