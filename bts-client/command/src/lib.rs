@@ -24,6 +24,7 @@ use bts_bench::BenchError;
 use bts_client::{Client, Config, Error, Space};
 use clap::FromArgMatches;
 use futures_util::FutureExt;
+use indicatif::ProgressBar;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -33,6 +34,7 @@ use cluster::evidence::{self, Evidence};
 use cluster::{admin, join, status};
 use exit::{Exit, Failure};
 use keys::lists;
+use output::printer::Printer;
 use output::{Output, Stderr};
 use web::console;
 
@@ -122,6 +124,11 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let config = Config::load(&args.config)?;
     let config = args.apply_timeout()(config);
+    let printer = args
+        .command
+        .is_service()
+        .then(|| Printer::start(ProgressBar::hidden()));
+    let _printer = printer.transpose()?;
     let running = Box::pin(connect_and_execute(&args, config, output));
     let done = if args.command.is_one_call() {
         runtime.block_on(bts_client::as_one_call(running))

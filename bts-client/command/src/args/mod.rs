@@ -313,15 +313,21 @@ impl Command {
     pub(crate) fn handles_interruption(&self) -> bool {
         match self {
             Self::Tasks(command) => command.handles_interruption(),
-            other => matches!(
-                other,
-                Self::Lock(_)
-                    | Self::Semaphore(_)
-                    | Self::Hold(_)
-                    | Self::Elect(_)
-                    | Self::Serve(_)
-            ),
+            other => other.is_service(),
         }
+    }
+
+    /// Returns whether others depend on the command while it runs, so that its messages must not block it.
+    pub(crate) fn is_service(&self) -> bool {
+        matches!(
+            self,
+            Self::Lock(_)
+                | Self::Semaphore(_)
+                | Self::Hold(_)
+                | Self::Elect(_)
+                | Self::Serve(_)
+                | Self::Tasks(tasks::Command::Work(_))
+        )
     }
 }
 

@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use bts_client::{Error, Lease, Space};
 use clap::value_parser;
-use indicatif::ProgressBar;
 use tokio::process::Command;
 
 use crate::exit::{Exit, Failure};
 use crate::interrupted;
-use crate::output::printer::Printer;
 use crate::process::tree::{Placement, ProcessTree};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -100,7 +98,6 @@ impl Program {
         acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
     ) -> Result<Exit, Failure> {
         let space = space.with_lease_ttl(Duration::from_secs(self.lease_ttl));
-        let _printer = Printer::start(ProgressBar::hidden())?;
         let mut interrupted = pin!(interrupted());
         let lease = tokio::select! {
             lease = acquire(space) => lease.map_err(Into::into)?,

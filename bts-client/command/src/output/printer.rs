@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 /// Further messages are dropped while this many wait.
 const WAITING_MAX: usize = 4096;
 /// How long the last messages may take.
-const FLUSH_TIME: Duration = Duration::from_secs(3);
+pub(crate) const FLUSH_TIME: Duration = Duration::from_secs(3);
 
 type Print = Box<dyn FnOnce() -> io::Result<()> + Send>;
 

@@ -17,7 +17,7 @@ use super::terminal::{self, counted};
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::output::printer::Printer;
+use crate::output::printer::{FLUSH_TIME, Printer};
 use crate::process::signals::Signals;
 
 /// How long the worker waits for the cluster before it says so.
@@ -106,7 +106,12 @@ pub(super) async fn run(
     };
     drop(printer);
     bar.finish_and_clear();
-    output.line(&summary(queue.name(), worked?, output.json))?;
+    // A worker ends even if nobody reads its output.
+    let (summary, output) = (summary(queue.name(), worked?, output.json), *output);
+    let printing = tokio::task::spawn_blocking(move || output.line(&summary));
+    if let Ok(Ok(printed)) = tokio::time::timeout(FLUSH_TIME, printing).await {
+        printed?;
+    }
     Ok(Exit::Done)
 }
 

@@ -18,12 +18,10 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bts_client::{Client, Space};
-use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::output::printer::Printer;
 use crate::process::signals::Signals;
 use crate::value;
 use crate::web::loopback;
@@ -63,7 +61,6 @@ impl Serve {
         size_limit: u64,
         output: &Output,
     ) -> Result<Exit, Failure> {
-        let _printer = Printer::start(ProgressBar::hidden())?;
         let (given, mut signals) = (given_token()?, Signals::listen());
         let new = given.is_none().then(loopback::random_text);
         let (listener, url) = loopback::listen("the server", self.port).await?;

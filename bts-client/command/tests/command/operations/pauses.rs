@@ -71,6 +71,16 @@ fn operations_replica_serves_and_ends_although_nobody_reads_its_log() {
 }
 
 #[test]
+fn operations_worker_and_lock_begin_and_end_although_nobody_reads_their_output() {
+    let site = Site::start();
+    let script = format!(
+        "{FULL_PIPE}; unread() {{ timeout -s KILL 60 bts -v \"$@\" > full 2>&1; echo code $?; }}
+        unread lock l -- true; unread tasks work q --until-empty -- true"
+    );
+    site.expect(&script, 0, "code 0\ncode 0");
+}
+
+#[test]
 fn operations_idle_replica_leaves_its_disk_alone() {
     let site = Site::with_processes(1, "", "");
     let script = "sleep 1; touch mark; sleep 5; echo changed: $(find replica-0.data -newer mark).";
