@@ -39,57 +39,48 @@
 //! A task is one entry from its push until its result is dropped. Each step of the task is a swap, and each timer is the expiry
 //! of a version. So no process has to watch another one. docs/tasks.md has the table of the steps.
 
-// The four parts, from the bottom up. `store` is the I/O that the last three share.
+// From the bottom up: what a task is, and the I/O for its entry.
 mod record;
 mod store;
 
+// What submitters do with each kind of task, and what workers do.
 mod checked;
-mod submit;
+mod ordinary;
 mod work;
 
-// The public interface, which joins them.
-mod answers;
-mod counts;
-mod directories;
-mod fetched;
-mod found;
-mod handle;
-mod holdup;
-mod info;
-mod internal;
-mod logs;
-mod manage;
+// What serves both kinds.
+mod inspect;
+mod save;
+
+// The public interface.
+mod api;
 mod map;
-mod push;
-mod results;
-mod set;
-mod settings;
 
 pub use crate::failed::{Failed, FailureReason};
-pub use answers::SavedAnswer;
+pub use api::handle::Handle;
+pub use api::push::{Dependency, Push};
+pub use api::results::Finished;
+pub use api::set::TaskSet;
+pub use api::settings::Tasks;
 #[cfg(feature = "checked")]
 pub use checked::{Check, ReceiptError, Scope, Verified};
 pub use checked::{Receipt, Stance, Verdict, Vote};
-pub use counts::{QueueInfo, StateCounts};
-pub use fetched::Fetched;
-pub use found::Ended;
-pub use handle::Handle;
-pub use holdup::{Cause, Holdup};
-pub use info::TaskInfo;
+pub use inspect::counts::{QueueInfo, StateCounts};
+pub use inspect::found::Ended;
+pub use inspect::holdup::{Cause, Holdup};
+pub use inspect::info::TaskInfo;
 #[cfg(feature = "admin")]
-pub(crate) use internal::{files_of, queue_and_id};
-pub use internal::{is_internal, is_internal_template};
-pub use logs::LogPart;
+pub(crate) use inspect::internal::{files_of, queue_and_id};
+pub use inspect::internal::{is_internal, is_internal_template};
+pub use inspect::logs::LogPart;
 pub use map::{Batching, Feed, Job, JobPlan, Map, MapProgress, Reuse};
-pub use push::{Dependency, Push};
+pub use ordinary::parts::Part;
 pub use record::{Priority, Resources, TaskState, TextTemplate};
-pub use results::Finished;
-pub use set::TaskSet;
-pub use settings::Tasks;
+pub use save::answers::SavedAnswer;
+pub use save::fetched::Fetched;
 pub use store::files::Files;
 pub use store::overlaps::Overlaps;
 pub use store::presence::WorkerInfo;
-pub use submit::parts::Part;
 pub use work::{
     Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, TestAttempt, Worked, Worker,
     default_slots,

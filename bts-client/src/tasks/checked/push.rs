@@ -12,12 +12,12 @@ use super::record::{Checked, PROPOSAL, Roster, Round};
 use crate::access::{Access, millis};
 use crate::error::Error;
 use crate::large;
+use crate::tasks::ordinary::unique::{Candidate, Pushed, push_once};
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{INPUT_BYTES_MAX, Position};
 use crate::tasks::record::{Parent, Status, Task, Terms};
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::Scanned;
-use crate::tasks::submit::unique::{Candidate, Pushed, push_once};
 
 /// Adds a task as a checked one, unless this client has one with its id. Fails if that one has another input or another check.
 pub(crate) async fn push(

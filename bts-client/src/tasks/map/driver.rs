@@ -21,14 +21,14 @@ use crate::access::now_ms;
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::host;
-use crate::tasks::directories::Names;
-use crate::tasks::found::Found;
+use crate::tasks::api::settings::Tasks;
+use crate::tasks::inspect::found::Found;
+use crate::tasks::ordinary::parts::Holdings;
 use crate::tasks::record::Task;
-use crate::tasks::settings::Tasks;
+use crate::tasks::save::directories::Names;
 use crate::tasks::store::files::Files;
 use crate::tasks::store::overlaps::Overlaps;
 use crate::tasks::store::presence;
-use crate::tasks::submit::parts::Holdings;
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 

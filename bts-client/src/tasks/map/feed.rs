@@ -10,10 +10,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::submitter::{Batching, Input};
 use crate::failed::Failed;
 use crate::mutex::lock;
+use crate::tasks::api::settings::Tasks;
+use crate::tasks::ordinary::parts::Part;
 use crate::tasks::record::FailureReason;
 use crate::tasks::record::parts::PARTS_MAX;
-use crate::tasks::settings::Tasks;
-use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
 use crate::value::to_field;
 

@@ -338,7 +338,7 @@ pub(super) fn counted(number: u64, noun: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tasks::found::Target;
+    use crate::tasks::inspect::found::Target;
 
     const OWN: JobRun = JobRun {
         command: Some(1),

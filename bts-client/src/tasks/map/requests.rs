@@ -15,21 +15,21 @@ use super::submitter::{Destination, Queued, Removal, Report, Shortage};
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::large::reference::referenced_bytes;
+use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::{self, Tally};
-use crate::tasks::directories;
-use crate::tasks::found::{Ended, Found, Intervention, Target, failure, or_failed};
+use crate::tasks::inspect::found::{Ended, Found, Intervention, Target, failure, or_failed};
+use crate::tasks::ordinary;
+use crate::tasks::ordinary::parts::{Holdings, Part};
+use crate::tasks::ordinary::unique::Pushed;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::parts::Layout;
 use crate::tasks::record::tuple::{Position, Stage};
 use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState, hash_of};
-use crate::tasks::settings::Tasks;
+use crate::tasks::save::directories;
 use crate::tasks::store::charges::{self, Stock};
 use crate::tasks::store::files::{Files, Saving, Scanned};
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{Queue, is_interrupted, is_temporary};
-use crate::tasks::submit;
-use crate::tasks::submit::parts::{Holdings, Part};
-use crate::tasks::submit::unique::Pushed;
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
@@ -136,7 +136,7 @@ pub(super) async fn collect(
     let queue = &tasks.queue.for_input(&destination.input)?;
     let finished = match target {
         Target::Ordinary(entry) => {
-            let ended = submit::until_ended(queue, entry, tasks.terms.last_phase());
+            let ended = ordinary::until_ended(queue, entry, tasks.terms.last_phase());
             ended.await?.map(Found::from)
         }
         Target::Checked(entry) => {
@@ -355,10 +355,10 @@ async fn write(
     }
     if tasks.heartbeat.is_some() {
         return Ok(Target::Ordinary(
-            submit::write_ephemeral(queue, task, files).await?,
+            ordinary::write_ephemeral(queue, task, files).await?,
         ));
     }
-    match submit::push_unique(queue, task, files).await? {
+    match ordinary::push_unique(queue, task, files).await? {
         Pushed::New(entry) => Ok(Target::Ordinary(entry)),
         Pushed::Existing(older) if older.task.terms.recipe == task.terms.recipe => {
             Ok(Target::Ordinary(older.version))

@@ -6,11 +6,11 @@ use std::fmt;
 use bts_core::ids::PublicKey;
 
 use crate::failed::Failed;
-use crate::tasks::found::{Ended, Target};
+use crate::tasks::inspect::found::{Ended, Target};
+use crate::tasks::ordinary::parts::Part;
 use crate::tasks::record::parts::Layout;
 use crate::tasks::record::{Declared, InputId, Recipe, Task};
 use crate::tasks::store::charges::Stock;
-use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
 
 /// How long the tasks live.

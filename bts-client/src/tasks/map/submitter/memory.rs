@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bts_core::codec::encoded_len;
 
 use super::{Input, Output};
-use crate::tasks::submit::parts::{Part, PartHash};
+use crate::tasks::ordinary::parts::{Part, PartHash};
 
 /// Each input and each result counts with this many further bytes.
 const ITEM_BYTES: usize = 128;

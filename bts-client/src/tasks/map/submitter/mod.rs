@@ -30,7 +30,7 @@ pub(super) use events::{
 pub(super) use withdrawals::Whereabouts;
 
 use crate::failed::Failed;
-use crate::tasks::found::failure;
+use crate::tasks::inspect::found::failure;
 use crate::tasks::record::{Form, Task};
 use memory::Memory;
 use room::Room;

@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use super::{Lifetime, Output, Past, Placed, Queued, Removal, Report, Submitter, TaskNumber};
 use crate::failed::Failed;
-use crate::tasks::found::{Ended, failure};
+use crate::tasks::inspect::found::{Ended, failure};
 use crate::tasks::record::{
     Claimant, Event, Failure, FailureKind, FailureReason, Step, Task, batch, step,
 };

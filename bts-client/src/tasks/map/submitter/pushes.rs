@@ -6,10 +6,10 @@
 use bts_core::codec::encoded_len;
 
 use super::{AT_ONCE, Batching, Effect, Input, Lifetime, Placed, Sent, Submitter};
+use crate::tasks::ordinary::parts::Part;
 use crate::tasks::record::parts::{Layout, PARTS_MAX};
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tasks::record::{Form, Task, batch};
-use crate::tasks::submit::parts::Part;
 
 /// The time that a batch should take: several round trips between distant sites.
 const BATCH_MS: u64 = 300;

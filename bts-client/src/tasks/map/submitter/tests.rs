@@ -3,11 +3,11 @@
 use rand::SeedableRng;
 
 use super::*;
-use crate::tasks::found::{Ended, Target};
+use crate::tasks::inspect::found::{Ended, Target};
+use crate::tasks::ordinary::parts::Part;
 use crate::tasks::record::{
     Failure, FailureKind, FailureReason, InputId, Recipe, Status, Terms, batch,
 };
-use crate::tasks::submit::parts::Part;
 use crate::tuple::Field;
 
 fn new(lifetime: Lifetime) -> Submitter {

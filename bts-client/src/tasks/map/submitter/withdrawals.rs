@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use super::{Effect, Placed, Queued, Sent, Submitter, TaskNumber, Withdrawal};
 use crate::failed::Failed;
-use crate::tasks::found::failure;
+use crate::tasks::inspect::found::failure;
 use crate::tasks::record::{CANCELLED, FailureReason};
 
 /// Where an input is.

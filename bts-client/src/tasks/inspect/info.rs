@@ -6,17 +6,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bts_core::ids::PublicKey;
 use serde_json::{Value, json};
 
-use super::checked::{DISPUTED, Tally, Verdict};
 use super::found::Found;
-use super::record::parcel::Parcel;
-use super::record::parts::Layout;
-use super::record::{
-    CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
-};
-use super::store::latch::Dependencies;
-use super::store::{Queue, Stored};
 use crate::access::now_ms;
 use crate::large::reference::is_reference;
+use crate::tasks::checked::{DISPUTED, Tally, Verdict};
+use crate::tasks::record::parcel::Parcel;
+use crate::tasks::record::parts::Layout;
+use crate::tasks::record::{
+    CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
+};
+use crate::tasks::store::latch::Dependencies;
+use crate::tasks::store::{Queue, Stored};
 use crate::text::json::field_value;
 use crate::tuple::Field;
 use crate::value::untyped;
@@ -25,7 +25,7 @@ use crate::value::untyped;
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct TaskInfo {
-    /// The [id](super::Tasks::task) of the task. That of another submitter begins with `CLIENT/`.
+    /// The [id](crate::tasks::Tasks::task) of the task. That of another submitter begins with `CLIENT/`.
     pub id: String,
     /// The state of the task.
     pub state: TaskState,
@@ -33,7 +33,7 @@ pub struct TaskInfo {
     pub reason: Option<FailureReason>,
     /// The priority of the task.
     pub priority: Priority,
-    /// The name of its [job](super::Tasks::map_job).
+    /// The name of its [job](crate::tasks::Tasks::map_job).
     pub job: Option<String>,
     /// The value that was pushed, unless it is large. For a batch of `map`, its first input.
     pub input: Option<Field>,
@@ -62,11 +62,11 @@ pub struct TaskInfo {
     pub duration: Option<Duration>,
     /// The errors of the last ten attempts, the latest last.
     pub errors: Vec<String>,
-    /// What the latest attempt has [reported](super::Attempt::report), or why a worker has declined the task.
+    /// What the latest attempt has [reported](crate::tasks::Attempt::report), or why a worker has declined the task.
     pub report: String,
     /// The dependencies of a blocked task that are not known to be done, unless it has dozens.
     pub after: Vec<String>,
-    /// The answers so far, if the task is [checked](super::Tasks::checked).
+    /// The answers so far, if the task is [checked](crate::tasks::Tasks::checked).
     pub verdict: Option<Verdict>,
 }
 
@@ -100,7 +100,7 @@ impl TaskInfo {
 }
 
 impl Found {
-    pub(super) fn info(self, queue: &Queue) -> TaskInfo {
+    pub(crate) fn info(self, queue: &Queue) -> TaskInfo {
         let (_, terms, input) = self.push();
         let manifest = Parcel::open(terms.form, input.clone())
             .ok()
@@ -218,7 +218,7 @@ fn first_input(form: Form, input: &Field) -> Option<Field> {
     }
 }
 
-pub(super) fn unfinished_dependencies(queue: &Queue, task: &Task) -> Vec<String> {
+pub(crate) fn unfinished_dependencies(queue: &Queue, task: &Task) -> Vec<String> {
     let list = Dependencies::parse(&task.dependencies).map(|dependencies| dependencies.list);
     let list = list
         .filter(|_| task.state() == TaskState::Blocked)

@@ -8,19 +8,19 @@ use bts_core::template::Template;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
-use super::checked::{entry, settle_all};
-use super::counts::{self, QueueInfo};
-use super::found::{Found, Intervention};
-use super::holdup::{self, Holdup};
-use super::info::TaskInfo;
-use super::record::tuple::{Phase, Position, RUN, group_field};
-use super::record::{FailureReason, Group, TaskState};
 use super::settings::Tasks;
-use super::store::{CONCURRENT, Queue, Stored, drops, job_list};
-use super::work::Scope;
 use crate::calls;
 use crate::error::Error;
 use crate::stream::ResultStream;
+use crate::tasks::checked::{entry, settle_all};
+use crate::tasks::inspect::counts::{self, QueueInfo};
+use crate::tasks::inspect::found::{Found, Intervention};
+use crate::tasks::inspect::holdup::{self, Holdup};
+use crate::tasks::inspect::info::TaskInfo;
+use crate::tasks::record::tuple::{Phase, Position, RUN, group_field};
+use crate::tasks::record::{FailureReason, Group, TaskState};
+use crate::tasks::store::{CONCURRENT, Queue, Stored, drops, job_list};
+use crate::tasks::work::Scope;
 
 /// Number of checked tasks whose runs a listing reads at the same time.
 const CHECKED_AT_ONCE: usize = 8;
@@ -98,7 +98,7 @@ impl<T, R> Tasks<T, R> {
         self.described(first(Phase::Finished).chain(first(Phase::Open)).boxed())
     }
 
-    /// [Retries](super::Handle::retry) all failed tasks, but no cancelled ones. Returns their number.
+    /// [Retries](crate::tasks::Handle::retry) all failed tasks, but no cancelled ones. Returns their number.
     ///
     /// # Errors
     ///
@@ -185,7 +185,7 @@ impl<T, R> Tasks<T, R> {
 }
 
 /// Removes the ordinary tasks of a group that qualify, and such checked tasks of this client. Returns their number.
-pub(super) async fn remove_group(
+pub(crate) async fn remove_group(
     queue: &Queue,
     group: &Group,
     qualifies: impl Fn(&FoundVersion) -> bool,
@@ -199,7 +199,7 @@ pub(super) async fn remove_group(
 }
 
 /// Lists checked tasks with their answers. First brings those of this client up to date, so that they match as they should.
-pub(super) fn list_checked(
+pub(crate) fn list_checked(
     queue: &Queue,
     template: Template,
 ) -> BoxStream<'static, Result<Found, Error>> {

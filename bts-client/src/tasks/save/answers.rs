@@ -1,4 +1,4 @@
-//! Saves what each attester of a checked task has delivered. See [`Handle::save_answers`](super::Handle::save_answers).
+//! Saves what each attester of a checked task has delivered. See [`Handle::save_answers`](crate::tasks::Handle::save_answers).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use bts_core::ids::PublicKey;
 use futures_util::TryStreamExt;
 
-use super::checked::{Stance, Tally, Vote};
 use super::directories::{Names, text_of_log};
-use super::logs::{self, LogPart};
-use super::store::Queue;
-use super::store::files::Files;
-use super::store::unpack::bytes_in;
 use crate::error::{Error, Unusable};
+use crate::tasks::checked::{Stance, Tally, Vote};
+use crate::tasks::inspect::logs::{self, LogPart};
+use crate::tasks::store::Queue;
+use crate::tasks::store::files::Files;
+use crate::tasks::store::unpack::bytes_in;
 
 /// The directory with the answer of one attester.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,7 +26,7 @@ pub struct SavedAnswer {
     pub error: Option<String>,
 }
 
-pub(super) async fn save(
+pub(crate) async fn save(
     queue: &Queue,
     tally: Tally,
     root: &Path,

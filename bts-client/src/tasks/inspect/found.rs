@@ -2,15 +2,15 @@
 
 use bts_core::ids::VersionId;
 
-use super::checked::{self, Conclusion, DISPUTED, Tally, Verdict, entry};
 use super::counts;
-use super::record::tuple::Position;
-use super::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
-use super::store::{Queue, Stored};
-use super::submit;
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::failed::Failed;
+use crate::tasks::checked::{self, Conclusion, DISPUTED, Tally, Verdict, entry};
+use crate::tasks::ordinary;
+use crate::tasks::record::tuple::Position;
+use crate::tasks::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
+use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 
 /// How a task has ended.
@@ -19,19 +19,19 @@ use crate::tuple::Field;
 pub struct Ended<R> {
     /// The result, or why there is none.
     pub result: Result<R, Failed>,
-    /// Who agrees, if the task is [checked](super::Tasks::checked).
+    /// Who agrees, if the task is [checked](crate::tasks::Tasks::checked).
     pub verdict: Option<Verdict>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Found {
+pub(crate) enum Found {
     Ordinary(Box<Stored>),
     Checked(Box<Tally>),
 }
 
 /// The task that an id stands for.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Target {
+pub(crate) enum Target {
     /// The task of the submitter that the id names. A checked one comes first, because any client can forge the result of another.
     Any,
     /// Ordinary tasks are ignored.
@@ -43,7 +43,7 @@ pub(super) enum Target {
 
 /// What a user does to a task.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Intervention {
+pub(crate) enum Intervention {
     Cancel,
     Retry,
     Reuse,
@@ -51,14 +51,14 @@ pub(super) enum Intervention {
 }
 
 impl Target {
-    pub(super) fn entry(&self) -> Option<&VersionId> {
+    pub(crate) fn entry(&self) -> Option<&VersionId> {
         match self {
             Self::Ordinary(entry) | Self::Checked(entry) => Some(entry),
             Self::Any | Self::AnyChecked => None,
         }
     }
 
-    pub(super) async fn find(&self, queue: &Queue, id: &str) -> Result<Option<Found>, Error> {
+    pub(crate) async fn find(&self, queue: &Queue, id: &str) -> Result<Option<Found>, Error> {
         let checked = match self {
             Self::Ordinary(entry) => return Ok(queue.current(entry).await?.map(Found::from)),
             Self::Checked(entry) => entry::current(queue, entry).await?,
@@ -78,7 +78,7 @@ impl Target {
     }
 
     /// Returns the error for a task that [`find`](Self::find) has not found.
-    pub(super) async fn gone(&self, queue: &Queue, id: &str) -> Error {
+    pub(crate) async fn gone(&self, queue: &Queue, id: &str) -> Error {
         let mut note = None;
         if self.entry().is_none() {
             note = Box::pin(namesake(queue, id)).await;
@@ -120,18 +120,18 @@ impl From<Tally> for Found {
 
 impl Found {
     /// Returns a checked task with its answers so far, unless it is gone.
-    pub(super) async fn settled(queue: &Queue, entry: entry::Entry) -> Result<Option<Self>, Error> {
+    pub(crate) async fn settled(queue: &Queue, entry: entry::Entry) -> Result<Option<Self>, Error> {
         Ok(Box::pin(Tally::settle(queue, entry)).await?.map(Self::from))
     }
 
-    pub(super) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         match self {
             Self::Ordinary(stored) => &stored.task.id,
             Self::Checked(tally) => &tally.entry.task.id,
         }
     }
 
-    pub(super) fn state(&self) -> TaskState {
+    pub(crate) fn state(&self) -> TaskState {
         match self {
             Self::Ordinary(stored) => stored.task.state(),
             Self::Checked(tally) => tally.entry.task.state(),
@@ -139,7 +139,7 @@ impl Found {
     }
 
     /// Returns its entry, with its terms and its stored input.
-    pub(super) fn push(&self) -> (&VersionId, &Terms, &Field) {
+    pub(crate) fn push(&self) -> (&VersionId, &Terms, &Field) {
         match self {
             Self::Ordinary(stored) => (&stored.version, &stored.task.terms, &stored.task.input),
             Self::Checked(tally) => {
@@ -150,7 +150,7 @@ impl Found {
     }
 
     /// Returns the target that stands for this task, and for no later one with its id.
-    pub(super) fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         match self {
             Self::Ordinary(stored) => Target::Ordinary(stored.version.at(0)),
             Self::Checked(tally) => Target::Checked(tally.entry.version.at(0)),
@@ -158,7 +158,7 @@ impl Found {
     }
 
     /// Fails if this is the checked task of another client.
-    pub(super) fn check_submitter(&self, queue: &Queue) -> Result<(), Error> {
+    pub(crate) fn check_submitter(&self, queue: &Queue) -> Result<(), Error> {
         match self {
             Self::Checked(tally) if !tally.is_own => Err(tally.entry.not_submitter(queue)),
             _ => Ok(()),
@@ -166,12 +166,12 @@ impl Found {
     }
 
     /// Waits until the task has finished. Returns `None` if it is gone.
-    pub(super) async fn until_ended(self, queue: &Queue) -> Result<Option<Self>, Error> {
+    pub(crate) async fn until_ended(self, queue: &Queue) -> Result<Option<Self>, Error> {
         Ok(match self {
             _ if self.state().is_finished() => Some(self),
             Self::Ordinary(open) => {
                 let phase = open.task.terms.last_phase();
-                let ended = submit::until_ended(queue, &open.version, phase).await?;
+                let ended = ordinary::until_ended(queue, &open.version, phase).await?;
                 ended.map(Self::from)
             }
             Self::Checked(open) => {
@@ -182,7 +182,7 @@ impl Found {
     }
 
     /// Reads the result of a finished task. Returns `None` if it is gone.
-    pub(super) async fn ended(&self, queue: &Queue) -> Result<Option<Ended<Field>>, Error> {
+    pub(crate) async fn ended(&self, queue: &Queue) -> Result<Option<Ended<Field>>, Error> {
         let tally = match self {
             Self::Checked(tally) => tally,
             Self::Ordinary(stored) => {
@@ -209,7 +209,7 @@ impl Found {
     }
 
     /// Changes the task if its state qualifies. Returns whether it did, or `None` if the task is gone.
-    pub(super) async fn change(
+    pub(crate) async fn change(
         self,
         queue: &Queue,
         qualifies: impl Fn(TaskState) -> bool,
@@ -225,7 +225,7 @@ impl Found {
                     Intervention::Reuse => Event::Reuse,
                     Intervention::Remove => Event::Remove,
                 };
-                return submit::change(queue, *stored, qualifies, &event).await;
+                return ordinary::change(queue, *stored, qualifies, &event).await;
             }
         };
         while qualifies(entry.task.state()) {
@@ -252,7 +252,7 @@ impl Found {
     }
 
     /// Returns a worker that has finished this task, or one of its runs, with another command than this one.
-    pub(super) async fn worker_with_other_command(
+    pub(crate) async fn worker_with_other_command(
         &self,
         queue: &Queue,
         command: u32,
@@ -273,18 +273,18 @@ impl Found {
 }
 
 /// Reads the result of a finished task that is not checked. Returns `None` if it is gone.
-pub(super) async fn ended_ordinary(
+pub(crate) async fn ended_ordinary(
     queue: &Queue,
     entry: &VersionId,
     task: &Task,
 ) -> Result<Option<Ended<Field>>, Error> {
     let verdict = None;
-    let result = submit::result_of(queue, entry, task).await?;
+    let result = ordinary::result_of(queue, entry, task).await?;
     Ok(result.map(|result| Ended { result, verdict }))
 }
 
 /// Turns a result that cannot be read into a failure. Any client can write such a result, and it must not hide the others.
-pub(super) fn or_failed(
+pub(crate) fn or_failed(
     read: Result<Option<Ended<Field>>, Error>,
 ) -> Result<Option<Ended<Field>>, Error> {
     match read {
@@ -293,7 +293,7 @@ pub(super) fn or_failed(
     }
 }
 
-pub(super) fn failure(failed: Failed) -> Ended<Field> {
+pub(crate) fn failure(failed: Failed) -> Ended<Field> {
     Ended {
         result: Err(failed),
         verdict: None,

@@ -2,17 +2,17 @@
 
 use bts_core::template::{Origin, Pattern, Template};
 
-use super::checked;
-use super::record::log::{self, LOG};
-use super::record::tuple::{self, CHARGE, FIELDS, PROPOSAL, RUN, TASK};
-use super::store::drops::{self, DROPS};
-use super::store::job_list::{self, JOB_LIST};
-use super::store::latch::{self, LATCH};
-use super::store::presence::{self, WORKER};
-use super::store::{HEARTBEAT, HEARTBEAT_FIELDS};
 use crate::calls;
 use crate::error::Error;
 use crate::space::Space;
+use crate::tasks::checked;
+use crate::tasks::record::log::{self, LOG};
+use crate::tasks::record::tuple::{self, CHARGE, FIELDS, PROPOSAL, RUN, TASK};
+use crate::tasks::store::drops::{self, DROPS};
+use crate::tasks::store::job_list::{self, JOB_LIST};
+use crate::tasks::store::latch::{self, LATCH};
+use crate::tasks::store::presence::{self, WORKER};
+use crate::tasks::store::{HEARTBEAT, HEARTBEAT_FIELDS};
 use crate::tuple::Field;
 #[cfg(feature = "admin")]
 use crate::tuple::Tuple;
@@ -55,8 +55,8 @@ pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
 /// the outputs of a job, which its submitter may have released.
 #[cfg(feature = "admin")]
 pub(crate) fn files_of(task: &Tuple) -> Vec<crate::large::reference::Reference> {
-    use super::record::Form;
-    use super::record::parcel::Parcel;
+    use crate::tasks::record::Form;
+    use crate::tasks::record::parcel::Parcel;
 
     let mut fields = queue_and_id(task).map_or(&[][..], |_| task.fields());
     if fields.len() == FIELDS && matches!(fields[tuple::Position::Group as usize], Field::Text(_)) {

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use bts_core::ids::PublicKey;
 
-use super::found::Found;
-use super::record::Form;
-use super::record::parcel::Manifest;
-use super::store::Queue;
-use super::store::disk::Confined;
-use super::store::files::{Files, total_length};
-use super::store::parcels::Direction;
 use crate::error::Error;
+use crate::tasks::inspect::found::Found;
+use crate::tasks::record::Form;
+use crate::tasks::record::parcel::Manifest;
+use crate::tasks::store::Queue;
+use crate::tasks::store::disk::Confined;
+use crate::tasks::store::files::{Files, total_length};
+use crate::tasks::store::parcels::Direction;
 use crate::tuple::Field;
 use crate::value::untyped;
 
-/// All that a worker gets of a task. See [`Handle::fetch`](super::Handle::fetch).
+/// All that a worker gets of a task. See [`Handle::fetch`](crate::tasks::Handle::fetch).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Fetched {
@@ -26,9 +26,9 @@ pub struct Fetched {
     pub submitter: PublicKey,
     /// The value that was pushed.
     pub input: Field,
-    /// Whether the input was pushed as a [line](super::Tasks::lines).
+    /// Whether the input was pushed as a [line](crate::tasks::Tasks::lines).
     pub is_line: bool,
-    /// Whether the task is [checked](super::Tasks::checked).
+    /// Whether the task is [checked](crate::tasks::Tasks::checked).
     pub is_checked: bool,
     /// The new directory with the files of the task, if it has any.
     pub directory: Option<PathBuf>,
@@ -67,7 +67,7 @@ impl Fetched {
     }
 }
 
-pub(super) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<Fetched, Error> {
+pub(crate) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<Fetched, Error> {
     let invalid = Error::invalid("task");
     let (entry, terms, input) = task.push();
     let submitter = *entry.origin();

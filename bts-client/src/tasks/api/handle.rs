@@ -9,19 +9,6 @@ use std::time::Duration;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use serde::de::DeserializeOwned;
 
-use super::answers::{self, SavedAnswer};
-use super::checked::Tally;
-use super::directories;
-use super::fetched::{self, Fetched};
-use super::found::{Ended, Found, Intervention, Target};
-use super::holdup::{self, Cause, Holdup};
-use super::info::TaskInfo;
-use super::logs::{self, LogPart};
-use super::record::names::Need;
-use super::record::tuple::Phase;
-use super::record::{Form, TaskState};
-use super::store::Queue;
-use super::submit::{self, Heartbeat};
 use crate::access::now_ms;
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
@@ -29,6 +16,19 @@ use crate::error::{Error, if_usable};
 use crate::failed::{Failed, FailureReason};
 use crate::mutex::lock;
 use crate::stream::ResultStream;
+use crate::tasks::checked::Tally;
+use crate::tasks::inspect::found::{Ended, Found, Intervention, Target};
+use crate::tasks::inspect::holdup::{self, Cause, Holdup};
+use crate::tasks::inspect::info::TaskInfo;
+use crate::tasks::inspect::logs::{self, LogPart};
+use crate::tasks::ordinary::{self, Heartbeat};
+use crate::tasks::record::names::Need;
+use crate::tasks::record::tuple::Phase;
+use crate::tasks::record::{Form, TaskState};
+use crate::tasks::save::answers::{self, SavedAnswer};
+use crate::tasks::save::directories;
+use crate::tasks::save::fetched::{self, Fetched};
+use crate::tasks::store::Queue;
 use crate::tuple::Field;
 use crate::value::{from_field, untyped};
 
@@ -46,12 +46,12 @@ const SIZE_WARNING_MS: u64 = 60_000;
 pub struct Handle<R> {
     queue: Queue,
     id: String,
-    pub(super) target: Target,
+    pub(crate) target: Target,
     /// The phase in which the task will end, if the push that returned this handle has added it.
-    pub(super) pushed: Option<Phase>,
+    pub(crate) pushed: Option<Phase>,
     /// Whether this push has stated cores or memory.
-    pub(super) has_needs: bool,
-    pub(super) heartbeat: Weak<Heartbeat>,
+    pub(crate) has_needs: bool,
+    pub(crate) heartbeat: Weak<Heartbeat>,
     /// What the last wait has seen. It saves the read before a removal.
     finished: Mutex<Option<Removable>>,
     result: PhantomData<fn() -> R>,
@@ -66,7 +66,7 @@ struct Removable {
 }
 
 impl<R> Handle<R> {
-    pub(super) fn new(queue: &Queue, id: String, target: Target) -> Self {
+    pub(crate) fn new(queue: &Queue, id: String, target: Target) -> Self {
         Self {
             queue: queue.clone(),
             id,
@@ -79,14 +79,14 @@ impl<R> Handle<R> {
         }
     }
 
-    /// Sets the timeout of this handle, like [`Tasks::with_timeout`](super::Tasks::with_timeout).
+    /// Sets the timeout of this handle, like [`Tasks::with_timeout`](crate::tasks::Tasks::with_timeout).
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.queue.space = self.queue.space.with_timeout(timeout);
         self
     }
 
-    /// Returns the id, with which any process of this client key can get [another handle](super::Tasks::task).
+    /// Returns the id, with which any process of this client key can get [another handle](crate::tasks::Tasks::task).
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -101,7 +101,7 @@ impl<R> Handle<R> {
     /// # Errors
     ///
     /// - [`Error::TaskFailed`] if the task has failed or was cancelled, or if its files are not saved. A handle saves only the files that
-    ///   its [queue](super::Tasks::with_files) or its [push](super::Push::returning) names.
+    ///   its [queue](crate::tasks::Tasks::with_files) or its [push](crate::tasks::Push::returning) names.
     /// - [`Error::TaskGone`] if the task was removed, or its result was dropped.
     /// - [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. The task stays in the queue.
     ///   Without that timeout, the call also waits through outages.
@@ -181,7 +181,7 @@ impl<R> Handle<R> {
     }
 
     /// Waits until the task has finished or is gone, without reading its result.
-    pub(super) async fn until_finished(&self) -> Result<Option<Found>, Error> {
+    pub(crate) async fn until_finished(&self) -> Result<Option<Found>, Error> {
         if !self.has_needs {
             return self.find_finished().await;
         }
@@ -229,7 +229,7 @@ impl<R> Handle<R> {
         let mut found = match (&self.target, self.pushed) {
             // Most new tasks are unfinished, so a first read would only cost a round trip.
             (Target::Ordinary(entry), Some(phase)) if after == Duration::MAX => {
-                let ended = submit::until_ended(&queue, entry, phase).await?;
+                let ended = ordinary::until_ended(&queue, entry, phase).await?;
                 ended.map(Found::from)
             }
             (target, _) => target.find(&queue, &self.id).await?,
@@ -331,7 +331,7 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what the latest attempt has [logged](super::Attempt::log): up to 32 KiB from its beginning, and 96 KiB from its end.
+    /// Returns what the latest attempt has [logged](crate::tasks::Attempt::log): up to 32 KiB from its beginning, and 96 KiB from its end.
     /// With `follow`, the stream continues until the task has finished, a few seconds behind it.
     ///
     /// # Errors
@@ -357,13 +357,13 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns the input of the task, so that you can run it by hand. If the task has [files](super::Tasks::with_files), this creates a
+    /// Returns the input of the task, so that you can run it by hand. If the task has [files](crate::tasks::Tasks::with_files), this creates a
     /// directory below `parent` as a worker would, and leaves it to you.
     ///
     /// # Errors
     ///
     /// Fails like [`info`](Self::info), or with [`Error::File`] if the files cannot be written. Fails with [`Error::Invalid`] for a
-    /// batch of `map`, and for the task of a client that this handle does not [trust](super::Tasks::trust).
+    /// batch of `map`, and for the task of a client that this handle does not [trust](crate::tasks::Tasks::trust).
     ///
     /// # Cancel safety
     ///
@@ -377,8 +377,8 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Saves some of the files that the last attempt of a failed task has [left](super::Attempt::keep_output), such as its logs. Each
-    /// name is that of an [output](super::Files#outputs), as for a [push](super::Push::returning). Returns the names that it has saved.
+    /// Saves some of the files that the last attempt of a failed task has [left](crate::tasks::Attempt::keep_output), such as its logs. Each
+    /// name is that of an [output](crate::tasks::Files#outputs), as for a [push](crate::tasks::Push::returning). Returns the names that it has saved.
     /// There are none unless the task has failed, and none if it is checked.
     ///
     /// # Errors
@@ -399,7 +399,7 @@ impl<R> Handle<R> {
             let found = self.find().await?;
             match self.or_gone(found).await? {
                 Found::Ordinary(stored) if stored.task.failure_reason().is_some() => {
-                    Box::pin(submit::save_remains(&self.queue, &stored, names)).await
+                    Box::pin(ordinary::save_remains(&self.queue, &stored, names)).await
                 }
                 _ => Ok(Vec::new()),
             }
@@ -446,7 +446,7 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what one attester has delivered for a [checked](super::Tasks::checked) task, so that you can compare differing results.
+    /// Returns what one attester has delivered for a [checked](crate::tasks::Tasks::checked) task, so that you can compare differing results.
     ///
     /// # Errors
     ///
@@ -470,7 +470,7 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Saves the output, the log and the files of each attester of a [checked](super::Tasks::checked) task in a directory of its own
+    /// Saves the output, the log and the files of each attester of a [checked](crate::tasks::Tasks::checked) task in a directory of its own
     /// below `directory`, which must be new or empty. Tools such as `diff -r` can then compare them.
     ///
     /// # Errors
@@ -546,7 +546,7 @@ async fn fail_if_unsaved(
 }
 
 /// Returns a queue that waits through outages, unless the program has set a timeout.
-pub(super) fn for_waiting(queue: &Queue) -> Queue {
+pub(crate) fn for_waiting(queue: &Queue) -> Queue {
     match queue.entries().timeout {
         Timeout::ExceptWaiting(_) | Timeout::Never => queue.without_timeout(),
         Timeout::Total(_) | Timeout::ExceptPauses(_) => queue.clone(),
@@ -554,7 +554,7 @@ pub(super) fn for_waiting(queue: &Queue) -> Queue {
 }
 
 /// Converts the result of the task with this id.
-pub(super) fn decoded<R: DeserializeOwned>(
+pub(crate) fn decoded<R: DeserializeOwned>(
     id: &str,
     ended: Ended<Field>,
 ) -> Result<Ended<R>, Error> {
@@ -566,7 +566,7 @@ pub(super) fn decoded<R: DeserializeOwned>(
     Ok(Ended { result, verdict })
 }
 
-pub(super) fn bad_value(id: &str, reason: String) -> Error {
+pub(crate) fn bad_value(id: &str, reason: String) -> Error {
     let name = format!("task {id}");
     Error::BadValue { name, reason }
 }

@@ -11,22 +11,22 @@ use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::checked::entry::Entry;
-use super::checked::{Checked, Verdict, entry, settle_all};
-use super::directories;
-use super::found::{Ended, Found, Target, ended_ordinary, or_failed};
 use super::handle::{bad_value, for_waiting};
 use super::manage::list_checked;
-use super::record::Task;
-use super::record::tuple::{Phase, Position};
 use super::settings::Tasks;
-use super::store::Queue;
-use super::store::junk::Skipped;
-use super::submit::{self, Reported};
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::mutex::lock;
 use crate::stream::ResultStream;
+use crate::tasks::checked::entry::Entry;
+use crate::tasks::checked::{Checked, Verdict, entry, settle_all};
+use crate::tasks::inspect::found::{Ended, Found, Target, ended_ordinary, or_failed};
+use crate::tasks::ordinary::{self, Reported};
+use crate::tasks::record::Task;
+use crate::tasks::record::tuple::{Phase, Position};
+use crate::tasks::save::directories;
+use crate::tasks::store::Queue;
+use crate::tasks::store::junk::Skipped;
 use crate::tuple::Field;
 use crate::value::from_field;
 
@@ -62,7 +62,7 @@ where
     R: DeserializeOwned + Send + 'static,
 {
     /// Returns the finished tasks, roughly in the order in which they finished. They stay in the queue. A result that cannot be read
-    /// counts as a failure. The checked tasks of other clients are omitted. [`QueueInfo::dropped`](super::QueueInfo::dropped) says
+    /// counts as a failure. The checked tasks of other clients are omitted. [`QueueInfo::dropped`](crate::tasks::QueueInfo::dropped) says
     /// whether workers have dropped any.
     ///
     /// # Errors
@@ -120,7 +120,7 @@ fn finished_checked(queue: &Queue) -> Template {
 async fn follow_ordinary(queue: &Queue) -> Result<Results, Error> {
     let round_of = |reported: &Reported| Some(Task::parse(&reported.tuple).ok()?.history.place);
     let reports =
-        submit::follow(queue.entries().clone(), finished_ordinary(queue), round_of).await?;
+        ordinary::follow(queue.entries().clone(), finished_ordinary(queue), round_of).await?;
     let queue = queue.clone();
     let parse = move |reported: Reported| {
         let verified = queue.verify_tuple(&reported.version, &reported.tuple);
@@ -136,7 +136,7 @@ async fn follow_checked(queue: &Queue) -> Result<Results, Error> {
     let round_of =
         |reported: &Reported| Some(Checked::parse(&reported.tuple).ok()?.roster.round.place);
     let reports =
-        submit::follow(queue.entries().clone(), finished_checked(queue), round_of).await?;
+        ordinary::follow(queue.entries().clone(), finished_checked(queue), round_of).await?;
     let queue = queue.clone();
     let read = move |reported: Reported| {
         let queue = queue.clone();

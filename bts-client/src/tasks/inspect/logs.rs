@@ -10,13 +10,13 @@ use bts_core::template::Origin;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryStreamExt, stream};
 
-use super::checked::Tally;
 use super::found::Found;
-use super::record::log::{self, PAGES_MAX, Page};
-use super::record::tuple::Junk;
-use super::store::{Queue, junk};
 use crate::error::Error;
 use crate::stream::ResultStream;
+use crate::tasks::checked::Tally;
+use crate::tasks::record::log::{self, PAGES_MAX, Page};
+use crate::tasks::record::tuple::Junk;
+use crate::tasks::store::{Queue, junk};
 use crate::watch::{Watch, WatchOptions};
 
 /// A follower reads the pages at most this often.
@@ -24,7 +24,7 @@ const READ_PAUSE: Duration = Duration::from_millis(300);
 /// A reader looks at the pages of about this many attempts of each worker. A new attempt removes those of the earlier ones.
 const ATTEMPTS_MAX: usize = 16;
 
-/// Some bytes that a task has [logged](super::Attempt::log).
+/// Some bytes that a task has [logged](crate::tasks::Attempt::log).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogPart {
@@ -59,7 +59,7 @@ struct Reader {
 }
 
 /// Returns the log so far. With `follow`, continues until the task has finished or is gone.
-pub(super) async fn read(
+pub(crate) async fn read(
     queue: Queue,
     found: Found,
     follow: bool,

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 
-use super::checked::{self, Agreement, entry};
-use super::record::tuple::{self, Junk, Position, TASK};
-use super::record::{TaskState, check_id, check_queue};
-use super::store::junk::{self, Groups, Skipped};
-use super::store::presence::{self, WorkerInfo};
-use super::store::{Queue, drops};
 use crate::calls;
 use crate::error::Error;
 use crate::space::Space;
+use crate::tasks::checked::{self, Agreement, entry};
+use crate::tasks::record::tuple::{self, Junk, Position, TASK};
+use crate::tasks::record::{TaskState, check_id, check_queue};
+use crate::tasks::store::junk::{self, Groups, Skipped};
+use crate::tasks::store::presence::{self, WorkerInfo};
+use crate::tasks::store::{Queue, drops};
 use crate::tuple::Field;
 
 /// The number of tasks in each state.
@@ -32,12 +32,12 @@ pub struct QueueInfo {
     pub workers: u64,
     /// All its tasks. A checked task counts once.
     pub tasks: StateCounts,
-    /// The tasks of each of its [jobs](super::Tasks::map_job).
+    /// The tasks of each of its [jobs](crate::tasks::Tasks::map_job).
     pub jobs: BTreeMap<String, StateCounts>,
-    /// About how many finished tasks its workers have [dropped](super::Worker::results_max) before their time. The number is
+    /// About how many finished tasks its workers have [dropped](crate::tasks::Worker::results_max) before their time. The number is
     /// forgotten a day after the last drop.
     pub dropped: u64,
-    /// The [checked](super::Tasks::checked) tasks in which an attester has differed, as far as their submitters have seen.
+    /// The [checked](crate::tasks::Tasks::checked) tasks in which an attester has differed, as far as their submitters have seen.
     pub differed: u64,
 }
 
@@ -72,7 +72,7 @@ impl QueueInfo {
 
 impl Space {
     /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on the number of tasks, except for the
-    /// undecided [checked](super::Tasks::checked) tasks of this client, whose new answers it records.
+    /// undecided [checked](crate::tasks::Tasks::checked) tasks of this client, whose new answers it records.
     ///
     /// # Errors
     ///
@@ -102,15 +102,15 @@ impl Space {
 
 /// The counts of all queues, before any checked task is settled.
 #[derive(Debug, Default)]
-pub(super) struct Census {
-    pub(super) queues: BTreeMap<String, QueueInfo>,
+pub(crate) struct Census {
+    pub(crate) queues: BTreeMap<String, QueueInfo>,
     /// Whether any client seems to have an [open](entry::only_open) checked task.
     has_open: bool,
 }
 
 /// What a census does if junk has more names than the replicas can send.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum OnOverflow {
+pub(crate) enum OnOverflow {
     /// It reads all tasks.
     List,
     /// It fails, because the caller can do without it.
@@ -118,7 +118,7 @@ pub(super) enum OnOverflow {
 }
 
 impl Census {
-    pub(super) async fn take(space: &Space, on_overflow: OnOverflow) -> Result<Self, Error> {
+    pub(crate) async fn take(space: &Space, on_overflow: OnOverflow) -> Result<Self, Error> {
         let entries = &space.entries;
         let count = async |template, by: &[u8], verify: Verify| match on_overflow {
             OnOverflow::Fail => Ok::<_, Error>(entries.count(template, by.into()).await?.groups),
@@ -216,7 +216,7 @@ fn parse_group(fields: &[Field]) -> Option<(&str, TaskState, Option<&str>)> {
 }
 
 /// Returns all queues, or the one with this name, after this client's checked tasks have been brought up to date.
-pub(super) async fn settled_queues(
+pub(crate) async fn settled_queues(
     space: &Space,
     only: Option<&str>,
 ) -> Result<Vec<QueueInfo>, Error> {
@@ -250,7 +250,7 @@ pub(super) async fn settled_queues(
 }
 
 /// Returns a question if a queue has no tasks or no workers, and one with a similar name has them.
-pub(super) async fn hint(queue: &Queue) -> Option<String> {
+pub(crate) async fn hint(queue: &Queue) -> Option<String> {
     similar(
         &Census::take(&queue.space, OnOverflow::Fail).await.ok()?,
         &queue.name,
@@ -258,7 +258,7 @@ pub(super) async fn hint(queue: &Queue) -> Option<String> {
 }
 
 /// Returns the error for a task that is not in the queue. `note` is the hint unless there is a better one.
-pub(super) async fn gone(queue: &Queue, id: &str, note: Option<String>) -> Error {
+pub(crate) async fn gone(queue: &Queue, id: &str, note: Option<String>) -> Error {
     let census = Census::take(&queue.space, OnOverflow::Fail)
         .await
         .unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::calls;
 /// Tasks of any queues, which come out in the order in which they finish. The replicas report each end, so this does not poll.
 ///
 /// Each task in the set is a blocked operation, of which a client key may have about 5,000. For more, use
-/// [`map_unordered`](super::Tasks::map_unordered) or [`follow`](super::Tasks::follow).
+/// [`map_unordered`](crate::tasks::Tasks::map_unordered) or [`follow`](crate::tasks::Tasks::follow).
 ///
 /// ```
 /// use bts_client::tasks::TaskSet;

@@ -1,4 +1,4 @@
-//! The handle of a queue, and its settings. The modules above this one add its operations.
+//! The handle of a queue, and its settings. The modules beside this one add its operations.
 
 use std::marker::PhantomData;
 use std::path::PathBuf;
@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use bts_core::ids::PublicKey;
 
-use super::checked::{self, Check};
-use super::found::Target;
 use super::handle::Handle;
-use super::record::{Resources, Terms};
-use super::store::files::Files;
-use super::store::{Command, Queue};
-use super::submit::Heartbeat;
-use super::work::{self, Worker};
 use crate::access::millis;
 #[cfg(feature = "checked")]
 use crate::error::Error;
 use crate::space::Space;
+use crate::tasks::checked::{self, Check};
+use crate::tasks::inspect::found::Target;
+use crate::tasks::ordinary::Heartbeat;
+use crate::tasks::record::{Resources, Terms};
+use crate::tasks::store::files::Files;
+use crate::tasks::store::{Command, Queue};
+use crate::tasks::work::{self, Worker};
 
-/// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](super).
+/// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](crate::tasks).
 ///
 /// A reader gets the [value](crate::guide::values) that serde_json would give it, or an error. Tasks and results may have any size up to
 /// the [size limit](Space::with_size_limit) of the workers and readers.
@@ -28,15 +28,15 @@ use crate::space::Space;
 /// A task carries the settings of the handle that pushed it. Those of the worker's handle apply where the task has none.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
-    pub(super) queue: Queue,
+    pub(crate) queue: Queue,
     /// The terms of new tasks.
-    pub(super) terms: Terms,
-    pub(super) heartbeat: Option<Arc<Heartbeat>>,
-    pub(super) check: Option<Check>,
+    pub(crate) terms: Terms,
+    pub(crate) heartbeat: Option<Arc<Heartbeat>>,
+    pub(crate) check: Option<Check>,
     /// Whether readers see only the checked tasks of this client.
-    pub(super) is_only_checked: bool,
+    pub(crate) is_only_checked: bool,
     /// What the workers run, and what `map` expects.
-    pub(super) command: Option<Arc<Command>>,
+    pub(crate) command: Option<Arc<Command>>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -93,7 +93,7 @@ impl<T, R> Tasks<T, R> {
     ///
     /// A worker claims the oldest task that fits into all its slots and [memory](Self::memory). If they are not free, it starts nothing
     /// else until they are, unless another worker has room. So large tasks do not starve. A task that is too large for all workers
-    /// waits for a larger one, and has a [holdup](super::Cause::TooLarge).
+    /// waits for a larger one, and has a [holdup](crate::tasks::Cause::TooLarge).
     #[must_use]
     pub fn cores(self, cores: usize) -> Self {
         let cores = cores.max(1);
@@ -118,8 +118,8 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh
-    /// [directory](super::Attempt::directory) with the files, and whoever reads a result through this handle saves the returned
-    /// ones. The files go when their tasks go. A [push](super::Push::sending) can add files of its own.
+    /// [directory](crate::tasks::Attempt::directory) with the files, and whoever reads a result through this handle saves the returned
+    /// ones. The files go when their tasks go. A [push](crate::tasks::Push::sending) can add files of its own.
     ///
     /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trust), unless it accepts
     /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can
@@ -156,7 +156,7 @@ impl<T, R> Tasks<T, R> {
     /// hash. This detects mistakes, but a malicious worker can lie.
     ///
     /// A [job](Self::map_job) with a command reuses only the results of this command, and workers with another one, or with none,
-    /// decline its tasks. Other maps, and checked jobs, only [report](super::Map::unexpected_worker) such a worker.
+    /// decline its tasks. Other maps, and checked jobs, only [report](crate::tasks::Map::unexpected_worker) such a worker.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
         let program = self.command.and_then(|known| known.program());
@@ -211,7 +211,7 @@ impl<T, R> Tasks<T, R> {
     /// *disputed* when that has become impossible, or at its deadline.
     ///
     /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer attesters collude than must agree.
-    /// Only this client key can read results, and learn from the [`Verdict`](super::Verdict) who agrees. So a task ends only when a
+    /// Only this client key can read results, and learn from the [`Verdict`](crate::tasks::Verdict) who agrees. So a task ends only when a
     /// client with this key looks at it or at its queue. Workers should [name](Self::trust) whom they serve, or a cheat can get
     /// their result by pushing the same input.
     ///
@@ -278,7 +278,7 @@ impl<T, R> Tasks<T, R> {
         self.worker_in(work::Scope::All)
     }
 
-    pub(super) fn worker_in(&self, scope: work::Scope) -> Worker<T, R> {
+    pub(crate) fn worker_in(&self, scope: work::Scope) -> Worker<T, R> {
         let mut queue = self.queue.without_timeout();
         // Another client may have begun an ordinary job, whose submitter and inputs the worker compares instead.
         let trusts_only_itself = match scope {
@@ -299,7 +299,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns the settings for files, by which no output may overlap the program either.
-    pub(super) fn files_with_program(&self) -> Files {
+    pub(crate) fn files_with_program(&self) -> Files {
         let program = self.command.as_ref().and_then(|command| command.program());
         let absolute = program.and_then(|path| std::path::absolute(path).ok());
         let files = Files::clone(&self.queue.files);
@@ -312,7 +312,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns the same handle for other types.
-    pub(super) fn cast<U, S>(&self) -> Tasks<U, S> {
+    pub(crate) fn cast<U, S>(&self) -> Tasks<U, S> {
         Tasks {
             queue: self.queue.clone(),
             terms: self.terms.clone(),

@@ -9,13 +9,13 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::counts;
 use super::found::Found;
 use super::info::unfinished_dependencies;
-use super::record::tuple::{Phase, Position, Stage};
-use super::record::{DECLINED, Resources, Status};
-use super::store::presence::{self, WorkerInfo};
-use super::store::{Queue, Stored};
-use super::work::Scope;
 use crate::access::now_ms;
 use crate::error::Error;
+use crate::tasks::record::tuple::{Phase, Position, Stage};
+use crate::tasks::record::{DECLINED, Resources, Status};
+use crate::tasks::store::presence::{self, WorkerInfo};
+use crate::tasks::store::{Queue, Stored};
+use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
 /// Number of waiting tasks that stand for all.
@@ -41,7 +41,7 @@ pub struct Holdup {
 pub enum Cause {
     /// No worker serves the task.
     NoWorker {
-        /// The [question](super::Tasks::hint) whether the user has meant another queue.
+        /// The [question](crate::tasks::Tasks::hint) whether the user has meant another queue.
         hint: Option<String>,
     },
     /// The task needs more cores or memory than any worker has that may take it.
@@ -129,7 +129,7 @@ impl fmt::Display for Holdup {
     }
 }
 
-pub(super) async fn of_task(queue: &Queue, found: Found) -> Result<Vec<Holdup>, Error> {
+pub(crate) async fn of_task(queue: &Queue, found: Found) -> Result<Vec<Holdup>, Error> {
     let tasks = match found {
         _ if found.state().is_finished() => return Ok(Vec::new()),
         Found::Ordinary(stored) => vec![*stored],
@@ -138,7 +138,7 @@ pub(super) async fn of_task(queue: &Queue, found: Found) -> Result<Vec<Holdup>, 
     explain(queue, &tasks).await
 }
 
-pub(super) async fn of_scope(queue: &Queue, scope: &Scope) -> Result<Vec<Holdup>, Error> {
+pub(crate) async fn of_scope(queue: &Queue, scope: &Scope) -> Result<Vec<Holdup>, Error> {
     let first = |count, position, field: Field| scope.list(queue, position, field).take(count);
     let mut tasks: Vec<_> = first(EXAMINED, Position::Stage, Stage::Claimable.into())
         .try_collect()

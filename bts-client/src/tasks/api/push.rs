@@ -7,18 +7,18 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
-use super::checked;
-use super::found::{Found, Target};
 use super::handle::Handle;
-use super::record::names::Need;
-use super::record::{Group, Parent, Priority, Task, Terms, check_id};
 use super::settings::Tasks;
-use super::store::files::{Files, Scanned};
-use super::store::{CONCURRENT, Stored};
-use super::submit::unique::Pushed;
-use super::submit::{self, Comparison, Heartbeat, Prerequisites};
 use crate::access::{millis, now_ms};
 use crate::error::Error;
+use crate::tasks::checked;
+use crate::tasks::inspect::found::{Found, Target};
+use crate::tasks::ordinary::unique::Pushed;
+use crate::tasks::ordinary::{self, Comparison, Heartbeat, Prerequisites};
+use crate::tasks::record::names::Need;
+use crate::tasks::record::{Group, Parent, Priority, Task, Terms, check_id};
+use crate::tasks::store::files::{Files, Scanned};
+use crate::tasks::store::{CONCURRENT, Stored};
 use crate::tuple::Field;
 use crate::value::to_field;
 use crate::{calls, host};
@@ -227,7 +227,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     }
 
     /// Also checks the name of the queue. Call this outside the future, which may otherwise not count as `Send`.
-    pub(super) fn to_fields(
+    pub(crate) fn to_fields(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
     ) -> Result<Vec<Field>, Error> {
@@ -259,7 +259,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// A local worker finds the tasks of all heartbeats with this token.
-    pub(super) async fn ephemeral_with(&self, token: u64) -> Result<Self, Error> {
+    pub(crate) async fn ephemeral_with(&self, token: u64) -> Result<Self, Error> {
         let heartbeat = calls::run(Heartbeat::create(&self.queue, token)).await?;
         let mut ephemeral = self.clone();
         ephemeral.terms.parent = Some(Parent::Heartbeat(heartbeat.entry.clone()));
@@ -269,7 +269,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a new task with the settings of this handle.
-    pub(super) fn new_task(&self, input: Field) -> Task {
+    pub(crate) fn new_task(&self, input: Field) -> Task {
         self.queue.new_task(input, self.terms.clone())
     }
 
@@ -280,7 +280,7 @@ impl<T, R> Tasks<T, R> {
         let mut packed = task.clone();
         let files = queue.pack(&mut packed, self.check.is_some()).await?;
         let Some(check) = &self.check else {
-            return match submit::push_unique(queue, &packed, &files).await? {
+            return match ordinary::push_unique(queue, &packed, &files).await? {
                 Pushed::New(entry) => Ok(self.new_handle(id, Target::Ordinary(entry))),
                 Pushed::Existing(older) => self.older(*older, task).await,
             };
@@ -355,8 +355,8 @@ impl<T, R> Tasks<T, R> {
 
     async fn write(&self, task: &Task, files: &[Scanned]) -> Result<Target, Error> {
         let entry = match self.heartbeat {
-            Some(_) => submit::write_ephemeral(&self.queue, task, files).await?,
-            None => submit::write(&self.queue, task.clone(), files).await?,
+            Some(_) => ordinary::write_ephemeral(&self.queue, task, files).await?,
+            None => ordinary::write(&self.queue, task.clone(), files).await?,
         };
         Ok(Target::Ordinary(entry))
     }
@@ -387,14 +387,14 @@ impl<T, R> Tasks<T, R> {
             .inspect_ok(calls::progress_every(CONCURRENT))
             .try_collect()
             .await?;
-        submit::await_all(&self.queue, found, tasks > 1).await
+        ordinary::await_all(&self.queue, found, tasks > 1).await
     }
 
     /// Returns the handle of the ordinary task that has kept `new` from using its id. If this handle verifies results, the two tasks
     /// must be alike, because any client can keep an old task with its result.
     async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
         if self.queue.trusted.is_some()
-            && let Comparison::Different(why) = submit::compare(&self.queue, &older, new).await?
+            && let Comparison::Different(why) = ordinary::compare(&self.queue, &older, new).await?
         {
             return Err(Error::IdInUse {
                 id: new.id.clone(),

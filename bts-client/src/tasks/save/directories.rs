@@ -7,18 +7,18 @@ use futures_util::TryStreamExt;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::found::{Ended, Found};
-use super::info::TaskInfo;
-use super::logs::{self, LogPart};
-use super::record::TaskState;
-use super::record::names::Need;
-use super::record::parcel::Parcel;
-use super::store::Queue;
-use super::store::files::{FAILED, Files, ResultDirectory, Saving};
-use super::store::outputs::Output;
-use super::store::unpack::bytes_in;
 use crate::error::{Error, Unusable, if_usable};
 use crate::failed::Failed;
+use crate::tasks::inspect::found::{Ended, Found};
+use crate::tasks::inspect::info::TaskInfo;
+use crate::tasks::inspect::logs::{self, LogPart};
+use crate::tasks::record::TaskState;
+use crate::tasks::record::names::Need;
+use crate::tasks::record::parcel::Parcel;
+use crate::tasks::store::Queue;
+use crate::tasks::store::files::{FAILED, Files, ResultDirectory, Saving};
+use crate::tasks::store::outputs::Output;
+use crate::tasks::store::unpack::bytes_in;
 use crate::text::json::field_value;
 use crate::tuple::Field;
 
@@ -27,12 +27,12 @@ const NAME_BYTES_MAX: usize = 200;
 
 /// Gives each input of a map the name of its directory.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(crate) struct Names {
     occurrences: BTreeMap<String, u64>,
 }
 
 /// Works like [`Found::ended`], but uses a directory if the handle has any. The default of its name is the id of the task.
-pub(super) async fn ended(
+pub(crate) async fn ended(
     queue: &Queue,
     finished: &Found,
     name: Option<&str>,
@@ -120,7 +120,7 @@ fn remove_failure(path: PathBuf) {
 
 impl Names {
     /// No two calls return the same name.
-    pub(super) fn next(&mut self, input: &Field) -> String {
+    pub(crate) fn next(&mut self, input: &Field) -> String {
         let name = escape(&bytes_in(input));
         // Their file systems usually ignore case.
         let key = if cfg!(any(target_os = "macos", windows)) {
@@ -157,7 +157,7 @@ fn exit_code_in(error: &str) -> Option<i32> {
 }
 
 /// Names the author of each part only if there are several, as for a checked task.
-pub(super) fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
+pub(crate) fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
     let mut unnamed = BTreeSet::from_iter(parts.iter().map(|part| (part.worker, part.attempt)));
     if unnamed.len() == 1 {
         unnamed.clear();

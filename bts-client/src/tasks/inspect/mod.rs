@@ -1,0 +1,8 @@
+//! Finds, counts and describes tasks, whether they are ordinary or checked.
+
+pub(super) mod counts;
+pub(super) mod found;
+pub(super) mod holdup;
+pub(super) mod info;
+pub(super) mod internal;
+pub(super) mod logs;
