@@ -69,15 +69,15 @@ fn words_only_one_file_of_the_replica_discloses() {
 
 /// The files of bts-core that may skip signature checks. A reviewer must check each call.
 const MAY_ASSUME_VERIFIED: &[&str] = &[
-    "verified.rs",                      // defines the functions
-    "content/mod.rs",                   // expiry requests have no signature
-    "client/operations/attempt.rs",     // the client has just signed the request
-    "replica/kernel/restore.rs",        // the replica's own write-ahead log
-    "replica/kernel/present/packed.rs", // the replica's own memory
-    "reconfiguration/snapshot.rs",      // winners that f+1 snapshots name
-    "reconfiguration/held_entries.rs",  // entries that f+1 snapshots contain
-    "reconfiguration/initial_state.rs", // the state that the configuration names
-    "reconfiguration/saved.rs",         // the backup that an operator has chosen
+    "verified.rs",                            // defines the functions
+    "content/mod.rs",                         // expiry requests have no signature
+    "client/operations/attempt.rs",           // the client has just signed the request
+    "replica/kernel/restore.rs",              // the replica's own write-ahead log
+    "replica/kernel/present/packed.rs",       // the replica's own memory
+    "reconfiguration/state/snapshot.rs",      // winners that f+1 snapshots name
+    "reconfiguration/state/held_entries.rs",  // entries that f+1 snapshots contain
+    "reconfiguration/state/initial_state.rs", // the state that the configuration names
+    "reconfiguration/backup/saved.rs",        // the backup that an operator has chosen
 ];
 
 #[test]

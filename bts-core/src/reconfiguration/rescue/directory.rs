@@ -7,7 +7,7 @@ use crate::file::{Block, FileRef};
 use crate::hash::FileId;
 use crate::ids::{PublicKey, ReplicaId};
 use crate::reconfiguration::change::Transition;
-use crate::reconfiguration::start::{LogSummary, LogWriter};
+use crate::reconfiguration::transition::start::{LogSummary, LogWriter};
 use crate::replica::Record;
 
 /// The data directory of a stopped replica, which may have been faulty. The methods return what can still be read, unverified.

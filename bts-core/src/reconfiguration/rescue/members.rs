@@ -8,8 +8,8 @@ use crate::codec;
 use crate::configuration::{Configuration, ReplicaInfo};
 use crate::ids::PublicKey;
 use crate::reconfiguration::change::Transition;
-use crate::reconfiguration::dissent::Dissent;
-use crate::reconfiguration::start::LogWriter;
+use crate::reconfiguration::transition::dissent::Dissent;
+use crate::reconfiguration::transition::start::LogWriter;
 
 /// The cluster file from which a rescue starts. It may be older than the last change.
 #[derive(Clone, Debug)]

@@ -5,7 +5,6 @@
 
 use thiserror::Error;
 
-use super::change::{Resumption, Transition};
 use super::dissent::Dissent;
 use super::effects::StoppedStatus;
 use crate::configuration::{Configuration, ConfigurationError};
@@ -13,6 +12,7 @@ use crate::crypto::sign::SigningContext;
 use crate::hash::Digest;
 use crate::ids::{DiskId, PublicKey};
 use crate::peer_wals::{Peers, WalHistory, WalView};
+use crate::reconfiguration::change::{Resumption, Transition};
 
 /// The stored data from which a reconfigurer starts.
 #[derive(Clone, Debug, Default)]
@@ -103,7 +103,7 @@ impl Default for LogState {
 
 impl LogSummary {
     /// Returns what the log knows about itself and the logs of the peers, unless that is damaged.
-    pub(super) fn view(&self) -> Option<WalView> {
+    pub(in crate::reconfiguration) fn view(&self) -> Option<WalView> {
         self.writer.as_ref().map(|writer| WalView {
             generation: self.generation,
             own: writer.wal.clone(),

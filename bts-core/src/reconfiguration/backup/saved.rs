@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::archive::{List, Manifest, Note};
-use super::files::{Files, Unreadable};
-use super::merge::MergedState;
 use crate::configuration::Configuration;
 use crate::file::{Anchor, AnchorState, FileRef};
 use crate::ids::VersionId;
+use crate::reconfiguration::state::archive::{List, Manifest, Note};
+use crate::reconfiguration::state::files::{Files, Unreadable};
+use crate::reconfiguration::state::merge::MergedState;
 use crate::tombstones::RemovedRanges;
 use crate::tuple::Tuple;
 use crate::verified::Verifier;
@@ -16,9 +16,9 @@ use crate::verified::Verifier;
 /// The initial state that a backup contains. It is trusted: its signatures are not checked again.
 #[derive(Debug)]
 pub struct SavedState {
-    pub(super) trusting: Verifier,
-    pub(super) manifest: Manifest,
-    pub(super) decisions: MergedState,
+    pub(in crate::reconfiguration) trusting: Verifier,
+    pub(in crate::reconfiguration) manifest: Manifest,
+    pub(in crate::reconfiguration) decisions: MergedState,
 }
 
 /// What a state has in one space.

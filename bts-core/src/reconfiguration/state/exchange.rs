@@ -26,7 +26,7 @@ const MANIFEST_FRACTION: u64 = 1000;
 
 /// Tracks at most one snapshot of each replica.
 #[derive(Debug)]
-pub(super) struct Snapshots {
+pub(in crate::reconfiguration) struct Snapshots {
     /// `None` for an operator who makes a backup.
     me: Option<ReplicaId>,
     /// The verifier for this stop.
@@ -34,13 +34,13 @@ pub(super) struct Snapshots {
     store_bytes: u64,
     announced: BTreeMap<ReplicaId, Announced>,
     /// The replicas whose snapshots prove them faulty.
-    pub(super) discarded: BTreeSet<ReplicaId>,
+    pub(in crate::reconfiguration) discarded: BTreeSet<ReplicaId>,
     /// The first two different headers of each replica.
     headers: BTreeMap<ReplicaId, BTreeMap<FileId, SignedBytes>>,
     /// The factor by which the limits on rare bytes have grown.
     growth: u64,
     /// The rare bytes that `f+1` snapshots reach, without certificates.
-    pub(super) usual_cost: u64,
+    pub(in crate::reconfiguration) usual_cost: u64,
 }
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ enum Admission {
 }
 
 impl Snapshots {
-    pub(super) fn new(
+    pub(in crate::reconfiguration) fn new(
         of_stop: Arc<Configuration>,
         me: Option<ReplicaId>,
         store_bytes: u64,
@@ -78,7 +78,10 @@ impl Snapshots {
     }
 
     /// Notes a header from a status or a proposal. Returns its signer, unless the header is invalid or the snapshot is discarded.
-    pub(super) fn announce(&mut self, header: &SignedBytes) -> Option<ReplicaId> {
+    pub(in crate::reconfiguration) fn announce(
+        &mut self,
+        header: &SignedBytes,
+    ) -> Option<ReplicaId> {
         let (replica, stated) = self
             .verifier
             .snapshot::<SnapshotHeader>(header.clone())
@@ -103,14 +106,14 @@ impl Snapshots {
         Some(replica)
     }
 
-    pub(super) fn discard(&mut self, replica: ReplicaId) {
+    pub(in crate::reconfiguration) fn discard(&mut self, replica: ReplicaId) {
         self.discarded.insert(replica);
         self.announced.remove(&replica);
         self.admit();
     }
 
     /// Returns the headers of the discarded snapshots. Peers then discard a replica that has shown them another one.
-    pub(super) fn discarded_headers(&self) -> Vec<SignedBytes> {
+    pub(in crate::reconfiguration) fn discarded_headers(&self) -> Vec<SignedBytes> {
         let of_discarded = self
             .discarded
             .iter()
@@ -120,7 +123,7 @@ impl Snapshots {
     }
 
     /// Notes the files that have arrived.
-    pub(super) fn update(&mut self, files: &dyn Files) {
+    pub(in crate::reconfiguration) fn update(&mut self, files: &dyn Files) {
         let mut arrived = Vec::new();
         for (replica, Announced { fetch, .. }) in &mut self.announced {
             let was_lacking = fetch.manifest.is_none();
@@ -139,7 +142,7 @@ impl Snapshots {
     }
 
     /// Raises the limits if they exclude a snapshot. It may be that of a correct replica which has fallen behind.
-    pub(super) fn raise_limits(&mut self) {
+    pub(in crate::reconfiguration) fn raise_limits(&mut self) {
         if self
             .announced
             .values()
@@ -150,13 +153,13 @@ impl Snapshots {
         }
     }
 
-    pub(super) fn set_store_bytes(&mut self, store_bytes: u64) {
+    pub(in crate::reconfiguration) fn set_store_bytes(&mut self, store_bytes: u64) {
         self.store_bytes = store_bytes;
         self.admit();
     }
 
     /// Returns a file of a replica's snapshot that is lacking, and within the limits.
-    pub(super) fn file_to_fetch(
+    pub(in crate::reconfiguration) fn file_to_fetch(
         &mut self,
         of: ReplicaId,
         files: &dyn Files,
@@ -179,7 +182,7 @@ impl Snapshots {
     }
 
     /// Returns the replicas whose snapshots have arrived and are within the limits, the cheapest first.
-    pub(super) fn usable(&self) -> Vec<ReplicaId> {
+    pub(in crate::reconfiguration) fn usable(&self) -> Vec<ReplicaId> {
         let costs =
             self.announced
                 .iter()
@@ -194,13 +197,13 @@ impl Snapshots {
     }
 
     /// Returns the header and the manifest's id of a usable snapshot.
-    pub(super) fn of(&self, replica: ReplicaId) -> (&SignedBytes, FileId) {
+    pub(in crate::reconfiguration) fn of(&self, replica: ReplicaId) -> (&SignedBytes, FileId) {
         let announced = &self.announced[&replica];
         (&announced.header, announced.fetch.archive)
     }
 
     /// Returns the snapshots that are within the limits, even if they have not arrived.
-    pub(super) fn admitted(&self) -> impl Iterator<Item = FileId> {
+    pub(in crate::reconfiguration) fn admitted(&self) -> impl Iterator<Item = FileId> {
         let announced = self.announced.values();
         let admitted =
             announced.filter(|announced| matches!(announced.admission, Admission::Costs(_)));
@@ -208,14 +211,14 @@ impl Snapshots {
     }
 
     /// Also fetches these chunks of a replica's certificates.
-    pub(super) fn want(&mut self, replica: ReplicaId, chunks: &[FileId]) {
+    pub(in crate::reconfiguration) fn want(&mut self, replica: ReplicaId, chunks: &[FileId]) {
         if let Some(announced) = self.announced.get_mut(&replica) {
             announced.fetch.want(chunks);
         }
     }
 
     /// Checks again which files are stored, and wants no certificates any more.
-    pub(super) fn start_over(&mut self, files: &dyn Files) {
+    pub(in crate::reconfiguration) fn start_over(&mut self, files: &dyn Files) {
         for announced in self.announced.values_mut() {
             announced.fetch = Fetch::new(announced.fetch.archive);
         }
@@ -223,7 +226,7 @@ impl Snapshots {
     }
 
     /// Returns the length of this replica's snapshot, without certificates.
-    pub(super) fn own_length(&self) -> u64 {
+    pub(in crate::reconfiguration) fn own_length(&self) -> u64 {
         let own = self
             .me
             .and_then(|me| self.announced.get(&me))
@@ -234,7 +237,7 @@ impl Snapshots {
     }
 
     /// Returns the limit on the length of an initial state. A store may exceed its limit, for example after the limit was lowered.
-    pub(super) fn state_bytes_max(&self) -> u64 {
+    pub(in crate::reconfiguration) fn state_bytes_max(&self) -> u64 {
         self.store_bytes.max(self.own_length())
     }
 

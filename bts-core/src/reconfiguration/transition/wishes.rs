@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
 
-use super::change::{Resumption, SignedChange};
 use super::effects::{Wish, Wishes};
 use crate::codec;
 use crate::configuration::Configuration;
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::ids::ReplicaId;
+use crate::reconfiguration::change::{Resumption, SignedChange};
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
@@ -20,19 +20,22 @@ const DOUBLINGS_MAX: u64 = 10;
 
 /// The first stop of the generation that has not been given up, as far as this replica knows.
 #[derive(Debug)]
-pub(super) struct NextStop {
-    pub(super) number: u64,
+pub(in crate::reconfiguration) struct NextStop {
+    pub(in crate::reconfiguration) number: u64,
     /// The proof for the number, unless it is 0.
-    pub(super) after: Option<Resumption>,
-    pub(super) verifier: Verifier,
+    pub(in crate::reconfiguration) after: Option<Resumption>,
+    pub(in crate::reconfiguration) verifier: Verifier,
     wishes: BTreeMap<(Wish, ReplicaId), SignedBytes>,
     /// This replica gives no full wish earlier.
-    pub(super) not_before: Time,
+    pub(in crate::reconfiguration) not_before: Time,
 }
 
 impl NextStop {
     /// The caller must have verified `after`.
-    pub(super) fn new(current: &Configuration, after: Option<Resumption>) -> Self {
+    pub(in crate::reconfiguration) fn new(
+        current: &Configuration,
+        after: Option<Resumption>,
+    ) -> Self {
         let number = after
             .as_ref()
             .map_or(0, |after| after.stop.saturating_add(1));
@@ -46,12 +49,12 @@ impl NextStop {
     }
 
     /// Delays this replica's wish, for at least as long as the last stop took.
-    pub(super) fn back_off(&mut self, now: Time, took: Span) {
+    pub(in crate::reconfiguration) fn back_off(&mut self, now: Time, took: Span) {
         let doublings = self.number.saturating_sub(1).min(DOUBLINGS_MAX);
         self.not_before = now + BACKOFF.times(1 << doublings).max(took);
     }
 
-    pub(super) fn signer(&self, key: &SigningKey) -> Signer {
+    pub(in crate::reconfiguration) fn signer(&self, key: &SigningKey) -> Signer {
         Signer::new(
             key.clone(),
             *self.verifier.configuration().signing_context(),
@@ -59,19 +62,19 @@ impl NextStop {
     }
 
     /// Adds this replica's own wish.
-    pub(super) fn wish(&mut self, wish: Wish, me: ReplicaId, key: &SigningKey) {
+    pub(in crate::reconfiguration) fn wish(&mut self, wish: Wish, me: ReplicaId, key: &SigningKey) {
         if !self.has_wish(wish, me) {
             let signed = self.signer(key).sign(Kind::Wish, codec::encode(&wish));
             self.wishes.insert((wish, me), signed);
         }
     }
 
-    pub(super) fn has_wish(&self, wish: Wish, of: ReplicaId) -> bool {
+    pub(in crate::reconfiguration) fn has_wish(&self, wish: Wish, of: ReplicaId) -> bool {
         self.wishes.contains_key(&(wish, of))
     }
 
     /// Adds wishes, up to the first invalid one.
-    pub(super) fn add(&mut self, received: Vec<SignedBytes>) {
+    pub(in crate::reconfiguration) fn add(&mut self, received: Vec<SignedBytes>) {
         let verify = |signed: SignedBytes| {
             let (replica, wish) = self.verifier.wish::<Wish>(signed.clone()).ok()?;
             Some(((*wish, replica), signed))
@@ -80,13 +83,13 @@ impl NextStop {
     }
 
     /// Returns whether `n-f` replicas have this wish.
-    pub(super) fn is_wished(&self, wish: Wish) -> bool {
+    pub(in crate::reconfiguration) fn is_wished(&self, wish: Wish) -> bool {
         let equal = self.wishes.keys().filter(|(kind, _)| *kind == wish);
         equal.count() >= self.verifier.configuration().size().all_but_f()
     }
 
     /// Returns what the replica shows its peers.
-    pub(super) fn shown(&self, change: Option<SignedChange>) -> Wishes {
+    pub(in crate::reconfiguration) fn shown(&self, change: Option<SignedChange>) -> Wishes {
         Wishes {
             after: self.after.clone(),
             signed: self.wishes.values().cloned().collect(),

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::Transition;
-use super::snapshot::SnapshotHeader;
 use crate::codec;
 use crate::configuration::Configuration;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{DiskId, PublicKey, ReplicaId};
 use crate::limits::REPLICAS_MAX;
 use crate::peer_wals::WalView;
+use crate::reconfiguration::change::Transition;
+use crate::reconfiguration::state::snapshot::SnapshotHeader;
 
 /// A replica's claim that more than `f` of its peers have lost records. Nobody else can verify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,13 +31,16 @@ pub enum Abstention {
 
 impl Dissent {
     /// Returns the dissent of a replica that has rejected too many logs in handshakes.
-    pub(super) fn after_handshakes(view: &WalView, current: &Configuration) -> Option<Self> {
+    pub(in crate::reconfiguration) fn after_handshakes(
+        view: &WalView,
+        current: &Configuration,
+    ) -> Option<Self> {
         Self::against(view.lost.iter().copied().collect(), current)
     }
 
     /// Returns the dissent of the replica `me`, if it must not follow this verified transition. Its disk may have been
     /// away while others decided it, perhaps with an older copy of this very disk.
-    pub(super) fn from_transition(
+    pub(in crate::reconfiguration) fn from_transition(
         transition: &Transition,
         me: PublicKey,
         view: &WalView,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 use serde::{Deserialize, Serialize};
 
-use super::change::StopOutcome;
 use crate::codec;
 use crate::configuration::Configuration;
 use crate::consensus::acceptor::Acceptor;
@@ -22,11 +21,12 @@ use crate::invalid::InvalidMessage;
 use crate::key;
 use crate::limits::REPLICAS_MAX;
 use crate::quorum::ClusterSize;
+use crate::reconfiguration::change::StopOutcome;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
 /// The minimum ballot timeout. Large snapshots need a longer one.
-pub(super) const BALLOT_TIMEOUT: Span = Span::from_millis(500);
+pub(in crate::reconfiguration) const BALLOT_TIMEOUT: Span = Span::from_millis(500);
 /// The timeout doubles at most this many times, so that it cannot overflow.
 const DOUBLINGS_MAX: u32 = 20;
 
@@ -184,18 +184,21 @@ impl Agreement {
     }
 
     /// Returns whether `n-f` replicas have entered the current ballot.
-    pub(super) fn is_reached(&self) -> bool {
+    pub(in crate::reconfiguration) fn is_reached(&self) -> bool {
         self.reached_at.is_some()
     }
 
     /// Returns the proposed value if `replica` is the proposer and no prepared certificate forces the value.
-    pub(super) fn proposed_by(&self, replica: ReplicaId) -> Option<&StopOutcome> {
+    pub(in crate::reconfiguration) fn proposed_by(
+        &self,
+        replica: ReplicaId,
+    ) -> Option<&StopOutcome> {
         let (outcome, is_forced) = self.proposed.as_ref()?;
         (replica == self.proposer() && !is_forced).then_some(outcome)
     }
 
     /// Returns how many times the ballot timeout has doubled: once every `f+1` ballots.
-    pub(super) fn doublings(&self) -> u32 {
+    pub(in crate::reconfiguration) fn doublings(&self) -> u32 {
         let doublings = self.ballot().0.saturating_sub(1) / self.size().weak_quorum() as u32;
         doublings.min(DOUBLINGS_MAX)
     }

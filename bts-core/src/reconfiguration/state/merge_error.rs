@@ -26,7 +26,7 @@ pub enum MergeError {
         "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
     )]
     TooManyFaults(VersionId),
-    /// The merge needs these chunks of each replica's [certificates](super::List::Certificates).
+    /// The merge needs these chunks of each replica's [certificates](crate::reconfiguration::List::Certificates).
     #[error("the merge needs further certificates")]
     LacksCertificates(BTreeMap<ReplicaId, Vec<FileId>>),
     /// This replica's disk has lost a file of a snapshot.

@@ -1,17 +1,17 @@
 //! The requests to one replica that the reconfigurer polls: for its status, and for the parts of one file at a time.
 
 use super::effects::ChangeRequest;
-use super::files::{Download, DownloadProgress, PartLength};
 use crate::hash::{Digest, FileId};
+use crate::reconfiguration::state::files::{Download, DownloadProgress, PartLength};
 use crate::time::{Span, Time};
 
 /// Time after which an unanswered request is repeated. During a download, the status is also requested at this interval.
-pub(super) const REPEAT_AFTER: Span = Span::from_millis(250);
+pub(in crate::reconfiguration) const REPEAT_AFTER: Span = Span::from_millis(250);
 
 #[derive(Debug, Default)]
-pub(super) struct Source {
+pub(in crate::reconfiguration) struct Source {
     /// When the next request is due.
-    pub(super) due: Time,
+    pub(in crate::reconfiguration) due: Time,
     /// When the status goes before the next part, so that a long download does not hold up the agreement.
     status_due: Time,
     download: Option<Download>,
@@ -22,12 +22,17 @@ pub(super) struct Source {
 
 impl Source {
     /// Returns the file that is being fetched.
-    pub(super) fn file(&self) -> Option<FileId> {
+    pub(in crate::reconfiguration) fn file(&self) -> Option<FileId> {
         self.download.as_ref().map(|download| download.file)
     }
 
     /// Plans the next request: for this file at once, or else for the status after a pause. A download of the same file continues.
-    pub(super) fn plan(&mut self, now: Time, file: Option<FileId>, pause: Span) {
+    pub(in crate::reconfiguration) fn plan(
+        &mut self,
+        now: Time,
+        file: Option<FileId>,
+        pause: Span,
+    ) {
         self.due = if file.is_some() { now } else { now + pause };
         if file != self.file() {
             self.download = file.map(Download::new);
@@ -36,7 +41,7 @@ impl Source {
     }
 
     /// Notes that a request leaves now. Returns it if it is for a part.
-    pub(super) fn ask(&mut self, now: Time) -> Option<ChangeRequest> {
+    pub(in crate::reconfiguration) fn ask(&mut self, now: Time) -> Option<ChangeRequest> {
         self.due = now + REPEAT_AFTER;
         let download = self.download.as_ref().filter(|_| now < self.status_due)?;
         self.asked_at.get_or_insert(now);
@@ -47,12 +52,12 @@ impl Source {
         })
     }
 
-    pub(super) fn on_status(&mut self, now: Time) {
+    pub(in crate::reconfiguration) fn on_status(&mut self, now: Time) {
         self.status_due = now + REPEAT_AFTER;
     }
 
     /// Adds a part, if it is the expected one. Returns the file once it is complete.
-    pub(super) fn on_part(
+    pub(in crate::reconfiguration) fn on_part(
         &mut self,
         now: Time,
         position: (Digest, u64),

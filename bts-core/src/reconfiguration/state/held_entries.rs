@@ -19,7 +19,7 @@ use crate::ids::{ReplicaId, ReplicaSet, VersionId};
 use crate::verified::{Verified, Verifier};
 
 /// Yields each valid content of version 0 in the snapshots once, in the order of ids and hashes.
-pub(super) struct HeldEntries<'a> {
+pub(in crate::reconfiguration) struct HeldEntries<'a> {
     checking: &'a Verifier,
     trusting: Verifier,
     files: &'a dyn Files,
@@ -45,7 +45,7 @@ struct Chunk {
 
 /// An encoded entry in a chunk.
 #[derive(Clone)]
-pub(super) struct Item {
+pub(in crate::reconfiguration) struct Item {
     /// The replica whose snapshot lists it.
     of: ReplicaId,
     chunk: Rc<Chunk>,
@@ -53,16 +53,16 @@ pub(super) struct Item {
 }
 
 impl Item {
-    pub(super) fn id(&self) -> &VersionId {
+    pub(in crate::reconfiguration) fn id(&self) -> &VersionId {
         &self.chunk.items[self.index].0
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(in crate::reconfiguration) fn bytes(&self) -> &[u8] {
         &self.chunk.bytes[self.chunk.items[self.index].1.clone()]
     }
 
     /// Returns the chunk that contains the entry.
-    pub(super) fn source(&self) -> (FileId, &[u8]) {
+    pub(in crate::reconfiguration) fn source(&self) -> (FileId, &[u8]) {
         (self.chunk.file, &self.chunk.bytes)
     }
 
@@ -83,7 +83,11 @@ impl Cursor {
 }
 
 impl<'a> HeldEntries<'a> {
-    pub(super) fn new(ending: &'a Verifier, snapshots: &[&Snapshot], files: &'a dyn Files) -> Self {
+    pub(in crate::reconfiguration) fn new(
+        ending: &'a Verifier,
+        snapshots: &[&Snapshot],
+        files: &'a dyn Files,
+    ) -> Self {
         let cursor = |snapshot: &&Snapshot| Cursor {
             replica: snapshot.replica,
             next: None,
@@ -99,7 +103,9 @@ impl<'a> HeldEntries<'a> {
     }
 
     /// Returns the next content, and the snapshots that contain it.
-    pub(super) fn next(&mut self) -> Result<Option<(Item, ReplicaSet)>, MergeError> {
+    pub(in crate::reconfiguration) fn next(
+        &mut self,
+    ) -> Result<Option<(Item, ReplicaSet)>, MergeError> {
         for cursor in 0..self.cursors.len() {
             self.fill(cursor)?;
         }
@@ -131,7 +137,10 @@ impl<'a> HeldEntries<'a> {
     }
 
     /// Decodes a content that [`Self::next`] has returned.
-    pub(super) fn decode(&self, entry: &Item) -> Option<Verified<EntryPayload>> {
+    pub(in crate::reconfiguration) fn decode(
+        &self,
+        entry: &Item,
+    ) -> Option<Verified<EntryPayload>> {
         entry.decode(&self.trusting)
     }
 

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use super::agreement::{Agreement, BALLOT_TIMEOUT, Values};
 use super::bounded_merge::{BoundedMerge, Failure};
-use super::change::{SignedChange, StopOutcome, Successor};
 use super::effects::Obstacle;
-use super::files::Files;
-use super::merge_error::MergeError;
-use super::snapshot::DecodedWinners;
-use super::snapshots::Snapshots;
 use crate::configuration::{Configuration, Genesis};
 use crate::hash::FileId;
 use crate::ids::{ReplicaId, TakeHash};
 use crate::quorum::ClusterSize;
+use crate::reconfiguration::change::{SignedChange, StopOutcome, Successor};
+use crate::reconfiguration::state::exchange::Snapshots;
+use crate::reconfiguration::state::files::Files;
+use crate::reconfiguration::state::merge_error::MergeError;
+use crate::reconfiguration::state::snapshot::DecodedWinners;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
@@ -32,10 +32,10 @@ type Choice = BTreeSet<ReplicaId>;
 
 /// One replica's attempt to compute the next generation.
 #[derive(Debug)]
-pub(super) struct MergeAttempt {
+pub(in crate::reconfiguration) struct MergeAttempt {
     ending: Verifier,
     stop: u64,
-    pub(super) snapshots: Snapshots,
+    pub(in crate::reconfiguration) snapshots: Snapshots,
     /// The change that the replica proposes.
     change: Option<SignedChange>,
     /// Since when `n-f` replicas have been stopped.
@@ -69,7 +69,11 @@ enum Merged {
 }
 
 impl MergeAttempt {
-    pub(super) fn new(ending: &Arc<Configuration>, stop: u64, snapshots: Snapshots) -> Self {
+    pub(in crate::reconfiguration) fn new(
+        ending: &Arc<Configuration>,
+        stop: u64,
+        snapshots: Snapshots,
+    ) -> Self {
         Self {
             ending: Verifier::new(Arc::clone(ending)),
             stop,
@@ -90,7 +94,7 @@ impl MergeAttempt {
     }
 
     /// Notes the time, the latest approved change, and the files that have arrived.
-    pub(super) fn update(
+    pub(in crate::reconfiguration) fn update(
         &mut self,
         now: Time,
         agreement: &Agreement,
@@ -120,16 +124,16 @@ impl MergeAttempt {
         }
     }
 
-    pub(super) fn give_up(&mut self, obstacle: Obstacle) {
+    pub(in crate::reconfiguration) fn give_up(&mut self, obstacle: Obstacle) {
         self.given_up.get_or_insert(obstacle);
     }
 
-    pub(super) fn has_given_up(&self) -> bool {
+    pub(in crate::reconfiguration) fn has_given_up(&self) -> bool {
         self.given_up.is_some()
     }
 
     /// Returns the most likely reason why the stop has not led to a successor.
-    pub(super) fn obstacle(&self) -> Obstacle {
+    pub(in crate::reconfiguration) fn obstacle(&self) -> Obstacle {
         self.given_up.unwrap_or(if self.was_too_large {
             Obstacle::TooLarge
         } else {
@@ -137,12 +141,12 @@ impl MergeAttempt {
         })
     }
 
-    pub(super) fn took(&self, now: Time) -> Span {
+    pub(in crate::reconfiguration) fn took(&self, now: Time) -> Span {
         now.since(self.began.unwrap_or(now))
     }
 
     /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
-    pub(super) fn file_to_fetch(
+    pub(in crate::reconfiguration) fn file_to_fetch(
         &mut self,
         from: ReplicaId,
         proposed: Option<&StopOutcome>,
@@ -368,9 +372,9 @@ impl MergeAttempt {
 }
 
 /// An attempt with its files, while the reconfigurer handles one input.
-pub(super) struct Outcomes<'a> {
-    pub(super) attempt: &'a mut MergeAttempt,
-    pub(super) files: &'a dyn Files,
+pub(in crate::reconfiguration) struct Outcomes<'a> {
+    pub(in crate::reconfiguration) attempt: &'a mut MergeAttempt,
+    pub(in crate::reconfiguration) files: &'a dyn Files,
 }
 
 impl Values for Outcomes<'_> {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::archive::{ArchiveWriter, List, Manifest, Note, ranges_in};
 use super::files::{Files, Unreadable};
 use super::merge::MergedState;
-use super::selection::Selection;
 use crate::codec;
 use crate::configuration::{Configuration, Genesis};
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
@@ -19,12 +18,13 @@ use crate::crypto::sign::SigningContext;
 use crate::generation::Generation;
 use crate::hash::{Domain, Hasher};
 use crate::ids::Ballot;
+use crate::reconfiguration::selection::Selection;
 use crate::replica::Record;
 use crate::verified::{Verified, Verifier};
 
 impl MergedState {
     /// Forgets what the generation after `ending` need not know, and stores its initial state.
-    pub(super) fn begin_generation(
+    pub(in crate::reconfiguration) fn begin_generation(
         mut self,
         ending: &Verifier,
         drops: &[Selection],

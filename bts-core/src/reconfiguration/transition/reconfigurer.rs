@@ -16,20 +16,13 @@ use ed25519_dalek::SigningKey;
 
 use super::agreement::Agreement;
 use super::approvals::{Approvals, Count};
-use super::archive::{Fetch, keep_only};
 use super::attempt::{MergeAttempt, Outcomes};
-use super::change::{
-    InvalidChange, Resumption, SignedChange, StopOutcome, Transition, Transitions,
-};
 use super::dissent::{Abstention, Dissent};
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
     StoppedStatus, Wish, Wishes,
 };
-use super::files::{FileName, FileOp, Files, PART_BYTES_MAX};
 use super::light::LightValues;
-use super::snapshot::sign_snapshot;
-use super::snapshots::Snapshots;
 use super::source::{REPEAT_AFTER, Source};
 use super::start::{LogState, Preparation, StartError, Stored};
 use super::wishes::NextStop;
@@ -41,6 +34,13 @@ use crate::hash::{Digest, FileId};
 use crate::ids::{DiskId, PublicKey, ReplicaId};
 use crate::message::PauseCause;
 use crate::peer_wals::WalView;
+use crate::reconfiguration::change::{
+    InvalidChange, Resumption, SignedChange, StopOutcome, Transition, Transitions,
+};
+use crate::reconfiguration::state::archive::{Fetch, keep_only};
+use crate::reconfiguration::state::exchange::Snapshots;
+use crate::reconfiguration::state::files::{FileName, FileOp, Files, PART_BYTES_MAX};
+use crate::reconfiguration::state::snapshot::sign_snapshot;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
@@ -205,7 +205,7 @@ impl Reconfigurer {
 
     /// Returns the initial generation whose pause the replica may attest. After its commit vote, the replicas of the successor
     /// may start without its knowledge.
-    pub(super) fn attested_generation(&self) -> Option<u64> {
+    pub(in crate::reconfiguration) fn attested_generation(&self) -> Option<u64> {
         let commit = self
             .part
             .as_ref()
@@ -219,7 +219,7 @@ impl Reconfigurer {
     }
 
     /// Returns whether the replica has a write-ahead log of the current initial state.
-    pub(super) fn has_log(&self) -> bool {
+    pub(in crate::reconfiguration) fn has_log(&self) -> bool {
         !matches!(self.phase, Phase::Fetching(_) | Phase::Standby)
     }
 

@@ -1,18 +1,18 @@
 //! What a replica proposes and accepts while it keeps serving: a light change or a backup.
 
 use super::agreement::Values;
-use super::change::{SignedChange, StopOutcome, Successor};
+use crate::reconfiguration::change::{SignedChange, StopOutcome, Successor};
 use crate::time::Span;
 use crate::verified::Verifier;
 
 /// The values of a replica that has not stopped, while the reconfigurer handles one input.
-pub(super) struct LightValues<'a> {
-    pub(super) ending: &'a Verifier,
+pub(in crate::reconfiguration) struct LightValues<'a> {
+    pub(in crate::reconfiguration) ending: &'a Verifier,
     /// The approved change, if it is light.
-    pub(super) change: Option<&'a SignedChange>,
+    pub(in crate::reconfiguration) change: Option<&'a SignedChange>,
     /// Whether the replica gives its peers time to join its wish for a stop. Otherwise one operator and one faulty proposer could
     /// put backups in the place of every full change.
-    pub(super) expects_stop: bool,
+    pub(in crate::reconfiguration) expects_stop: bool,
 }
 
 impl LightValues<'_> {

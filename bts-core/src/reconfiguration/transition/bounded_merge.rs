@@ -2,20 +2,20 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::archive::{Manifest, length_of};
 use super::effects::Obstacle;
-use super::files::{Files, Unreadable};
-use super::merge::merge;
-use super::merge_error::MergeError;
-use super::selection::Selection;
-use super::snapshot::{DecodedWinners, Snapshot};
 use crate::configuration::Genesis;
 use crate::hash::FileId;
 use crate::ids::ReplicaId;
+use crate::reconfiguration::selection::Selection;
+use crate::reconfiguration::state::archive::{Manifest, length_of};
+use crate::reconfiguration::state::files::{Files, Unreadable};
+use crate::reconfiguration::state::merge::merge;
+use crate::reconfiguration::state::merge_error::MergeError;
+use crate::reconfiguration::state::snapshot::{DecodedWinners, Snapshot};
 use crate::verified::Verifier;
 
 /// Why a merge has no usable result.
-pub(super) enum Failure {
+pub(in crate::reconfiguration) enum Failure {
     Merge(MergeError),
     Obstacle(Obstacle),
     /// The result differs from the proposed one.
@@ -23,7 +23,7 @@ pub(super) enum Failure {
 }
 
 /// One merge. It accesses the files through this value, which refuses to read the next chunk once the disk space is used up.
-pub(super) struct BoundedMerge<'a> {
+pub(in crate::reconfiguration) struct BoundedMerge<'a> {
     ending: &'a Verifier,
     files: &'a dyn Files,
     bytes_max: u64,
@@ -34,7 +34,7 @@ pub(super) struct BoundedMerge<'a> {
 }
 
 impl<'a> BoundedMerge<'a> {
-    pub(super) fn new(
+    pub(in crate::reconfiguration) fn new(
         ending: &'a Verifier,
         files: &'a dyn Files,
         bytes_max: u64,
@@ -52,7 +52,7 @@ impl<'a> BoundedMerge<'a> {
     }
 
     /// Merges snapshots that have arrived, and stores the initial state.
-    pub(super) fn run(
+    pub(in crate::reconfiguration) fn run(
         self,
         named: &[(ReplicaId, FileId)],
         drops: &[Selection],

@@ -6,12 +6,12 @@ use super::archive::{ArchiveWriter, Manifest};
 use super::files::Files;
 use super::held_entries::HeldEntries;
 use super::merge_error::MergeError;
-use super::selection::Selection;
 use super::snapshot::Snapshot;
 use crate::consensus::choose::{ReportedVotes, forced};
 use crate::content::TakeRequest;
 use crate::ids::{ClientId, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
+use crate::reconfiguration::selection::Selection;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 use crate::verified::{Verified, Verifier};
 
@@ -39,14 +39,17 @@ impl MergedState {
     }
 
     /// Returns the next version of each entry whose last take request is a swap. It is present, unless the entry was removed.
-    pub(super) fn replacements(&self) -> impl Iterator<Item = VersionId> {
+    pub(in crate::reconfiguration) fn replacements(&self) -> impl Iterator<Item = VersionId> {
         let swaps = self.takes().filter(|(_, take)| take.replacement.is_some());
         let last = swaps.filter(|(id, _)| self.last_take(id).is_some_and(|last| last.id == **id));
         last.map(|(id, _)| id.next())
     }
 
     /// Returns the known take requests that won versions of an entry.
-    pub(super) fn takes_of(&self, id: &VersionId) -> impl Iterator<Item = &Verified<TakeRequest>> {
+    pub(in crate::reconfiguration) fn takes_of(
+        &self,
+        id: &VersionId,
+    ) -> impl Iterator<Item = &Verified<TakeRequest>> {
         let versions = id.at(0)..=id.at(u64::MAX);
         let decided = self.decided.range(versions.clone());
         let takes = decided.chain(self.recovered.range(versions));

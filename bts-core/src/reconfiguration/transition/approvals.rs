@@ -2,24 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::change::{InvalidChange, SignedChange};
 use crate::hash::Digest;
 use crate::ids::PublicKey;
+use crate::reconfiguration::change::{InvalidChange, SignedChange};
 use crate::verified::Verifier;
 
 /// The approvals for one configuration. They outlast checkpoints, and stops that are given up.
 #[derive(Debug, Default)]
-pub(super) struct Approvals {
+pub(in crate::reconfiguration) struct Approvals {
     /// The last change that each operator has approved, with only its own approval.
     of_operators: BTreeMap<PublicKey, SignedChange>,
     /// The hashes of all changes that have had enough approvals.
     known: BTreeSet<Digest>,
     /// The one of them that this replica proposes.
-    pub(super) approved: Option<SignedChange>,
+    pub(in crate::reconfiguration) approved: Option<SignedChange>,
 }
 
 /// The result of a count.
-pub(super) enum Count {
+pub(in crate::reconfiguration) enum Count {
     TooFew(usize),
     /// The change has enough approvals for the first time.
     New,
@@ -27,12 +27,12 @@ pub(super) enum Count {
 }
 
 impl Approvals {
-    pub(super) fn of(&self, operator: &PublicKey) -> Option<&SignedChange> {
+    pub(in crate::reconfiguration) fn of(&self, operator: &PublicKey) -> Option<&SignedChange> {
         self.of_operators.get(operator)
     }
 
     /// Adds what an operator or a replica has sent.
-    pub(super) fn count(
+    pub(in crate::reconfiguration) fn count(
         &mut self,
         current: &Verifier,
         from: PublicKey,

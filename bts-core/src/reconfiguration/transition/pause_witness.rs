@@ -1,7 +1,7 @@
 //! Decides what a replica attests to the holders of leases while it does not serve.
 
-use super::Reconfigurer;
 use crate::message::{Attestation, Idle};
+use crate::reconfiguration::Reconfigurer;
 use crate::time::Time;
 
 /// Knows since when a replica has not served. It lasts as long as the process, and so outlives replicas and generations.

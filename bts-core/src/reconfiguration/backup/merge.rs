@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use super::files::{Files, Unreadable};
-use super::merge::merge;
-use super::merge_error::MergeError;
-use super::snapshot::Snapshot;
-use super::snapshots::Snapshots;
 use crate::configuration::{Configuration, Genesis};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::FileId;
 use crate::ids::ReplicaId;
+use crate::reconfiguration::state::exchange::Snapshots;
+use crate::reconfiguration::state::files::{Files, Unreadable};
+use crate::reconfiguration::state::merge::merge;
+use crate::reconfiguration::state::merge_error::MergeError;
+use crate::reconfiguration::state::snapshot::Snapshot;
 use crate::verified::Verifier;
 
 /// An operator does not know the limit of the stores, and assumes these. Snapshots of the usual length may exceed them.

@@ -1,4 +1,4 @@
-//! The messages, inputs and outputs of the [`Reconfigurer`](super::Reconfigurer).
+//! The messages, inputs and outputs of the [`Reconfigurer`](crate::reconfiguration::Reconfigurer).
 //!
 //! Replicas and operators poll. Each request has one reply, and the sender may repeat any request. So a lost or duplicated message
 //! is harmless.
@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::agreement::Ballots;
-use super::change::{Resumption, SignedChange, Transition};
 use super::dissent::Abstention;
-use super::files::FileOp;
 use crate::codec;
 use crate::configuration::ConfigurationId;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::{Digest, FileId};
 use crate::ids::PublicKey;
 use crate::limits::{REPLICAS_MAX, SIGNED_CHANGE_BYTES_MAX};
+use crate::reconfiguration::change::{Resumption, SignedChange, Transition};
+use crate::reconfiguration::state::files::FileOp;
 
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,7 +166,7 @@ pub struct StoppedStatus {
 
 impl StoppedStatus {
     /// Returns whether a correct replica could have sent a status of this size.
-    pub(super) fn has_legal_size(&self) -> bool {
+    pub(in crate::reconfiguration) fn has_legal_size(&self) -> bool {
         let Ballots {
             promise,
             proposal,
@@ -194,7 +194,7 @@ pub enum Input {
     Reply(PublicKey, ChangeReply),
     /// The answer to [`Action::Stop`].
     Stopped {
-        /// The snapshot that the driver has [stored](super::write_snapshot), or `None` if this has failed.
+        /// The snapshot that the driver has [stored](crate::reconfiguration::write_snapshot), or `None` if this has failed.
         snapshot: Option<FileId>,
         /// The limit of the store.
         store_bytes: u64,
@@ -250,7 +250,7 @@ pub enum Action {
         transition: Box<Transition>,
         saves: bool,
     },
-    /// Creates a write-ahead log for the current configuration from its [initial state](super::read_initial_state), and starts
+    /// Creates a write-ahead log for the current configuration from its [initial state](crate::reconfiguration::read_initial_state), and starts
     /// the replica.
     Start,
     /// Starts the stopped replica again, with its write-ahead log.
@@ -260,8 +260,8 @@ pub enum Action {
 /// The effects of an input.
 #[derive(Debug, Default)]
 pub struct Outputs {
-    pub(super) files: Vec<FileOp>,
-    pub(super) actions: Vec<Action>,
+    pub(in crate::reconfiguration) files: Vec<FileOp>,
+    pub(in crate::reconfiguration) actions: Vec<Action>,
 }
 
 impl Outputs {

@@ -69,12 +69,12 @@ pub fn sign_snapshot(signer: &Signer, manifest: FileId, wal: Option<WalHistory>)
 /// The verified snapshot of one replica. Its entries stay in their files.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    pub(super) replica: ReplicaId,
-    pub(super) manifest: Manifest,
+    pub(in crate::reconfiguration) replica: ReplicaId,
+    pub(in crate::reconfiguration) manifest: Manifest,
     /// The winners of the decisions that the replica kept.
-    pub(super) decided: Vec<Verified<TakeRequest>>,
+    pub(in crate::reconfiguration) decided: Vec<Verified<TakeRequest>>,
     /// The entries that the replica reports as removed, and whose last decisions it has garbage-collected.
-    pub(super) removed: RemovedRanges,
+    pub(in crate::reconfiguration) removed: RemovedRanges,
     /// The versions of such entries whose decisions it still has.
     decided_before_removal: BTreeSet<VersionId>,
     votes: BTreeMap<VersionId, Votes>,
@@ -86,7 +86,7 @@ pub struct Snapshot {
 }
 
 /// The chunks of winners in the last merge. Most merges run twice, because the first run finds out which certificates it needs.
-pub(super) type DecodedWinners = BTreeMap<FileId, Vec<Verified<TakeRequest>>>;
+pub(in crate::reconfiguration) type DecodedWinners = BTreeMap<FileId, Vec<Verified<TakeRequest>>>;
 
 #[derive(Clone, Debug, Default)]
 struct Votes {
@@ -105,7 +105,7 @@ impl Snapshot {
     }
 
     /// Like [`Self::read_all`], but reuses the chunks that the previous call has decoded.
-    pub(super) fn read_again(
+    pub(in crate::reconfiguration) fn read_again(
         ending: &Verifier,
         named: &[(ReplicaId, FileId)],
         files: &dyn Files,
@@ -165,17 +165,17 @@ impl Snapshot {
     }
 
     /// Returns whether the replica reports that the entry was removed, without a decision about this version.
-    pub(super) fn reports_removed(&self, id: &VersionId) -> bool {
+    pub(in crate::reconfiguration) fn reports_removed(&self, id: &VersionId) -> bool {
         self.removed.contains(id) && !self.decided_before_removal.contains(id)
     }
 
     /// Returns the instances in which the replica has voted.
-    pub(super) fn instances(&self) -> impl Iterator<Item = &VersionId> {
+    pub(in crate::reconfiguration) fn instances(&self) -> impl Iterator<Item = &VersionId> {
         self.votes.keys()
     }
 
     /// Returns how the replica voted in an instance.
-    pub(super) fn reported_votes(&self, id: &VersionId) -> ReportedVotes {
+    pub(in crate::reconfiguration) fn reported_votes(&self, id: &VersionId) -> ReportedVotes {
         let Votes { first, prepared } = self.votes.get(id).cloned().unwrap_or_default();
         ReportedVotes {
             prepared: prepared.map(|(ballot, take)| (ballot, take.hash())),
@@ -184,12 +184,16 @@ impl Snapshot {
     }
 
     /// Returns the number below which the take requests of a session are settled.
-    pub(super) fn settled(&self, session: &ClientId) -> TakeNumber {
+    pub(in crate::reconfiguration) fn settled(&self, session: &ClientId) -> TakeNumber {
         self.settled.get(session).copied().unwrap_or(TakeNumber(0))
     }
 
     /// Returns a take request for which the replica voted, or for which it holds a prepared certificate.
-    pub(super) fn take(&self, id: &VersionId, hash: TakeHash) -> Option<&Verified<TakeRequest>> {
+    pub(in crate::reconfiguration) fn take(
+        &self,
+        id: &VersionId,
+        hash: TakeHash,
+    ) -> Option<&Verified<TakeRequest>> {
         let Votes { first, prepared } = self.votes.get(id)?;
         let mut takes = first.iter().chain(prepared.iter().map(|(_, take)| take));
         takes.find(|take| take.hash() == hash)

@@ -10,21 +10,21 @@ use crate::hash::{Digest, FileId};
 use crate::time::Span;
 
 /// The least and the greatest length of a part in which a file is fetched. The last part may be shorter.
-pub(super) const PART_BYTES_MIN: u64 = 16 << 10;
-pub(super) const PART_BYTES_MAX: u64 = 1 << 20;
+pub(in crate::reconfiguration) const PART_BYTES_MIN: u64 = 16 << 10;
+pub(in crate::reconfiguration) const PART_BYTES_MAX: u64 = 1 << 20;
 /// A part should take about this long, because votes wait behind it.
 const PART_TIME: Span = Span::from_millis(500);
 
 /// A file that a replica stores. Its text form is a legal file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileName {
-    /// The [`Transition`](super::Transition) to the generation with this number.
+    /// The [`Transition`](crate::reconfiguration::Transition) to the generation with this number.
     Transition(u64),
-    /// The replica's own [`StoppedStatus`](super::StoppedStatus).
+    /// The replica's own [`StoppedStatus`](crate::reconfiguration::StoppedStatus).
     Status,
-    /// The last [`Resumption`](super::Resumption).
+    /// The last [`Resumption`](crate::reconfiguration::Resumption).
     Resumption,
-    /// The replica's own [`Dissent`](super::Dissent).
+    /// The replica's own [`Dissent`](crate::reconfiguration::Dissent).
     Dissent,
     /// A manifest or a chunk with this hash.
     Records(Digest),

@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::archive::{ArchiveWriter, List, Manifest};
-use super::files::{Files, Unreadable};
-use super::merge::MergedState;
 use super::saved::SavedState;
-use super::selection::Selection;
 use crate::configuration::{Configuration, Genesis};
 use crate::content::{Attributes, NewTuple, TakeRequest};
 use crate::generation::Generation;
 use crate::ids::{ContentHash, EntryKind, KeyId};
 use crate::key;
+use crate::reconfiguration::selection::Selection;
+use crate::reconfiguration::state::archive::{ArchiveWriter, List, Manifest};
+use crate::reconfiguration::state::files::{Files, Unreadable};
+use crate::reconfiguration::state::merge::MergedState;
 use crate::time::Span;
 use crate::verified::Verifier;
 

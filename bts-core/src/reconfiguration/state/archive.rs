@@ -107,7 +107,7 @@ impl Manifest {
 
     /// Returns whether a correct replica could have written these chunks: none is repeated or too long, and only the last one of
     /// each list is short. So a limit on bytes also bounds the number of files, and the memory for one of them.
-    pub(super) fn is_well_formed(&self) -> bool {
+    pub(in crate::reconfiguration) fn is_well_formed(&self) -> bool {
         let distinct: BTreeSet<_> = self.all().map(|chunk| chunk.hash).collect();
         let short = self.all().filter(|chunk| chunk.length < CHUNK_BYTES_MIN);
         distinct.len() == self.0.len()
@@ -117,7 +117,7 @@ impl Manifest {
 }
 
 /// Returns the length of these chunks together.
-pub(super) fn length_of(chunks: impl Iterator<Item = FileId>) -> u64 {
+pub(in crate::reconfiguration) fn length_of(chunks: impl Iterator<Item = FileId>) -> u64 {
     chunks
         .map(|chunk| chunk.length)
         .fold(0, u64::saturating_add)
@@ -149,7 +149,11 @@ impl<'a> ArchiveWriter<'a> {
     }
 
     /// Adds an entry from a stored chunk with these bytes. A merge mostly writes the same chunk again, which then needs no hash.
-    pub(super) fn copy_entry(&mut self, entry: &[u8], (source, bytes): (FileId, &[u8])) {
+    pub(in crate::reconfiguration) fn copy_entry(
+        &mut self,
+        entry: &[u8],
+        (source, bytes): (FileId, &[u8]),
+    ) {
         let list = List::Entries;
         if self.add_with(list, |chunk| chunk.extend_from_slice(entry)) {
             if self.open[list as usize] == bytes {
@@ -170,7 +174,7 @@ impl<'a> ArchiveWriter<'a> {
     }
 
     /// Adds the certificate of the next winner.
-    pub(super) fn add_certificate(&mut self, certificate: &QuorumCertificate) {
+    pub(in crate::reconfiguration) fn add_certificate(&mut self, certificate: &QuorumCertificate) {
         let list = List::Certificates;
         if self.open[list as usize].is_empty()
             && self.manifest.chunks(list).next().is_some()
@@ -223,15 +227,15 @@ impl std::fmt::Debug for ArchiveWriter<'_> {
 
 /// An archive that a replica fetches: first its manifest, then the chunks that the replica lacks, except for certificates.
 #[derive(Debug)]
-pub(super) struct Fetch {
-    pub(super) archive: FileId,
-    pub(super) manifest: Option<Manifest>,
+pub(in crate::reconfiguration) struct Fetch {
+    pub(in crate::reconfiguration) archive: FileId,
+    pub(in crate::reconfiguration) manifest: Option<Manifest>,
     /// Contains all chunks that are lacking. The last one was lacking at the last update.
     wanted: Vec<FileId>,
 }
 
 impl Fetch {
-    pub(super) fn new(archive: FileId) -> Self {
+    pub(in crate::reconfiguration) fn new(archive: FileId) -> Self {
         Self {
             archive,
             manifest: None,
@@ -240,7 +244,7 @@ impl Fetch {
     }
 
     /// Notes the files that have arrived.
-    pub(super) fn update(&mut self, files: &dyn Files) {
+    pub(in crate::reconfiguration) fn update(&mut self, files: &dyn Files) {
         if self.manifest.is_none() {
             self.manifest = Manifest::read(self.archive, files).ok();
             let chunks = self.manifest.iter().flat_map(|manifest| &manifest.0);
@@ -251,16 +255,20 @@ impl Fetch {
     }
 
     /// Also fetches these chunks of certificates, which are lacking.
-    pub(super) fn want(&mut self, chunks: &[FileId]) {
+    pub(in crate::reconfiguration) fn want(&mut self, chunks: &[FileId]) {
         self.wanted.extend(chunks);
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::reconfiguration) fn is_complete(&self) -> bool {
         self.manifest.is_some() && self.wanted.is_empty()
     }
 
     /// Returns a lacking file, preferably one that is not `underway` from another replica.
-    pub(super) fn next(&mut self, files: &dyn Files, underway: &[FileId]) -> Option<FileId> {
+    pub(in crate::reconfiguration) fn next(
+        &mut self,
+        files: &dyn Files,
+        underway: &[FileId],
+    ) -> Option<FileId> {
         if self.manifest.is_none() {
             return Some(self.archive);
         }
@@ -279,7 +287,7 @@ impl Fetch {
 }
 
 /// Returns the operation that deletes all files except those of these archives, if their manifests can be read.
-pub(super) fn keep_only(
+pub(in crate::reconfiguration) fn keep_only(
     archives: impl IntoIterator<Item = FileId>,
     files: &dyn Files,
 ) -> Option<FileOp> {
@@ -294,7 +302,7 @@ pub(super) fn keep_only(
 }
 
 /// Converts all items in a file. Returns `None` if one is truncated, or if `convert` refuses it.
-pub(super) fn all_items<T>(
+pub(in crate::reconfiguration) fn all_items<T>(
     file: &[u8],
     mut convert: impl FnMut(Range<usize>) -> Option<T>,
 ) -> Option<Vec<T>> {
@@ -313,7 +321,7 @@ fn items_in<T: Payload>(file: &[u8]) -> impl Iterator<Item = T> {
 }
 
 /// Returns where the items in a file are, up to the first one that is truncated.
-pub(super) fn ranges_in(file: &[u8]) -> impl Iterator<Item = Range<usize>> {
+pub(in crate::reconfiguration) fn ranges_in(file: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let mut end = 0;
     std::iter::from_fn(move || {
         let (length, rest) = file[end..].split_first_chunk()?;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::merge::MergedState;
-use super::selection::Selection;
 use crate::content::{NewTuple, TakeRequest};
 use crate::file::Anchor;
 use crate::generation::Generation;
 use crate::ids::{ContentHash, EntryKind, KeyId};
 use crate::key;
+use crate::reconfiguration::selection::Selection;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 use crate::verified::{Verified, Verifier};
 
@@ -23,7 +23,7 @@ impl MergedState {
     }
 
     /// Forgets what is old in the generation `next`. Returns it with its floor.
-    pub(super) fn forget_before(&mut self, mut next: Generation) -> Generation {
+    pub(in crate::reconfiguration) fn forget_before(&mut self, mut next: Generation) -> Generation {
         let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
         self.forget_keys(&mut next);
         self.forget_decisions(next, &mut removed);
@@ -34,7 +34,11 @@ impl MergedState {
     }
 
     /// Removes the selected replacements of tuples and values of logs, and deletes the selected keys as if they had expired.
-    pub(super) fn drop_selected(&mut self, ending: &Verifier, drops: &[Selection]) {
+    pub(in crate::reconfiguration) fn drop_selected(
+        &mut self,
+        ending: &Verifier,
+        drops: &[Selection],
+    ) {
         let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
         let (files, drops): (BTreeSet<_>, BTreeSet<_>) = drops
             .iter()
