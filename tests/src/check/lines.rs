@@ -34,7 +34,7 @@ pub fn read(text: &str) -> Result<Vec<NamedHistory>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::run::Run;
+    use crate::sim::protocol::run::Run;
 
     /// The runs contain malicious clients, cancelled and unanswered operations, swaps and listings.
     #[test]

@@ -22,7 +22,7 @@ use bts_core::time::{Span, Time};
 
 use crate::kit::constants::shared;
 use crate::kit::rng::Rng;
-use crate::sim::file_disk::FileDisk;
+use crate::sim::environment::file_disk::FileDisk;
 use crate::sim::setup::{Setup, public};
 
 const STEPS_MAX: usize = 300;

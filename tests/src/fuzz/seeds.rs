@@ -20,7 +20,7 @@ use crate::kit::node::Message;
 use crate::kit::parts::{self, Part};
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, take, template, tuple};
-use crate::sim::run::Run;
+use crate::sim::protocol::run::Run;
 
 const RUNS: u64 = 60;
 /// Maximum number of messages of each kind.

@@ -26,7 +26,7 @@ use crate::adversary::file_liar::FileLiar;
 use crate::kit::machine::ClientMachine;
 use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
-use crate::sim::file_hosts::FileSetup;
+use crate::sim::process::file_hosts::FileSetup;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
 

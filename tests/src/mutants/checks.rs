@@ -13,8 +13,8 @@ use crate::model::gc::{self, GcBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
-use crate::sim::params::RunParams;
-use crate::sim::run::Run;
+use crate::sim::protocol::params::RunParams;
+use crate::sim::protocol::run::Run;
 use crate::sim::seeds::catch_panic;
 use crate::sim::{accidents, files};
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Once};
 use std::thread;
 
-use super::coverage::Coverage;
-use super::run::{Report, Run};
+use super::checks::coverage::Coverage;
+use super::protocol::run::{Report, Run};
 
 /// A batch of at least this many runs must reach every required coverage mark.
 const COVERAGE_RUNS: u64 = 2_000;
@@ -160,8 +160,8 @@ pub fn run(seeds: Range<u64>, threads: usize, first: bool, tell: impl Fn(&Ended)
 
 #[cfg(test)]
 mod tests {
-    use super::super::coverage::REQUIRED;
     use super::*;
+    use crate::sim::checks::coverage::REQUIRED;
 
     #[test]
     fn batch_fails_if_any_coverage_mark_is_missing() {

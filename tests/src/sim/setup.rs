@@ -12,7 +12,7 @@ use bts_test_signing::forge::ClientForge;
 pub use bts_test_signing::public;
 use ed25519_dalek::SigningKey;
 
-use super::network::NetworkConditions;
+use super::environment::network::NetworkConditions;
 use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS, STALE};
 use crate::kit::keys::WALL_CLOCK_MAX_MS;
 use crate::kit::rng::Rng;

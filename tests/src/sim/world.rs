@@ -1,9 +1,8 @@
 //! The simulated cluster: replicas, clients, a network, and a virtual clock that jumps from event to event. A seed always
 //! produces the same run.
 //!
-//! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `wal_writes` stores their records,
-//! `links` changes connections, `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the
-//! reconfigurers, `replicators` and `fetches` handle files, and `operations` records what clients do.
+//! Other modules contain parts of [`World`]: `drivers` passes inputs to the state machines and connects them, and `process` stores
+//! the records and files of a replica, and crashes and restarts it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,26 +18,26 @@ use bts_core::supervisor::{Supervisor, WriteBatch};
 use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
-use super::batching_client::BatchingClient;
-use super::change_state::Changes;
-use super::clock::Clock;
-use super::contents::Contents;
-use super::cpu::Cpu;
-use super::disk::Disk;
-use super::events::{Event, EventQueue, Notice};
-use super::file_hosts::Replicators;
+use super::checks::contents::Contents;
+use super::checks::observer::Observer;
+use super::checks::watch_check::WatchCheck;
+use super::checks::work_limits::WorkLimits;
+use super::drivers::batching_client::BatchingClient;
+use super::drivers::invocation::Invocation;
+use super::environment::clock::Clock;
+use super::environment::cpu::Cpu;
+use super::environment::disk::Disk;
+use super::environment::events::{Event, EventQueue, Notice};
+use super::environment::intercepts::Intercepts;
+use super::environment::network::{Delivery, Link, Network};
+use super::environment::timing::{Tick, Timing};
 use super::guards::state::Guards;
-use super::host::{Host, LogOrigin};
-use super::intercepts::Intercepts;
-use super::invocation::Invocation;
-use super::network::{Delivery, Link, Network};
-use super::observer::Observer;
-use super::pause_state::Paused;
+use super::process::change_state::Changes;
+use super::process::file_hosts::Replicators;
+use super::process::host::{Host, LogOrigin};
+use super::process::pause_state::Paused;
 use super::setup::{Setup, client_id, public};
-use super::timing::{Tick, Timing};
 use super::trace::Trace;
-use super::watch_check::WatchCheck;
-use super::work_limits::WorkLimits;
 use crate::kit::machine::{ClientMachine, ReplicaMachine};
 use crate::kit::node::{Envelope, Message, Node};
 use crate::kit::rng::Rng;
@@ -46,31 +45,31 @@ use crate::kit::rng::Rng;
 /// A replica, its disk, its timing, and the server around it.
 #[derive(Debug)]
 pub struct ReplicaNode {
-    pub(super) machine: Box<dyn ReplicaMachine>,
-    pub(super) correct: bool,
-    pub(super) alive: bool,
-    pub(super) disk: Disk,
-    pub(super) host: Host,
-    pub(super) paused: Paused,
-    pub(super) timing: Timing,
+    pub(crate) machine: Box<dyn ReplicaMachine>,
+    pub(crate) correct: bool,
+    pub(crate) alive: bool,
+    pub(crate) disk: Disk,
+    pub(crate) host: Host,
+    pub(crate) paused: Paused,
+    pub(crate) timing: Timing,
     /// `None` if inputs take no time.
-    pub(super) cpu: Option<Cpu>,
-    pub(super) work_limits: WorkLimits,
+    pub(crate) cpu: Option<Cpu>,
+    pub(crate) work_limits: WorkLimits,
     /// `None` if the replica is Byzantine.
-    pub(super) supervisor: Option<Supervisor<()>>,
+    pub(crate) supervisor: Option<Supervisor<()>>,
     /// The batch that the disk is syncing.
-    pub(super) batch: Option<WriteBatch>,
+    pub(crate) batch: Option<WriteBatch>,
     /// Whether the replica restarted without a part of its log.
-    pub(super) lost: bool,
+    pub(crate) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
-    pub(super) crash_at_write: Option<u64>,
+    pub(crate) crash_at_write: Option<u64>,
     /// Writes fail until this virtual time, because the disk is full.
-    pub(super) full_until_us: u64,
+    pub(crate) full_until_us: u64,
 }
 
 impl ReplicaNode {
     /// Returns whether the peers accept the write-ahead log. They always accept that of a Byzantine replica.
-    pub(super) fn wal_verdict(&self) -> WalVerdict {
+    pub(crate) fn wal_verdict(&self) -> WalVerdict {
         let supervisor = self.supervisor.as_ref();
         supervisor.map_or(WalVerdict::Accepted, Supervisor::wal_verdict)
     }
@@ -78,16 +77,16 @@ impl ReplicaNode {
 
 #[derive(Debug)]
 pub struct ClientNode {
-    pub(super) machine: Box<dyn ClientMachine>,
-    pub(super) identity: ClientId,
-    pub(super) configuration: Arc<Configuration>,
+    pub(crate) machine: Box<dyn ClientMachine>,
+    pub(crate) identity: ClientId,
+    pub(crate) configuration: Arc<Configuration>,
     /// The replicas that have accepted the client in its configuration.
-    pub(super) accepted_by: BTreeSet<ReplicaId>,
+    pub(crate) accepted_by: BTreeSet<ReplicaId>,
     /// Whether `f+1` replicas of an earlier configuration have accepted the client.
-    pub(super) was_admitted: bool,
-    pub(super) correct: bool,
-    pub(super) alive: bool,
-    pub(super) timing: Timing,
+    pub(crate) was_admitted: bool,
+    pub(crate) correct: bool,
+    pub(crate) alive: bool,
+    pub(crate) timing: Timing,
 }
 
 /// A simulated cluster.
@@ -96,30 +95,30 @@ pub struct World {
     /// The newest configuration that any process knows.
     pub configuration: Arc<Configuration>,
     /// The configuration with which all processes start.
-    pub(super) first: Arc<Configuration>,
-    pub(super) changes: Changes,
+    pub(crate) first: Arc<Configuration>,
+    pub(crate) changes: Changes,
     /// `None` if the world has no files.
-    pub(super) replicators: Option<Replicators<Self>>,
+    pub(crate) replicators: Option<Replicators<Self>>,
     pub network: Network,
     pub observer: Observer,
     pub trace: Trace,
-    pub(super) replicas: BTreeMap<ReplicaId, ReplicaNode>,
-    pub(super) clients: Vec<ClientNode>,
-    pub(super) invocations: Vec<Invocation>,
-    pub(super) contents: Contents,
+    pub(crate) replicas: BTreeMap<ReplicaId, ReplicaNode>,
+    pub(crate) clients: Vec<ClientNode>,
+    pub(crate) invocations: Vec<Invocation>,
+    pub(crate) contents: Contents,
     /// The watch of each client that has begun one.
-    pub(super) watches: BTreeMap<usize, WatchCheck>,
+    pub(crate) watches: BTreeMap<usize, WatchCheck>,
     /// `None` if the world does not check the guards of the specification.
     pub(super) guards: Option<Guards>,
-    pub(super) moment: u64,
-    pub(super) rng: Rng,
+    pub(crate) moment: u64,
+    pub(crate) rng: Rng,
     /// Connections that nobody could dial because of a cut.
-    pub(super) undialled: BTreeSet<Link>,
+    pub(crate) undialled: BTreeSet<Link>,
     /// Connections of clients that wait until a replica serves.
-    pub(super) unserved: BTreeSet<Link>,
+    pub(crate) unserved: BTreeSet<Link>,
     /// When both ends have learnt that the last connection of a link has ended, in microseconds.
-    pub(super) closed_at_us: BTreeMap<Link, u64>,
-    pub(super) intercepts: Intercepts,
+    pub(crate) closed_at_us: BTreeMap<Link, u64>,
+    pub(crate) intercepts: Intercepts,
     now_us: u64,
     steps: u64,
     /// How many of the steps concerned correct nodes, and no others.
@@ -128,9 +127,9 @@ pub struct World {
     violations: Vec<String>,
     healing: bool,
     /// Whether more than `f` replicas may be faulty, so that the invariants of the protocol need not hold.
-    pub(super) has_too_many_faults: bool,
+    pub(crate) has_too_many_faults: bool,
     /// The replicas that have got a later cluster file than the first.
-    pub(super) cluster_files: BTreeMap<ReplicaId, Arc<Configuration>>,
+    pub(crate) cluster_files: BTreeMap<ReplicaId, Arc<Configuration>>,
 }
 
 impl World {
@@ -140,7 +139,7 @@ impl World {
     }
 
     /// Works like [`new`](Self::new), but all processes start with this configuration.
-    pub(super) fn starting_in(configuration: Arc<Configuration>, setup: Setup) -> Self {
+    pub(crate) fn starting_in(configuration: Arc<Configuration>, setup: Setup) -> Self {
         let mut rng = Rng::new(setup.seed);
         Self {
             network: Network::new(setup.conditions, rng.fork()),
@@ -282,7 +281,7 @@ impl World {
     }
 
     /// Leaves the current event out of [`Self::steps`], because it was only a poll by a workload that waits.
-    pub(super) fn discount_step(&mut self) {
+    pub(crate) fn discount_step(&mut self) {
         self.steps -= 1;
     }
 
@@ -338,7 +337,7 @@ impl World {
     }
 
     /// Adds a line to the trace, if tracing is on.
-    pub(super) fn trace(&self, text: impl FnOnce() -> String) {
+    pub(crate) fn trace(&self, text: impl FnOnce() -> String) {
         self.trace.line(self.now_us, text);
     }
 
@@ -398,13 +397,13 @@ impl World {
         self.collect_violations();
     }
 
-    pub(super) fn plan(&mut self, at_us: u64, event: Event<Self>) {
+    pub(crate) fn plan(&mut self, at_us: u64, event: Event<Self>) {
         self.schedule.plan(at_us, event);
     }
 
     /// Drops the notices about the old connections of a machine. These notices would otherwise reach its next process, or arrive in
     /// its next configuration.
-    pub(super) fn drop_notices(&mut self, to: Node) {
+    pub(crate) fn drop_notices(&mut self, to: Node) {
         self.schedule.drop_notices(to);
         if let Node::Replica(id) = to
             && let Some(cpu) = &mut self.node(id).cpu
@@ -466,7 +465,7 @@ impl World {
     }
 
     /// Plans the tick that the machine wants. Ticks that were planned before are dropped when their time comes.
-    pub(super) fn arm(&mut self, node: Node) {
+    pub(crate) fn arm(&mut self, node: Node) {
         let deadline = self.deadline(node).map(|(at, _)| at);
         let now_us = self.now_us;
         let wanted = self
@@ -484,7 +483,7 @@ impl World {
         }
     }
 
-    pub(super) fn timing_of(&mut self, node: Node) -> Option<&mut Timing> {
+    pub(crate) fn timing_of(&mut self, node: Node) -> Option<&mut Timing> {
         match node {
             Node::Replica(id) => self.replicas.get_mut(&id).map(|node| &mut node.timing),
             Node::Client(number) => self.clients.get_mut(number).map(|node| &mut node.timing),

@@ -3,9 +3,9 @@
 
 use bts_tests::kit::rng::Rng;
 use bts_tests::kit::short_or_long;
-use bts_tests::sim::coverage::Coverage;
-use bts_tests::sim::params::RunParams;
-use bts_tests::sim::run::Run;
+use bts_tests::sim::checks::coverage::Coverage;
+use bts_tests::sim::protocol::params::RunParams;
+use bts_tests::sim::protocol::run::Run;
 use bts_tests::sim::seeds::{self, Ended};
 
 /// Number of seeds besides those that failed before.

@@ -10,8 +10,8 @@ use bts_core::reconfiguration::{Abstention, ChangeReply, Input, Preparation, Sta
 use super::rescue;
 use super::site::Site;
 use crate::sim::cluster::{out, read, template, tuple};
-use crate::sim::data_dirs::DataDir;
-use crate::sim::host::LogOrigin;
+use crate::sim::process::data_dirs::DataDir;
+use crate::sim::process::host::LogOrigin;
 
 /// More records than a log gets before the accident.
 const OUTGROWING_WRITES: usize = 60;

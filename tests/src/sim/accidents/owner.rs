@@ -9,7 +9,7 @@ use bts_test_signing::archives::MemoryDirectory;
 use bts_test_signing::forge::{ClientForge, tombstone};
 
 use super::site::Site;
-use crate::sim::change_check::entry_in;
+use crate::sim::checks::change_check::entry_in;
 use crate::sim::cluster::{space, tuple};
 
 pub(super) const OWNER: ReplicaId = ReplicaId(0);

@@ -13,8 +13,8 @@ use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
 
 use super::owner::{self, OWNER};
 use super::site::Site;
-use crate::sim::change_check::entry_in;
-use crate::sim::data_dirs::DataDir;
+use crate::sim::checks::change_check::entry_in;
+use crate::sim::process::data_dirs::DataDir;
 
 /// 1 January 2027, as the time since 1970.
 const RESTORED_AT: Span = Span::from_millis(1_798_761_600_000);

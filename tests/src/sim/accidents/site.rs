@@ -12,9 +12,9 @@ use bts_test_signing::signer;
 use crate::kit::node::Node;
 use crate::kit::rng::Rng;
 use crate::kit::runs::Detail;
-use crate::sim::change_check::entry_in;
+use crate::sim::checks::change_check::entry_in;
 use crate::sim::cluster::{Cluster, template, tuple};
-use crate::sim::data_dirs::DataDir;
+use crate::sim::process::data_dirs::DataDir;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
 

@@ -17,7 +17,7 @@ use super::plan::{Plan, WRITERS};
 use super::stage::{Asker, RETRY_US, Stage};
 use super::writers::{self, Content, next_block};
 use crate::adversary::scripted_replica::ScriptedReplica;
-use crate::sim::file_disk::FileDisk;
+use crate::sim::environment::file_disk::FileDisk;
 use crate::sim::world::World;
 
 /// The time from which restored generations count the minutes, in milliseconds since 1970.

@@ -11,7 +11,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::peer_wals::WalVerdict;
 
-use crate::sim::file_disk::FileDisk;
+use crate::sim::environment::file_disk::FileDisk;
 use crate::sim::world::World;
 
 /// The time in which a decision reaches each replica that runs, in microseconds.

@@ -14,9 +14,9 @@ use super::plan::Procedure;
 use super::stage::{RETRY_US, Stage};
 use crate::kit::constants::RESTART_US;
 use crate::kit::rng::Rng;
-use crate::sim::data_dirs::DataDir;
-use crate::sim::file_disk::FileDisk;
-use crate::sim::host::LogOrigin;
+use crate::sim::environment::file_disk::FileDisk;
+use crate::sim::process::data_dirs::DataDir;
+use crate::sim::process::host::LogOrigin;
 use crate::sim::world::World;
 
 /// The key numbers of the operators that approve the changes.

@@ -7,7 +7,7 @@ use bts_core::replicator::Limits;
 use crate::adversary::file_liar::{FileLiar, ForwardingLiar};
 use crate::kit::constants::{shared, trusted};
 use crate::kit::rng::Rng;
-use crate::sim::file_hosts::FileSetup;
+use crate::sim::process::file_hosts::FileSetup;
 use crate::sim::setup::{Setup, public};
 
 /// The numbers of the correct clients, and that of the hostile one.

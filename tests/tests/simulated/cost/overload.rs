@@ -1,4 +1,4 @@
-//! Checks that more load never means less throughput. The inputs of these replicas take time (`sim/cpu.rs`).
+//! Checks that more load never means less throughput. The inputs of these replicas take time (`sim/environment/cpu.rs`).
 
 use std::sync::{Arc, Mutex};
 
