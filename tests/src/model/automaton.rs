@@ -1,4 +1,4 @@
-//! Memoizes a real replica or client as a finite automaton with numbered states. A state is stored as a sequence of inputs that
+//! Memoizes a real replica as a finite automaton with numbered states. A state is stored as a sequence of inputs that
 //! leads to it. Each input is tried once in each state.
 
 use std::collections::HashMap;
@@ -60,10 +60,6 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
             self.inputs.push(input);
         }
         u16::try_from(number).expect("few distinct inputs")
-    }
-
-    pub(super) fn input(&self, number: u16) -> &M::Input {
-        &self.inputs[usize::from(number)]
     }
 
     /// Returns the state after an input, and the outputs.

@@ -14,7 +14,7 @@ use crate::adversary::forge::ClientForge;
 pub(super) const BEGIN: Time = Time::from_micros(1_000_000);
 
 /// The seed of the key with which [`Cluster::reader`] signs.
-pub(super) const READER: u8 = 120;
+const READER: u8 = 120;
 
 /// The session of all clients that did not write the entry.
 const SESSION: Session = Session(5);

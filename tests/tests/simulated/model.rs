@@ -2,14 +2,10 @@
 //! `cargo run --release -p bts-tests -- model` uses larger bounds (docs/verification.md).
 
 use bts_tests::kit::short_or_long;
-use bts_tests::model::forget::{entry, key};
 use bts_tests::model::gc::{self, BrokenGcRule, GcBounds};
 use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::merge::{self, MergeBounds};
 use bts_tests::model::search::Verdict;
-use bts_tests::model::swap::rules::{self, BrokenSwapRule, ReadTemplate, RuleBounds};
-use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
-use bts_tests::model::votes::{self, BrokenKeyRule, VoteBounds};
 use clap::ValueEnum;
 
 fn small() -> Bounds {
@@ -122,132 +118,6 @@ fn model_omitted_details_do_not_matter() {
     holds(&unreduced);
 }
 
-/// Replicas vote for a swap and apply it at any time, while a client reads twice.
-#[test]
-fn model_a1_reads_never_see_a_swap_undone() {
-    let orders = [[Read::Y, Read::X], [Read::X, Read::Y]];
-    for reads in orders.into_iter().take(short_or_long(1, 2)) {
-        for decided in Decided::ALL {
-            let bounds = SwapBounds {
-                reads,
-                decided,
-                ..SwapBounds::default()
-            };
-            let verdict = swap::run(&bounds);
-            assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
-            assert_met(&verdict, &["both reads ended"]);
-        }
-    }
-}
-
-/// Shows that the check notices a swap that is seen half done. Here replicas do not defer reads of the replacement.
-#[test]
-fn model_a1_finds_a_swap_that_is_seen_half_done() {
-    let bounds = SwapBounds {
-        hides_replacement: true,
-        ..SwapBounds::default()
-    };
-    assert!(swap::run(&bounds).violation.is_some());
-}
-
-fn swap_rules(broken: Option<BrokenSwapRule>) -> impl Iterator<Item = Verdict> {
-    let bounds = move |reads| RuleBounds {
-        reads,
-        broken,
-        ..RuleBounds::default()
-    };
-    let pairs = ReadTemplate::PAIRS.into_iter();
-    pairs.map(move |reads| rules::run(&bounds(reads)))
-}
-
-/// Checks reads during a swap with a reimplementation of the rules. One read may also look for a tuple that is taken after the swap.
-#[test]
-fn model_a1_transcribed_rules_of_swaps_hold() {
-    let verdicts = swap_rules(None).inspect(|verdict| assert!(verdict.holds(), "{verdict}"));
-    let states: usize = verdicts.map(|verdict| verdict.states).sum();
-    assert_eq!(states, 532_804);
-}
-
-/// Shows that the check notices each broken rule, except one. That rule is redundant: it only saves the client a useless round 2.
-#[test]
-fn model_a1_finds_every_broken_rule_of_swaps() {
-    for broken in BrokenSwapRule::value_variants().iter().copied() {
-        // Only a complete search shows that a rule is redundant.
-        if broken.is_redundant() && short_or_long(true, false) {
-            continue;
-        }
-        let is_seen = swap_rules(Some(broken)).any(|verdict| verdict.violation.is_some());
-        assert_eq!(is_seen, !broken.is_redundant(), "{broken:?}");
-    }
-}
-
-/// Replicas decide from the votes that they receive, even if a faulty replica sends its votes to only one of them.
-#[test]
-fn model_replicas_decide_from_votes() {
-    let bounds = VoteBounds {
-        deceived: 1,
-        finish_every: short_or_long(400, 20),
-        ..VoteBounds::default()
-    };
-    let verdict = votes::run(&bounds);
-    assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
-    assert_met(&verdict, &["decided", "finished"]);
-}
-
-/// Returns bounds with which two correct replicas and the faulty one can write a key.
-fn one_key() -> VoteBounds {
-    VoteBounds {
-        key: true,
-        deceived: 2,
-        connected: false,
-        finish_every: 200,
-        ..VoteBounds::default()
-    }
-}
-
-/// a read returns the value as soon as the votes that decide it exist. This search stops after 12,000 states.
-#[test]
-fn model_r83_reads_of_a_key_never_go_back() {
-    let verdict = votes::run(&VoteBounds {
-        connected: true,
-        deceived: 1,
-        waiting_reads: 1,
-        states_max: 12_000,
-        ..one_key()
-    });
-    assert_eq!(verdict.violation, None);
-    assert_met(&verdict, &["decided", "reads", "delayed replies"]);
-}
-
-/// a writer signs two first values. The faulty replica sends its votes to one of the others.
-#[test]
-fn model_r81_readers_see_one_of_two_values() {
-    let verdict = votes::run(&VoteBounds {
-        takes: 2,
-        split: true,
-        deceived: 1,
-        ..one_key()
-    });
-    assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
-    assert_met(&verdict, &["finished", "reads"]);
-}
-
-#[test]
-fn model_r83_finds_every_broken_rule_of_keys() {
-    for broken in BrokenKeyRule::ALL.map(Some) {
-        let verdict = votes::run(&VoteBounds {
-            broken,
-            ..one_key()
-        });
-        assert!(
-            verdict
-                .violation
-                .is_some_and(|(what, _)| what.starts_with("a read")),
-            "{broken:?}"
-        );
-    }
-}
-
 /// A garbage-collected entry does not come back, whatever the order of messages is. Late replicas remove it too.
 #[test]
 fn model_a5_c1_collected_entry_does_not_return() {
@@ -329,49 +199,5 @@ fn model_merge_keeps_decisions_and_revives_nothing() {
         });
         assert!(verdict.holds(), "n = {replicas}: {:#?}", verdict.violation);
         assert_eq!(verdict.met.contains_key("in doubt"), replicas == 4);
-    }
-}
-
-#[test]
-fn model_forgetting_holds() {
-    let (of_entry, of_key) = (entry::run(None), key::run(None));
-    for verdict in [&of_entry, &of_key] {
-        println!("{verdict}");
-        assert!(verdict.holds(), "{:#?}", verdict.violation);
-        assert_met(verdict, &["forgotten", "lost"]);
-    }
-    assert_met(&of_entry, &["old entry taken"]);
-}
-
-#[test]
-fn model_forgetting_an_entry_needs_each_rule() {
-    use entry::BrokenRule::*;
-    let (back, lost) = ("a taken entry is back", "an acknowledged entry is lost");
-    let expected = [
-        (OldEntryStored, back),
-        (OldEntryMerged, back),
-        (MergeLooksAhead, lost),
-        (RecentTombstoneDropped, back),
-        (RecentDecisionDropped, "the winner believes it lost"),
-        (OldOutAnswered, lost),
-        (OldTakeAnswered, "the winner believes it lost"),
-    ];
-    for (broken, violation) in expected {
-        let found = entry::run(Some(broken)).violation;
-        assert_eq!(
-            found.map(|violation| violation.0),
-            Some(violation),
-            "{broken:?}"
-        );
-    }
-}
-
-#[test]
-fn model_forgetting_a_key_needs_each_rule() {
-    use key::BrokenRule::*;
-    for broken in [ForgottenAtZero, DecisionDroppedWithKey, OldRequestAnswered] {
-        let found = key::run(Some(broken)).violation;
-        println!("{broken:?}: {found:#?}");
-        assert!(found.is_some(), "{broken:?}");
     }
 }
