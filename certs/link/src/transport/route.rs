@@ -1,21 +1,22 @@
 //! The ways to a replica besides UDP: TCP, an HTTP proxy, and a forwarded port. The environment names the last two.
 
+use std::error::Error;
+use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::{env, fmt, io};
+use std::{env, fmt, io, iter};
 
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use quinn::ConnectionError;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tower_service::Service;
 
 use crate::cluster::check_address;
-use crate::printable::printable;
 use crate::transport::error::LinkError;
 
 /// The environment variable with forwarded ports: `REPLICA=LOCAL`, separated by commas. Both addresses are `host:port`.
 const FORWARD: &str = "BTS_FORWARD";
-/// Maximum length of a proxy's answer.
-const ANSWER_BYTES_MAX: u64 = 16 << 10;
 
 /// The way that a link takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,33 +76,31 @@ pub(crate) fn proxy_for(address: &str) -> Option<Intercept> {
 /// Asks a proxy for a TCP connection to an address (RFC 9110, section 9.3.6).
 pub(crate) async fn connect_through(proxy: &Intercept, address: &str) -> io::Result<TcpStream> {
     let uri = proxy.uri();
-    let host = uri.host().filter(|_| uri.scheme_str() == Some("http"));
-    let unsupported = || io::Error::other("HTTPS_PROXY must have the form http://HOST:PORT");
-    let host = host.ok_or_else(unsupported)?;
-    let port = uri.port_u16().unwrap_or(80);
-    let mut stream = TcpStream::connect(format!("{host}:{port}")).await?;
-    let login = proxy.basic_auth().and_then(|header| header.to_str().ok());
-    let login = login.map(|login| format!("Proxy-Authorization: {login}\r\n"));
-    let login = login.unwrap_or_default();
-    let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{login}\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    // The buffer swallows nothing, because a replica is silent until the dialer has sent its first datagram.
-    let mut lines = BufReader::new((&mut stream).take(ANSWER_BYTES_MAX)).lines();
-    let status = lines.next_line().await?.unwrap_or_default();
-    if !status
-        .split(' ')
-        .nth(1)
-        .is_some_and(|code| code.starts_with('2'))
-    {
-        let status = printable(status.as_bytes());
-        return Err(io::Error::other(format!("it says \"{status:.80}\"")));
+    if uri.scheme_str() != Some("http") {
+        return Err(io::Error::other(
+            "HTTPS_PROXY must have the form http://HOST:PORT",
+        ));
     }
-    while lines
-        .next_line()
-        .await?
-        .is_some_and(|line| !line.is_empty())
-    {}
-    Ok(stream)
+    let mut tunnel = Tunnel::new(uri.clone(), HttpConnector::new());
+    if let Some(login) = proxy.basic_auth() {
+        tunnel = tunnel.with_auth(login.clone());
+    }
+    let target = format!("https://{address}")
+        .parse()
+        .map_err(io::Error::other)?;
+    poll_fn(|context| tunnel.poll_ready(context))
+        .await
+        .map_err(io::Error::other)?;
+    // The tunnel's buffer swallows nothing, because a replica is silent until the dialer has sent its first datagram.
+    let stream = tunnel.call(target).await.map_err(|error| {
+        // If the I/O has failed, only the innermost error says why.
+        let cause = iter::successors(error.source(), |&cause| cause.source()).last();
+        io::Error::other(match cause {
+            Some(cause) => cause.to_string(),
+            None => format!("it does not grant CONNECT to {address} ({error})"),
+        })
+    })?;
+    Ok(stream.into_inner())
 }
 
 fn find_forward(list: &str, address: &str) -> Result<Option<String>, String> {
