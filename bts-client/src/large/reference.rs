@@ -15,7 +15,7 @@ use crate::tuple::{Field, Tuple};
 
 const PREFIX: &str = "bts-large-value:";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reference {
     /// The client that has uploaded the file.
     pub(crate) author: PublicKey,

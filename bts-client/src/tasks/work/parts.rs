@@ -1,10 +1,10 @@
 //! The large parts of inputs that a worker has read. It reads a part that several tasks contain only once.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bts_core::ids::VersionId;
 use futures_util::{StreamExt, stream};
+use lru::LruCache;
 use tokio::sync::OnceCell;
 
 use crate::error::Unusable;
@@ -21,9 +21,9 @@ const PART_BYTES_MIN: u64 = 16 * 1024;
 /// Number of parts of one task that the worker reads at the same time.
 const CONCURRENT: usize = 4;
 
-/// The parts by their references. The latest one is last.
-#[derive(Debug, Default)]
-pub(super) struct PartCache(Mutex<VecDeque<(Field, Cell)>>);
+/// The parts by their references.
+#[derive(Debug)]
+pub(super) struct PartCache(Mutex<LruCache<Field, Cell>>);
 
 type Cell = Arc<OnceCell<Arc<Field>>>;
 
@@ -50,6 +50,12 @@ impl Input {
                 Value::plain(parts.concat()).store()
             }
         }
+    }
+}
+
+impl Default for PartCache {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::unbounded()))
     }
 }
 
@@ -97,21 +103,23 @@ impl PartCache {
     fn cells(&self, items: &[Field], bytes_max: u64) -> Vec<Cell> {
         let mut cached = lock(&self.0);
         let cell = |item: &Field| {
-            let position = cached.iter().position(|(reference, _)| reference == item);
-            let known = position.and_then(|position| cached.remove(position));
-            let cell = known.map(|entry| entry.1).unwrap_or_default();
-            cached.extend(is_reference(item).then(|| (item.clone(), Arc::clone(&cell))));
-            cell
+            if is_reference(item) {
+                Arc::clone(cached.get_or_insert_ref(item, Cell::default))
+            } else {
+                Cell::default()
+            }
         };
         let cells = items.iter().map(cell).collect();
         let mut bytes = 0u64;
-        let fits = |(reference, _): &&(Field, _)| {
-            let size = referenced_bytes(std::slice::from_ref(reference));
+        let fits = |(reference, _): &(&Field, _)| {
+            let size = referenced_bytes(std::slice::from_ref(*reference));
             bytes = bytes.saturating_add(size.max(PART_BYTES_MIN));
             bytes <= bytes_max
         };
-        let excess = cached.len() - cached.iter().rev().take_while(fits).count();
-        cached.drain(..excess);
+        let kept = cached.iter().take_while(fits).count();
+        while cached.len() > kept {
+            cached.pop_lru();
+        }
         cells
     }
 }

@@ -3,7 +3,7 @@
 //! The submitter chooses the names in a directory, and the task may make symbolic links, for example from an archive. So the worker
 //! reaches its files only through [`Confined`].
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use lru::LruCache;
 use tokio::sync::OnceCell;
 
 use crate::error::{Error, Unusable};
@@ -34,15 +35,14 @@ const REMAINS_BYTES_MAX: u64 = 16 << 20;
 const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read -r _
     for pause in 0 1 5; do sleep $pause; [ -e "$ROOT" ] || exit; chmod -R u+rwx "$ROOT"; rm -rf "$ROOT"; done"#;
 
-/// A shared file with its hash, and its copy on this machine, which has no name.
-type Cached = ((Reference, [u8; 32]), Arc<OnceCell<Arc<Mutex<File>>>>);
+/// The copies of shared files on this machine, by reference and hash. They have no names.
+type FileCache = LruCache<(Reference, [u8; 32]), Arc<OnceCell<Arc<Mutex<File>>>>>;
 
 /// What the directories of one worker share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Workspaces {
     directories: TaskDirectories,
-    /// The latest file is last.
-    cached: Mutex<VecDeque<Cached>>,
+    cached: Mutex<FileCache>,
 }
 
 /// Creates the directories of attempts. They disappear even if the process is killed.
@@ -89,6 +89,15 @@ impl Remains {
             self.omitted.len(),
             REMAINS_BYTES_MAX >> 20
         ))
+    }
+}
+
+impl Default for Workspaces {
+    fn default() -> Self {
+        Self {
+            directories: TaskDirectories::default(),
+            cached: Mutex::new(LruCache::unbounded()),
+        }
     }
 }
 
@@ -169,22 +178,17 @@ impl Workspaces {
     ) -> Arc<OnceCell<Arc<Mutex<File>>>> {
         let key = (manifest.reference(file), file.sha256);
         let mut cached = lock(&self.cached);
-        let known = cached
-            .iter()
-            .position(|entry| entry.0 == key)
-            .and_then(|position| cached.remove(position));
-        let cell = known.map(|entry| entry.1).unwrap_or_default();
-        cached.push_back((key, Arc::clone(&cell)));
-        let bytes = |all: &VecDeque<Cached>| {
+        let cell = Arc::clone(cached.get_or_insert(key, Arc::default));
+        let bytes = |all: &FileCache| {
             all.iter()
-                .map(|entry| entry.0.0.root.length)
+                .map(|((reference, _), _)| reference.root.length)
                 .fold(0, u64::saturating_add)
         };
         let limit = size_limit.max(manifest.bytes());
         while cached.len() > CACHED_FILES_MAX
             || bytes(&cached) > limit.saturating_mul(CACHED_LIMITS_MAX)
         {
-            cached.pop_front();
+            cached.pop_lru();
         }
         cell
     }
