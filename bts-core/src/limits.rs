@@ -33,7 +33,7 @@ pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of matching versions that a replica examines for one read. Contested versions do not count.
 pub const SCAN_MAX: usize = 128;
 /// Largest number of ranked matches among which a read chooses by hash.
-pub const WINDOW_MAX: u16 = 1024;
+pub const SPREAD_MAX: u16 = 1024;
 /// Maximum number of indexes for the tuples of a space that have the same number of fields. Each index serves the templates of one
 /// shape (see `replica/reads/index/mod.rs`). Client keys share this number equally.
 pub const SHAPES_MAX: usize = 16;
@@ -71,7 +71,7 @@ pub const WINDOW_OF_TAKES: usize = 512;
 pub const OPEN_VOTE_BYTES: usize = 4096;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
-/// Size of a session's window of take request numbers. A replica refuses a request if `number >= watermark + UNSETTLED_TAKES_MAX`
+/// Size of a session's range of take request numbers. A replica refuses a request if `number >= watermark + UNSETTLED_TAKES_MAX`
 ///
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 /// Default limit on the bytes of the waiters and absence checks of one client key. Each counts its template and

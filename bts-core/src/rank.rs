@@ -66,19 +66,19 @@ pub(crate) fn tier_of(head: u64) -> Option<u64> {
 pub(crate) struct ReadOrder {
     /// See [`ReadRequest::start`](crate::message::ReadRequest::start).
     pub(crate) start: u64,
-    /// See [`ReadRequest::window`](crate::message::ReadRequest::window).
-    pub(crate) window: u16,
+    /// See [`ReadRequest::spread`](crate::message::ReadRequest::spread).
+    pub(crate) spread: u16,
 }
 
 impl ReadOrder {
     /// The order of a read that competes with no other.
     pub(crate) const EXACT: Self = Self {
         start: 0,
-        window: 1,
+        spread: 1,
     };
 
     pub(crate) fn is_exact(self) -> bool {
-        self.window <= 1
+        self.spread <= 1
     }
 
     /// Returns the sort key of a head: its tier, its distance from `start` unless places count, and the head itself.

@@ -113,9 +113,9 @@ impl Estimate {
 pub(crate) struct WindowedMin(Option<(Span, Time)>);
 
 impl WindowedMin {
-    /// Adds a measurement. The minimum expires after `window`.
-    pub(crate) fn note(&mut self, took: Span, now: Time, window: Span) {
-        let remains = |(min, at): &(Span, Time)| *min < took && now.since(*at) < window;
+    /// Adds a measurement. The minimum expires after `lifetime`.
+    pub(crate) fn note(&mut self, took: Span, now: Time, lifetime: Span) {
+        let remains = |(min, at): &(Span, Time)| *min < took && now.since(*at) < lifetime;
         if !self.0.as_ref().is_some_and(remains) {
             self.0 = Some((took, now));
         }
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn windowed_min_expires() {
-        let (mut min, window) = (WindowedMin::default(), Span::from_millis(10));
+        let (mut min, lifetime) = (WindowedMin::default(), Span::from_millis(10));
         let mut note = |took, now| {
-            min.note(Span::from_micros(took), Time::from_micros(now), window);
+            min.note(Span::from_micros(took), Time::from_micros(now), lifetime);
             min.get().as_micros()
         };
         assert_eq!(note(70, 0), 70);

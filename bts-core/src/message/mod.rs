@@ -109,8 +109,8 @@ pub struct ReadRequest {
     /// versions. For an `In` in a space of keys, it is the time at which the client began to wait.
     pub start: u64,
     /// The replica goes through the ranked matches in chunks of this many, and orders each chunk by hash. With 1, it keeps
-    /// the order of ranks. Values above [`crate::limits::WINDOW_MAX`] count as this limit, and 0 counts as 1.
-    pub window: u16,
+    /// the order of ranks. Values above [`crate::limits::SPREAD_MAX`] count as this limit, and 0 counts as 1.
+    pub spread: u16,
     /// Maximum number of versions in the reply.
     pub candidates: u8,
     /// The replica that is to send whole contents. The others send hashes.

@@ -50,12 +50,12 @@ fn ranks_r47_one_replica_cannot_change_the_order() {
 }
 
 #[test]
-fn ranks_r47_window_grows_with_losses_and_shrinks_with_time() {
+fn ranks_r47_spread_grows_with_losses_and_shrinks_with_time() {
     let mut harness = Harness::of_four();
     let handle = harness.take(false, None);
-    for (seq, window) in (0..).zip([1, 8, 64, 512, 1024, 1024]) {
+    for (seq, spread) in (0..).zip([1, 8, 64, 512, 1024, 1024]) {
         let (request, read) = harness.read_request();
-        assert_eq!(read.window, window);
+        assert_eq!(read.spread, spread);
         let entry = harness.ranked(seq, seq);
         harness.replies(0..3, request, &found(vec![in_full(&entry)]));
         let (request, ..) = harness.take_request();
@@ -65,7 +65,7 @@ fn ranks_r47_window_grows_with_losses_and_shrinks_with_time() {
     harness.pass_ms(10_000);
     harness.sent();
     harness.take(false, None);
-    assert_eq!(harness.read_request().1.window, 1);
+    assert_eq!(harness.read_request().1.spread, 1);
 }
 
 /// Without the fourth replica, no take gets `F` votes. That is no sign of competition.
@@ -79,5 +79,5 @@ fn ranks_r47_crashed_replica_leaves_the_order_exact() {
     harness.replies(0..2, request, &ReplyBody::Won);
     harness.assert_taken(&entry);
     harness.take(false, None);
-    assert_eq!(harness.read_request().1.window, 1);
+    assert_eq!(harness.read_request().1.spread, 1);
 }

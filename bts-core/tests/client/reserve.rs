@@ -84,7 +84,7 @@ fn reserve_r43d_returns_the_offers_that_arrive_together() {
 }
 
 #[test]
-fn reserve_r43d_asks_again_with_a_wider_window_if_replicas_disagree() {
+fn reserve_r43d_asks_again_with_a_wider_spread_if_replicas_disagree() {
     let mut harness = Harness::of_four();
     let all = entries(&harness, 6);
     harness.invoke(reserve(2));
@@ -93,7 +93,7 @@ fn reserve_r43d_asks_again_with_a_wider_window_if_replicas_disagree() {
         answer(&mut harness, from, request, &all[listed]);
     }
     let (request, second) = harness.read_request();
-    assert_eq!((first.window, second.window), (1, 32));
+    assert_eq!((first.spread, second.spread), (1, 32));
     (0..3).for_each(|from| answer(&mut harness, from, request, &all[4..]));
     assert_eq!(reserved(&mut harness), (vec![4, 5], true));
 }

@@ -317,7 +317,7 @@ impl Samples {
             template: self.template(),
             mode,
             start: u64::MAX,
-            window: 1024,
+            spread: 1024,
             candidates: 16,
             full: ReplicaId(2),
         }

@@ -36,13 +36,13 @@ fn listed(world: &mut World, client: &Client) -> Vec<u64> {
 }
 
 /// Returns the counters of the entries that a read finds.
-fn find(world: &mut World, client: &Client, start: u64, window: u16) -> Vec<u64> {
+fn find(world: &mut World, client: &Client, start: u64, spread: u16) -> Vec<u64> {
     let ClientBody::Read(usual) = read(any("task"), ReadMode::Rdp) else {
         panic!("it is a read");
     };
     let read = ClientBody::Read(ReadRequest {
         start,
-        window,
+        spread,
         ..usual
     });
     match world.ask(client, 0, read) {
@@ -73,7 +73,7 @@ fn ranks_r47_order_reads_and_pages_after_swaps_and_restarts() {
 }
 
 #[test]
-fn ranks_r47_window_spreads_reads_within_the_first_tier() {
+fn ranks_r47_spread_spreads_reads_within_the_first_tier() {
     let (mut world, client) = World::with_client(&[0]);
     for seq in 0..60 {
         world.ask_out(
@@ -81,8 +81,8 @@ fn ranks_r47_window_spreads_reads_within_the_first_tier() {
             entry(&client, seq, ranked(u8::from(seq >= 40), seq)),
         );
     }
-    for (window, bound) in [(0, 1), (32, 32), (u16::MAX, 40)] {
-        let first = |step: u64| find(&mut world, &client, step * 16, window)[0];
+    for (spread, bound) in [(0, 1), (32, 32), (u16::MAX, 40)] {
+        let first = |step: u64| find(&mut world, &client, step * 16, spread)[0];
         let first: BTreeSet<_> = (0..256).map(first).collect();
         assert!(
             first.len() as u64 > bound / 2 && first.last() < Some(&bound),

@@ -140,7 +140,7 @@ pub(crate) fn read(template: Template, mode: ReadMode) -> ClientBody {
         template,
         mode,
         start: 0,
-        window: 1,
+        spread: 1,
         candidates: 16,
         full: ReplicaId(0),
     })

@@ -30,7 +30,7 @@ pub(super) const FRAME_HEADER_BYTES: usize = 64;
 /// Frames begin at multiples of this.
 const ALIGNMENT: usize = 8;
 /// Bytes read at once, unless a frame is longer.
-const WINDOW_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
+const BUFFER_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 const SECTOR_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"btsf";
 
@@ -158,9 +158,9 @@ pub(super) struct FrameReader {
     binding: Binding,
     at: u64,
     /// A part of the file, and where it begins.
-    window: Vec<u8>,
+    buffer: Vec<u8>,
     start: u64,
-    window_bytes: usize,
+    buffer_bytes: usize,
 }
 
 impl FrameReader {
@@ -170,16 +170,16 @@ impl FrameReader {
             blob,
             binding,
             at: FILE_HEADER_BYTES as u64,
-            window: Vec::new(),
+            buffer: Vec::new(),
             start: 0,
-            window_bytes: WINDOW_BYTES,
+            buffer_bytes: BUFFER_BYTES,
         }
     }
 
     /// Returns the first bytes of the file, or `None` if it is shorter.
     pub(super) fn header(&mut self) -> io::Result<Option<[u8; FILE_HEADER_BYTES]>> {
         let range = self.load(0, FILE_HEADER_BYTES)?;
-        Ok(range.and_then(|range| self.window[range].first_chunk().copied()))
+        Ok(range.and_then(|range| self.buffer[range].first_chunk().copied()))
     }
 
     pub(super) fn file(&self) -> SegmentId {
@@ -210,7 +210,7 @@ impl FrameReader {
         let Some(body) = self.load(at + FRAME_HEADER_BYTES as u64, length)? else {
             return Ok(None);
         };
-        if digest(&[&self.window[body.clone()]]) != header.digest {
+        if digest(&[&self.buffer[body.clone()]]) != header.digest {
             return Ok(None);
         }
         let end = at + (FRAME_HEADER_BYTES + length).next_multiple_of(ALIGNMENT) as u64;
@@ -229,7 +229,7 @@ impl FrameReader {
     pub(super) fn next_intact(&mut self) -> Option<Frame> {
         let length = self.blob.length().ok()?;
         // A bad sector then hides only the frames that it holds.
-        self.window_bytes = SECTOR_BYTES;
+        self.buffer_bytes = SECTOR_BYTES;
         while self.at + FRAME_HEADER_BYTES as u64 <= length {
             match self.read() {
                 Ok(Some(frame)) => return Some(frame),
@@ -242,7 +242,7 @@ impl FrameReader {
 
     /// Returns the body of the frame that was read last.
     pub(super) fn body(&self, frame: &Frame) -> &[u8] {
-        self.window.get(frame.body.clone()).unwrap_or_default()
+        self.buffer.get(frame.body.clone()).unwrap_or_default()
     }
 
     /// Returns whether an incomplete batch seems to begin here. After the last complete batch, the rest of the page is zero.
@@ -255,7 +255,7 @@ impl FrameReader {
         let end = at.next_multiple_of(page_bytes).min(length.max(at));
         let count = usize::try_from(end - at).unwrap_or(0);
         let range = self.load(at, count)?.unwrap_or_default();
-        Ok(self.window[range].iter().any(|byte| *byte != 0))
+        Ok(self.buffer[range].iter().any(|byte| *byte != 0))
     }
 
     /// Searches the rest of the file for a batch with a number above `number`, and returns its position. If there is one, the
@@ -279,20 +279,20 @@ impl FrameReader {
         let Some(range) = self.load(at, FRAME_HEADER_BYTES)? else {
             return Ok(None);
         };
-        let head = self.window[range].first_chunk();
+        let head = self.buffer[range].first_chunk();
         Ok(head.and_then(|head| self.binding.header(at, head)))
     }
 
-    /// Loads these bytes of the file, and returns where they are in the window. Returns `None` if the file is too short.
+    /// Loads these bytes of the file, and returns where they are in the buffer. Returns `None` if the file is too short.
     fn load(&mut self, at: u64, count: usize) -> io::Result<Option<Range<usize>>> {
         let within = |start: u64| usize::try_from(at.checked_sub(start)?).ok();
-        if let Some(from) = within(self.start).filter(|from| from + count <= self.window.len()) {
+        if let Some(from) = within(self.start).filter(|from| from + count <= self.buffer.len()) {
             return Ok(Some(from..from + count));
         }
-        self.window = vec![0; count.max(self.window_bytes)];
+        self.buffer = vec![0; count.max(self.buffer_bytes)];
         self.start = at;
-        let read = self.blob.read(at, &mut self.window);
-        self.window.truncate(*read.as_ref().unwrap_or(&0));
+        let read = self.blob.read(at, &mut self.buffer);
+        self.buffer.truncate(*read.as_ref().unwrap_or(&0));
         Ok((count <= read?).then_some(0..count))
     }
 }

@@ -113,7 +113,7 @@ impl MaliciousClient {
             template: anything(self.adversaries.fields()),
             mode: self.rng.one_of(READ_MODES),
             start: self.rng.number(),
-            window: 1,
+            spread: 1,
             candidates: self.rng.between(0, 20) as u8,
             full: self.some_replica(),
         };
@@ -274,7 +274,7 @@ impl MaliciousClient {
                 template: anything(self.adversaries.fields()),
                 mode,
                 start: self.rng.number(),
-                window: 1,
+                spread: 1,
                 candidates: u8::MAX,
                 full: self.some_replica(),
             };

@@ -110,7 +110,7 @@ impl CostlyClient {
             template,
             mode,
             start: self.rng.number(),
-            window: 1,
+            spread: 1,
             candidates: 1,
             full: ReplicaId(0),
         })

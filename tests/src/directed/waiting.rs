@@ -195,7 +195,7 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
             template: anything(2),
             mode: ReadMode::In,
             start,
-            window: 1,
+            spread: 1,
             candidates: 4,
             full: ReplicaId(0),
         };

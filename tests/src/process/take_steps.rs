@@ -65,7 +65,7 @@ impl ScriptedClient {
             template,
             mode: ReadMode::Inp,
             start: 0,
-            window: 1,
+            spread: 1,
             candidates: 4,
             full: ReplicaId(0),
         };

@@ -139,7 +139,7 @@ impl Reading {
         };
     }
 
-    /// Replaces the read by a new one, which has the client's current window, and asks each replica for `count` versions.
+    /// Replaces the read by a new one, which has the client's current spread, and asks each replica for `count` versions.
     pub(super) fn reissue(&mut self, step: &mut Step<'_>, count: usize) {
         self.close(step);
         let (space, template) = (&self.candidates.space, &self.candidates.template);
@@ -181,12 +181,12 @@ impl Reading {
             self.candidates.space.clone(),
             self.candidates.template.clone(),
         );
-        let window = if self.mode.is_take() {
-            step.shared.prefetch.window(&query, step.now)
+        let spread = if self.mode.is_take() {
+            step.shared.prefetch.spread(&query, step.now)
         } else {
             1
         };
-        self.candidates.order = ReadOrder { start, window };
+        self.candidates.order = ReadOrder { start, spread };
         let asked = self.timing.begin(step, self.mode);
         let mut full = step
             .shared
@@ -207,7 +207,7 @@ impl Reading {
                 template: self.candidates.template.clone(),
                 mode: self.mode,
                 start,
-                window,
+                spread,
                 candidates: self.count.min(self.mode.candidates_max()) as u8,
                 full,
             }))

@@ -3,4 +3,4 @@
 pub(super) mod batcher;
 pub(super) mod prefetch;
 pub(super) mod rtt;
-mod window;
+mod spread;

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::window::Window;
+use super::spread::Spread;
 use crate::client::contents::UnverifiedContent;
 use crate::client::replies::VersionReport;
 use crate::client::taken_versions::TakenVersions;
@@ -30,7 +30,7 @@ const TEMPLATES_MAX: usize = 512;
 const CANDIDATES_KEPT_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// Number of ranked candidates that a competing client requests. It keeps only the first, because competitors choose within the same
-/// window, and the others are not reserved. But it needs several to find one that `q` replicas report.
+/// spread, and the others are not reserved. But it needs several to find one that `q` replicas report.
 const COMPETING_DEPTH: usize = 4;
 
 /// The space and the template of a take.
@@ -76,7 +76,7 @@ struct Prefetched {
     /// Whether no candidates were left when the last take won, and replicas have reported none since. Then the client does not
     /// prefetch.
     is_exhausted: bool,
-    window: Window,
+    spread: Spread,
 }
 
 impl ReadyVersion {
@@ -134,7 +134,7 @@ impl Prefetch {
             return None;
         }
         prefetched.asking_until = now + FRESH_FOR.max(timeout);
-        Some(match prefetched.window.size(now) {
+        Some(match prefetched.spread.size(now) {
             1 => prefetched.depth,
             _ => COMPETING_DEPTH,
         })
@@ -166,16 +166,16 @@ impl Prefetch {
         None
     }
 
-    /// Returns the window for the next read of a take.
-    pub(in crate::client) fn window(&self, query: &Query, now: Time) -> u16 {
+    /// Returns the spread for the next read of a take.
+    pub(in crate::client) fn spread(&self, query: &Query, now: Time) -> u16 {
         self.by_query
             .get(query)
-            .map_or(1, |prefetch| prefetch.window.size(now))
+            .map_or(1, |prefetch| prefetch.spread.size(now))
     }
 
     /// Notes that the client has competed for `count` ranked versions, and has lost.
     pub(in crate::client) fn widen(&mut self, query: &Query, now: Time, count: usize) {
-        self.entry(query).window.on_lost(now, count);
+        self.entry(query).spread.on_lost(now, count);
         self.on_lost(query);
     }
 
@@ -184,7 +184,7 @@ impl Prefetch {
         let prefetched = self.entry(query);
         prefetched.won_at = now;
         prefetched.is_exhausted = prefetched.candidates.is_empty();
-        prefetched.window.on_won();
+        prefetched.spread.on_won();
         if was_prefetched {
             prefetched.depth = (prefetched.depth * 2).min(CANDIDATES_MAX);
         }
@@ -206,7 +206,7 @@ impl Prefetch {
             depth: 1,
             asking_until: Time::ZERO,
             is_exhausted: true,
-            window: Window::default(),
+            spread: Spread::default(),
         };
         self.by_query.entry(query.clone()).or_insert_with(new)
     }
@@ -244,7 +244,7 @@ impl Prefetch {
             prefetched.asking_until = Time::ZERO;
             prefetched.is_exhausted &= entries.is_empty();
         }
-        if prefetched.window.size(asked_at) > 1 {
+        if prefetched.spread.size(asked_at) > 1 {
             let mut ranked = 0;
             entries.retain(|entry| {
                 ranked += usize::from(tier_of(entry.head).is_some());

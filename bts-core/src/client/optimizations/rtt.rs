@@ -14,7 +14,7 @@ const STRAGGLER_WAIT_MAX: Span = Span::from_millis(250);
 /// Upper bound on [`RttEstimates::timeout`], and on each RTT that enters an estimate.
 const TIMEOUT_MAX: Span = Span::from_millis(2_000);
 /// Time after which a minimum RTT expires, because the route may have changed.
-const MIN_RTT_WINDOW: Span = Span::from_millis(30_000);
+const MIN_RTT_LIFETIME: Span = Span::from_millis(30_000);
 
 /// The RTT estimates of all replicas, and which ones are slow.
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ impl RttEstimates {
             let [at_once, with_sync] = &mut estimate.kinds;
             let kind = if asked.may_sync { with_sync } else { at_once };
             kind.rtt.note(rtt);
-            kind.min_rtt.note(rtt, now, MIN_RTT_WINDOW);
+            kind.min_rtt.note(rtt, now, MIN_RTT_LIFETIME);
             estimate.queueing = kind.rtt.mean().less(kind.min_rtt.get());
         }
     }

@@ -9,7 +9,7 @@ use super::waiters::{Waiter, WaiterKind};
 use crate::codec;
 use crate::counters;
 use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
-use crate::limits::{GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, WINDOW_MAX};
+use crate::limits::{GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, SPREAD_MAX};
 use crate::message::{
     Candidate, ClientBody, CountPage, CountRequest, ReadMode, ReadRequest, ReplyBody, VersionStatus,
 };
@@ -226,7 +226,7 @@ impl Readers {
     ) -> Matches {
         let order = ReadOrder {
             start: read.start,
-            window: read.window.min(WINDOW_MAX),
+            spread: read.spread.min(SPREAD_MAX),
         };
         let limit = limit_of(read);
         let is_take = read.mode.is_take();

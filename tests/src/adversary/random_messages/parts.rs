@@ -436,7 +436,7 @@ impl RandomMessages<'_> {
             template,
             mode,
             start,
-            window: start as u16 % 8 * 200,
+            spread: start as u16 % 8 * 200,
             candidates: self.rng.below(300) as u8,
             full: ReplicaId(self.kind(replicas, replicas + 1) as u16),
         }

@@ -267,7 +267,7 @@ impl Messages {
             template: tuple(entry as u8).into(),
             mode: ReadMode::Rdp,
             start: 0,
-            window: 1,
+            spread: 1,
             candidates: 4,
             full: ReplicaId(0),
         };

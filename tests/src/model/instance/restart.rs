@@ -136,7 +136,7 @@ impl Restarted<'_> {
             template: tuple(0).into(),
             mode: ReadMode::Rdp,
             start: 0,
-            window: 1,
+            spread: 1,
             candidates: 1,
             full: self.me,
         };

@@ -117,7 +117,7 @@ pub(super) fn read(space: &str, template: Template, mode: ReadMode, full: Replic
         template,
         mode,
         start: 0,
-        window: 1,
+        spread: 1,
         candidates: 1,
         full,
     })

@@ -70,7 +70,7 @@ fn cost_r47_one_client_keeps_the_order_with_many_slots_and_uneven_links() {
     }
 }
 
-/// Each client loses a few takes at first, until its window is large enough.
+/// Each client loses a few takes at first, until its spread is large enough.
 #[test]
 fn cost_r47_competing_clients_rarely_collide() {
     for (clients, swaps, lost, slowdown) in [(4, 300, 0.05, 1.15), (64, 640, 0.4, 1.9)] {

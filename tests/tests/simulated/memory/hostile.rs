@@ -282,7 +282,7 @@ impl Attack {
                 template,
                 mode,
                 start: self.rng.number(),
-                window: self.rng.one_of([1, u16::MAX]),
+                spread: self.rng.one_of([1, u16::MAX]),
                 candidates: self.rng.one_of([1, u8::MAX]),
                 full: ReplicaId(0),
             }),

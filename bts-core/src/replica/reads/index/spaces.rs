@@ -176,7 +176,7 @@ impl Indexes {
         };
         let mut left = limit;
         let ascending = group.matches(template, viewer, Walk::Around(order.start));
-        for held in in_windows(ascending, order) {
+        for held in in_chunks(ascending, order) {
             let id = held.id();
             let is_contested = state.is_contested(&id);
             let found = Match {
@@ -253,8 +253,8 @@ pub(in crate::replica) fn named_version(
     (state.content_count(&current) <= 1).then_some(current)
 }
 
-/// Cuts the ranked contents into chunks of one window that do not cross a tier, and sorts each chunk for the read.
-fn in_windows<'a>(
+/// Cuts the ranked contents into chunks of `spread` contents that do not cross a tier, and sorts each chunk for the read.
+fn in_chunks<'a>(
     ascending: impl Iterator<Item = &'a Arc<PresentContent>>,
     order: ReadOrder,
 ) -> impl Iterator<Item = &'a Arc<PresentContent>> {
@@ -266,7 +266,7 @@ fn in_windows<'a>(
                 return rest.next();
             }
             let of_tier = iter::from_fn(|| rest.next_if(|next| tier_of(next.head()) == tier));
-            chunk.extend(of_tier.take(order.window.into()));
+            chunk.extend(of_tier.take(order.spread.into()));
             chunk.sort_by_cached_key(|held| Reverse(order.key(held.head())));
         }
         chunk.pop()

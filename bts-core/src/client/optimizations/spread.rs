@@ -1,25 +1,25 @@
-//! The window of a client's takes of one template. A client that is alone takes ranked versions in their exact order.
+//! The spread of a client's takes of one template. A client that is alone takes ranked versions in their exact order.
 //! Competing clients would all choose the first one, so each chooses among more versions the more often it loses.
 
-use crate::limits::WINDOW_MAX;
+use crate::limits::SPREAD_MAX;
 use crate::time::{Span, Time};
 
-/// The factor by which a lost take widens the window.
+/// The factor by which a lost take widens the spread.
 const GROWTH: u16 = 8;
-/// The window halves after this many wins.
+/// The spread halves after this many wins.
 const HALVES_AFTER_WINS: u32 = 64;
-/// The window also halves after this time, so that a client with slow work soon returns to the exact order.
+/// The spread also halves after this time, so that a client with slow work soon returns to the exact order.
 const HALVES_AFTER: Span = Span::from_millis(1000);
 
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct Spread {
     /// The size after the last loss, and the time of that loss.
     widened: Option<(u16, Time)>,
     /// The wins since then.
     wins: u32,
 }
 
-impl Window {
+impl Spread {
     pub(super) fn size(&self, now: Time) -> u16 {
         let Some((size, at)) = self.widened else {
             return 1;
@@ -35,8 +35,8 @@ impl Window {
 
     /// Notes that the client has lost a competition for `count` versions.
     pub(super) fn on_lost(&mut self, now: Time, count: usize) {
-        let wanted = count.min(WINDOW_MAX.into()) as u16;
-        let size = (self.size(now).max(wanted) * GROWTH).min(WINDOW_MAX);
+        let wanted = count.min(SPREAD_MAX.into()) as u16;
+        let size = (self.size(now).max(wanted) * GROWTH).min(SPREAD_MAX);
         (self.widened, self.wins) = (Some((size, now)), 0);
     }
 }
