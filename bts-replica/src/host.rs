@@ -15,7 +15,7 @@ use crate::settings::{CLIENT_BYTES_MIN, Durability, Settings};
 use crate::store::{LockedDir, Sizes, headroom_of};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// With its reserve and its copy quota, a client stores less than this many quotas at one replica.
+/// With its overdraft and its copy quota, a client stores less than this many quotas at one replica.
 const QUOTAS_PER_CLIENT: u64 = 3;
 /// A file system is filling if less than a tenth of it is free, and less than this.
 const FILE_SYSTEM_FREE_MIN: u64 = 1 << 30;

@@ -65,7 +65,7 @@ fn quota_r72_full_quota_allows_swaps_that_do_not_grow() {
 
 /// A client whose backlog has filled its quota must be able to store results, but not without limit.
 #[test]
-fn quota_r72_swaps_of_own_entries_have_a_reserve() {
+fn quota_r72_swaps_of_own_entries_have_an_overdraft() {
     let mut world = limited(10);
     let client = world.client(1);
     let targets = world.out_tasks(&client, 1..=10, &[0]);
@@ -80,7 +80,7 @@ fn quota_r72_swaps_of_own_entries_have_a_reserve() {
 
 /// A worker pays for the tasks that it has put off. It must be able to claim them again.
 #[test]
-fn quota_r72_reserve_is_for_tuples_that_the_client_pays_for() {
+fn quota_r72_overdraft_is_for_tuples_that_the_client_pays_for() {
     let mut world = limited(20);
     let (producer, worker) = (world.client(1), world.client(2));
     let targets = world.out_tasks(&producer, 1..=2, &[0]);

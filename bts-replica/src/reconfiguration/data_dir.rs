@@ -44,7 +44,7 @@ const UNFINISHED: &str = "unfinished";
 const RESTORED_DATA: [&str; 2] = ["changes", "files"];
 const RESTORED_MARKS: [&str; 3] = [RESTORED, "restored.new", "process.lock"];
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
-const RESERVE_BYTES: u64 = 4 << 20;
+const FREE_BYTES_MIN: u64 = 4 << 20;
 
 /// A copy of a replica's live records.
 pub(crate) type LiveRecords = Box<dyn Iterator<Item = Record> + Send>;
@@ -75,7 +75,7 @@ impl<'a> Archives<'a> {
     }
 
     fn write_new(&self, file: FileId, bytes: &[u8]) -> io::Result<()> {
-        if free_bytes(&self.dir.0)? < file.length + RESERVE_BYTES {
+        if free_bytes(&self.dir.0)? < file.length + FREE_BYTES_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.dir.write(FileName::Records(file.hash), bytes)

@@ -225,7 +225,7 @@ impl Task {
     }
 
     fn renew(&mut self, claim: ClaimRecord, renewal: &Renewal) -> Status {
-        // A renewal must fit into the reserve, so that a full quota does not cost the claim.
+        // A renewal must fit into the overdraft, so that a full quota does not cost the claim.
         let last_line = renewal.report.trim_end().lines().next_back();
         self.history.report = shortened(last_line.unwrap_or_default(), RUNNING_REPORT_BYTES);
         self.history.cut = renewal.cut.or(self.history.cut);

@@ -18,7 +18,7 @@ use crate::verified::Verified;
 /// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
 const PADDING_MAX: usize = 16 * 33;
 /// Swaps of a client key's own tuples, and the anchors of large values, may exceed its quota by this part.
-const RESERVE_DIVISOR: u64 = 2;
+const OVERDRAFT_DIVISOR: u64 = 2;
 
 /// In a full zone, a client key may swap only while kept decisions contain at most this many bytes of its replaced tuples.
 const REPLACED_IN_FULL_ZONE_MAX: u64 = 1 << 20;
@@ -137,12 +137,12 @@ impl Context {
         }
         // A new generation charges all entries to their creators. That must not make room for further copies.
         let quota = self.accounts.quota_bytes();
-        let with_reserve = quota.saturating_add(quota / RESERVE_DIVISOR);
+        let with_overdraft = quota.saturating_add(quota / OVERDRAFT_DIVISOR);
         let overdraft = self
             .accounts
             .of(creator, space)
             .own()
-            .saturating_sub(with_reserve);
+            .saturating_sub(with_overdraft);
         check(sender, Charge::Copies, bytes.saturating_add(overdraft))?;
         check(creator, Charge::Ranges, 0)?;
         check(creator, Charge::Takes, 0)?;
@@ -201,19 +201,19 @@ impl Context {
             .or_else(|| self.check_patch(entry))
     }
 
-    /// Checks a client key's own quota. The *reserve* lets a client work off a backlog that has filled its quota.
+    /// Checks a client key's own quota. The *overdraft* lets a client work off a backlog that has filled its quota.
     fn check_own(
         &self,
         key: PublicKey,
         space: &SpaceName,
         bytes: u64,
-        uses_reserve: bool,
+        uses_overdraft: bool,
     ) -> Option<Refused> {
         let refused = self.check_quota(key, space, Charge::Stored, bytes)?;
         let (accounts, limit) = (&self.accounts, self.accounts.quota_bytes());
-        let reserve = u64::from(uses_reserve) * (limit / RESERVE_DIVISOR);
+        let overdraft = u64::from(uses_overdraft) * (limit / OVERDRAFT_DIVISOR);
         let needed = accounts.of(key, space).own().saturating_add(bytes);
-        (needed > limit.saturating_add(reserve)).then_some(refused)
+        (needed > limit.saturating_add(overdraft)).then_some(refused)
     }
 
     /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,

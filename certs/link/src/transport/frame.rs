@@ -6,7 +6,7 @@
 /// Bytes of the length that precedes each frame.
 pub(crate) const HEADER_BYTES: usize = 4;
 /// Maximum number of bytes to allocate for a frame before its content arrives. After a longer frame, the buffer shrinks to this.
-const RESERVE_BYTES_MAX: usize = 16 << 10;
+const PREALLOCATED_BYTES_MAX: usize = 16 << 10;
 
 /// A violation of the framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl FrameDecoder {
     ) -> Result<Option<&'a [u8]>, FrameError> {
         if std::mem::take(&mut self.body_is_read) {
             self.body.clear();
-            self.body.shrink_to(RESERVE_BYTES_MAX);
+            self.body.shrink_to(PREALLOCATED_BYTES_MAX);
         }
         while self.header_filled < HEADER_BYTES {
             let Some((byte, rest)) = input.split_first() else {
@@ -70,7 +70,7 @@ impl FrameDecoder {
                 return Ok(Some(frame));
             }
             self.body
-                .reserve(length.min(RESERVE_BYTES_MAX.max(input.len())));
+                .reserve(length.min(PREALLOCATED_BYTES_MAX.max(input.len())));
         }
         let missing = length - self.body.len();
         let (now, rest) = input.split_at(missing.min(input.len()));
@@ -163,7 +163,7 @@ mod tests {
         let mut decoder = FrameDecoder::new(1 << 30);
         let mut announced: &[u8] = &[0, 0, 0, 0x40, 7];
         assert_eq!(decoder.decode(&mut announced), Ok(None));
-        assert!(decoder.body.capacity() <= 2 * RESERVE_BYTES_MAX);
+        assert!(decoder.body.capacity() <= 2 * PREALLOCATED_BYTES_MAX);
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
             decoder.decode(&mut piece).expect("well formed");
         }
         assert_eq!(decoder.decode(&mut [1u8].as_slice()), Ok(None));
-        assert!(decoder.body.capacity() <= RESERVE_BYTES_MAX);
+        assert!(decoder.body.capacity() <= PREALLOCATED_BYTES_MAX);
     }
 
     proptest! {

@@ -17,7 +17,7 @@ const BATCH_MS: u64 = 300;
 const WINDOW_MIN: usize = 32;
 const WINDOW_MAX: usize = 4096;
 const TASKS_PER_SLOT: usize = 4;
-/// Batches need no reserve for tasks that linger, and those that wait cannot grow any more. So their window may be this small.
+/// Batches need no margin for tasks that linger, and those that wait cannot grow any more. So their window may be this small.
 const BATCHES_MIN: usize = 4;
 /// Near the end, a batch shrinks to no less than this part of its size, which takes about as long as the steps of its task.
 const SHRINK_DIVISOR: usize = 8;
