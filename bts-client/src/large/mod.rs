@@ -170,10 +170,10 @@ async fn try_upload(
     let by_length = FILE_TTL + Duration::from_secs(root.length / BYTES_PER_SECOND_OF_TTL);
     let mut leasing = space.clone();
     leasing.lease_ttl = lease_ttl.or(Some(by_length.min(Lease::TTL_MAX)));
-    let written = Lease::write(&leasing, Anchor::lease(root)).await;
+    let written = Lease::write(&leasing, Anchor::provisional(root)).await;
     let (entry, lease) = written.map_err(stalled)?;
     let lost = lease.lost();
-    let lingering = anchor_options(&leasing, None).apply(Anchor::lease(root));
+    let lingering = anchor_options(&leasing, None).apply(Anchor::provisional(root));
     let mut unfinished = Unfinished(Some((lease, lingering)));
     let sent = tokio::select! {
         biased;

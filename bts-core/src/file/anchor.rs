@@ -1,6 +1,6 @@
 //! Anchors, and the certificates which prove that replicas have stored their files.
 //!
-//! Any client can write an anchor without bytes, so nobody may wait for the file of such a *lease*. But replicas vote for an anchor
+//! Any client can write an anchor without bytes, so nobody may wait for the file of such a *provisional anchor*. But replicas vote for an anchor
 //! with a certificate only if `q` of them have signed it. So each decided anchor with a certificate is *stored*, in all later
 //! generations too, and nobody checks its signatures again.
 
@@ -33,7 +33,7 @@ pub struct Anchor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnchorState {
     /// Nothing. Its author may be uploading the file.
-    Lease,
+    Provisional,
     /// `f+1` correct replicas have had the whole file.
     Stored,
 }
@@ -43,7 +43,7 @@ pub enum AnchorState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageSignature(#[serde(with = "serde_bytes")] pub [u8; 64]);
 
-/// The signatures of the replicas that have stored a file. Nobody has verified them. That of a lease is empty.
+/// The signatures of the replicas that have stored a file. Nobody has verified them. That of a provisional anchor is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageCertificate(pub BTreeMap<ReplicaId, StorageSignature>);
 
@@ -62,8 +62,8 @@ impl Anchor {
         Tuple(vec![ANCHOR.into(), hash, root.length.into(), signatures])
     }
 
-    /// Returns the tuple of a lease.
-    pub fn lease(root: Root) -> Tuple {
+    /// Returns the tuple of a provisional anchor.
+    pub fn provisional(root: Root) -> Tuple {
         Self::tuple(root, &StorageCertificate::default())
     }
 
@@ -75,7 +75,7 @@ impl Anchor {
                 let attributes = entry.attributes.as_ref();
                 let anchor = Self::parse(&entry.id, entry.signer(), &entry.tuple, attributes)?;
                 // No replica has voted on version 0, so none has checked its certificate.
-                let state = AnchorState::Lease;
+                let state = AnchorState::Provisional;
                 Some(Self { state, ..anchor })
             }
         }
@@ -121,7 +121,7 @@ impl Anchor {
             },
             readers: attributes.and_then(|attributes| attributes.read.clone()),
             state: if certificate.is_empty() {
-                AnchorState::Lease
+                AnchorState::Provisional
             } else {
                 AnchorState::Stored
             },
@@ -191,7 +191,7 @@ pub(crate) fn allows_swap(
         return false;
     }
     match new.state {
-        AnchorState::Lease => true,
+        AnchorState::Provisional => true,
         AnchorState::Stored => StorageCertificate::in_swap(take)
             .is_some_and(|certificate| certificate.is_valid(verifier, &take.id, new.file.root)),
     }

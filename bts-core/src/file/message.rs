@@ -106,7 +106,7 @@ pub struct FileCount {
     pub bytes: u64,
 }
 
-/// How many stored files a replica holds and lacks. Leases do not count.
+/// How many stored files a replica holds and lacks. Provisional anchors do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSummary {
     pub held: FileCount,

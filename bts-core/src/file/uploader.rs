@@ -71,7 +71,7 @@ impl Uploader {
     /// The time between two questions to a replica that gets no blocks from the writer.
     pub const POLL: Span = Span::from_millis(50);
 
-    /// Begins the upload for the lease in the entry `anchor`.
+    /// Begins the upload for the provisional anchor in the entry `anchor`.
     pub fn new(configuration: Arc<Configuration>, anchor: VersionId, root: Root) -> Self {
         let replicas = configuration.replicas();
         Self {

@@ -27,11 +27,11 @@ pub(super) struct Forwarder {
 #[derive(Debug)]
 struct Upload {
     connection: Connection,
-    /// The entry of the lease.
+    /// The entry of the provisional anchor.
     entry: VersionId,
     file: FileRef,
     predecessor: Option<PublicKey>,
-    /// The blocks that have arrived under this lease. Only these may leave.
+    /// The blocks that have arrived under this provisional anchor. Only these may leave.
     received: Range<u64>,
     /// The number of blocks that may still leave.
     credit: u64,
@@ -61,12 +61,12 @@ struct Peer {
 }
 
 impl Forwarder {
-    /// Returns the replica that the connected writer of this lease has named as the predecessor.
+    /// Returns the replica that the connected writer of this provisional anchor has named as the predecessor.
     pub(super) fn predecessor(&self, name: &Digest, entry: &VersionId) -> Option<PublicKey> {
-        self.under_lease(name, entry)?.predecessor
+        self.under_anchor(name, entry)?.predecessor
     }
 
-    /// Notes a request of a writer. If a file has several leases, that of the latest request counts.
+    /// Notes a request of a writer. If a file has several provisional anchors, that of the latest request counts.
     pub(super) fn on_put(
         &mut self,
         connection: Connection,
@@ -101,9 +101,9 @@ impl Forwarder {
         self.insert(name, upload);
     }
 
-    /// Notes that the block with this index has arrived under a lease, and is on the disk.
+    /// Notes that the block with this index has arrived under a provisional anchor, and is on the disk.
     pub(super) fn on_received(&mut self, name: &Digest, entry: &VersionId, index: u64) {
-        if self.under_lease(name, entry).is_none() {
+        if self.under_anchor(name, entry).is_none() {
             return;
         }
         self.update(name, |upload| {
@@ -123,7 +123,7 @@ impl Forwarder {
 
     /// Notes that an entry no longer names a file.
     pub(super) fn on_anchor_removed(&mut self, name: &Digest, entry: &VersionId) {
-        if self.under_lease(name, entry).is_some() {
+        if self.under_anchor(name, entry).is_some() {
             self.remove(name);
         }
     }
@@ -174,7 +174,7 @@ impl Forwarder {
         });
     }
 
-    fn under_lease(&self, name: &Digest, entry: &VersionId) -> Option<&Upload> {
+    fn under_anchor(&self, name: &Digest, entry: &VersionId) -> Option<&Upload> {
         self.uploads
             .get(name)
             .filter(|upload| upload.entry == *entry)

@@ -6,7 +6,7 @@
 //! | anchors of a file | the replica holds it | the replica lacks it |
 //! |---|---|---|
 //! | none | deletes it, unless a backup has pinned it | |
-//! | only leases | signs for it, and serves it | accepts blocks from the author, within the quotas |
+//! | only provisional anchors | signs for it, and serves it | accepts blocks from the author, within the quotas |
 //! | a stored one | the same, and counts it | also fetches it, and says that it is behind |
 //!
 //! `index` has the state of each file, `requests` answers the connections, and `work` starts the disk operations and fetches.

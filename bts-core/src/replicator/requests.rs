@@ -179,7 +179,7 @@ impl Replicator {
         Some((&anchor.file, *lsn))
     }
 
-    /// Notes that the writer of a lease is connected, and whom it names as neighbours. Returns the name of the file.
+    /// Notes that the writer of a provisional anchor is connected, and whom it names as neighbours. Returns the name of the file.
     fn follow_writer(
         &mut self,
         connection: Connection,

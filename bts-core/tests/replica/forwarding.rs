@@ -175,7 +175,7 @@ impl Upload {
         let anchor = Anchor {
             file,
             readers: None,
-            state: AnchorState::Lease,
+            state: AnchorState::Provisional,
         };
         EntryAnchors {
             entry: self.entry.clone(),

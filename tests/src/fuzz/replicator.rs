@@ -155,7 +155,7 @@ impl Harness {
         let anchor = Anchor {
             file,
             readers: rng.chance(200).then(Vec::new),
-            state: rng.one_of([AnchorState::Lease, AnchorState::Stored]),
+            state: rng.one_of([AnchorState::Provisional, AnchorState::Stored]),
         };
         let anchors = EntryAnchors {
             entry,

@@ -210,7 +210,7 @@ async fn partial_uploads_burden_only_their_author() -> Outcome {
         let bytes = random(1_900_000);
         let links = Links::of(&bytes);
         let put = FileRequest::Put {
-            anchor: anchors.out(Anchor::lease(links.root())).await?.0,
+            anchor: anchors.out(Anchor::provisional(links.root())).await?.0,
             root: links.root(),
             block: Some((0, links.block(0, bytes[..BLOCK_BYTES].into()))),
             predecessor: None,
@@ -365,7 +365,7 @@ async fn r821_replicas_sign_for_a_file_that_only_the_first_has_got_from_its_writ
     let bytes = random(3_000_000);
     let hashes = Links::of(&bytes);
     let anchors = cluster.space(2, "files#files").await.raw();
-    let anchor = anchors.out(Anchor::lease(hashes.root())).await?.0;
+    let anchor = anchors.out(Anchor::provisional(hashes.root())).await?.0;
     let links = [0, 1, 2, 3].map(|replica| link(&cluster, 2, replica));
     let put = |place: usize, block| {
         let successor = links.get(place + 1).map(|next| Successor {

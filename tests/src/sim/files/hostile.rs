@@ -137,7 +137,7 @@ async fn swap_away_and_back(stage: &Stage, content: Content, rng: &mut Rng) -> O
     let mut upload = Upload::begin(stage, HOSTILE, content).await?;
     let certificate = certify(stage, &upload).await?;
     let other = if rng.chance(500) {
-        Anchor::lease(Content::draw(rng).root)
+        Anchor::provisional(Content::draw(rng).root)
     } else {
         Tuple(vec!["nothing".into()])
     };
@@ -162,7 +162,7 @@ async fn avoid_the_vote(stage: &Stage, content: Content, rng: &mut Rng) -> Optio
     let mut new = stored.clone().into();
     // The checks of a restored world cannot judge an expiry whose TTL began in the previous one.
     if rng.chance(500) && !stage.plan.procedures.contains(&Procedure::Restore) {
-        new = expiring(Anchor::lease(content.root), 100, 0);
+        new = expiring(Anchor::provisional(content.root), 100, 0);
         let position = Anchor::FIELDS - 1;
         new.attributes.as_mut()?.patch = Some(Box::new(Patch {
             fields: vec![(position as u8, Field::Bytes(vec![1]))],

@@ -204,7 +204,7 @@ impl Content {
 impl Upload {
     /// Writes a lease.
     pub(super) async fn begin(stage: &Stage, client: usize, content: Content) -> Option<Self> {
-        let lease = content.anchor(stage, client, Anchor::lease(content.root));
+        let lease = content.anchor(stage, client, Anchor::provisional(content.root));
         Self::begin_with(stage, client, content, lease).await
     }
 

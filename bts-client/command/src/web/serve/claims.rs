@@ -25,7 +25,7 @@ use super::{Server, Shared};
 use crate::web::loopback::random_text;
 
 /// The default time within which the caller must renew a claim.
-const LEASE: Duration = Duration::from_secs(60);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks for claims that have ended.
 const TICK: Duration = Duration::from_millis(100);
 /// The server drops a worker after this time without a claim, and without a request for one.
@@ -125,7 +125,7 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
     }
     let held = CallerClaim {
         claim,
-        lease: work.lease.map_or(LEASE, |lease| lease.0),
+        lease: work.lease.map_or(RENEWAL_TIMEOUT, |lease| lease.0),
         renewed: Instant::now(),
         _worker: worker,
     };
