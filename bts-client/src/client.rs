@@ -26,7 +26,7 @@ use crate::combining::Queues;
 use crate::config::{Config, Timeout};
 use crate::driver::Driver;
 use crate::driver::connection::printable;
-use crate::driver::operation::{Command, Commands, Ended, Operation, Overdue, WatchEvents};
+use crate::driver::operation::{Command, Commands, Completion, Operation, Overdue, WatchEvents};
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
 use crate::error::{Effect, Error, Forked, LinkState};
@@ -324,10 +324,10 @@ impl Client {
         let operation = self.shared.invoke(Op::Inspect, Timeout::Total(within));
         let ended = operation.ended().await;
         let mut reports = match ended {
-            Ended::Outcome(Outcome::Inspected(reports)) => reports,
-            Ended::Closed(_) => return Err(Error::Closed),
-            Ended::Forked(forked) => return Err(forked.into()),
-            Ended::Outcome(_) | Ended::TimedOut(..) => BTreeMap::new(),
+            Completion::Outcome(Outcome::Inspected(reports)) => reports,
+            Completion::Closed(_) => return Err(Error::Closed),
+            Completion::Forked(forked) => return Err(forked.into()),
+            Completion::Outcome(_) | Completion::TimedOut(..) => BTreeMap::new(),
         };
         let status =
             |((replica, info), link): ((ReplicaId, &bts_link::cluster::ReplicaInfo), _)| {
@@ -469,17 +469,17 @@ impl Shared {
     }
 
     /// Returns the outcome of an operation that has succeeded, or else its error.
-    pub(crate) fn result_of(&self, ended: Ended) -> Result<Outcome, Error> {
+    pub(crate) fn result_of(&self, ended: Completion) -> Result<Outcome, Error> {
         Err(match ended {
-            Ended::TimedOut(overdue, effect) => self.timeout_error(overdue, effect),
-            Ended::Closed(Effect::None) => Error::Closed,
-            Ended::Closed(effect) => Error::ClosedDuringOperation(effect),
-            Ended::Forked(forked) => forked.into(),
-            Ended::Outcome(Outcome::Refused(refused)) => refusal_error(&refused),
-            Ended::Outcome(Outcome::Malformed(reason)) => Error::Malformed(reason),
-            Ended::Outcome(Outcome::Cancelled) => Error::ClosedDuringOperation(Effect::None),
-            Ended::Outcome(Outcome::Unknown) => Error::ClosedDuringOperation(Effect::Possible),
-            Ended::Outcome(success) => return Ok(success),
+            Completion::TimedOut(overdue, effect) => self.timeout_error(overdue, effect),
+            Completion::Closed(Effect::None) => Error::Closed,
+            Completion::Closed(effect) => Error::ClosedDuringOperation(effect),
+            Completion::Forked(forked) => forked.into(),
+            Completion::Outcome(Outcome::Refused(refused)) => refusal_error(&refused),
+            Completion::Outcome(Outcome::Malformed(reason)) => Error::Malformed(reason),
+            Completion::Outcome(Outcome::Cancelled) => Error::ClosedDuringOperation(Effect::None),
+            Completion::Outcome(Outcome::Unknown) => Error::ClosedDuringOperation(Effect::Possible),
+            Completion::Outcome(success) => return Ok(success),
         })
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct Handle {
 /// The files that tasks bring, those that they return, and the directory in which these names begin.
 type FileNames = (Vec<String>, Vec<String>, PathBuf);
 /// The result of a task, or else why there is none.
-type Ended = (Option<Value>, Option<Errors>);
+type ResultOrErrors = (Option<Value>, Option<Errors>);
 
 /// Returns a call that runs `$body` with a clone of the queue or the handle.
 macro_rules! call {
@@ -442,7 +442,7 @@ fn sentences(holdups: Vec<Holdup>) -> Vec<String> {
     holdups.iter().map(Holdup::to_string).collect()
 }
 
-fn ended(result: Result<Field, Error>) -> Result<Ended, Failure> {
+fn ended(result: Result<Field, Error>) -> Result<ResultOrErrors, Failure> {
     match result {
         Ok(result) => Ok((Some(Value(result)), None)),
         Err(Error::TaskFailed { failed, .. }) => Ok((None, Some(errors_of(failed)))),

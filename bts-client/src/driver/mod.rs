@@ -36,7 +36,7 @@ use crate::error::Effect;
 use crate::error::Error;
 use crate::transitions::Follower;
 use connection::{Connections, Event, Writer};
-use operation::{Command, Ended, Invocation, WatchEvents};
+use operation::{Command, Completion, Invocation, WatchEvents};
 use pacer::Pacer;
 use replicas::ConnectionTable;
 use spans::Spans;
@@ -56,7 +56,7 @@ const CLOSE_REASON: &str = "the client was closed";
 
 /// An operation whose caller waits.
 struct Waiting {
-    answer: oneshot::Sender<Ended>,
+    answer: oneshot::Sender<Completion>,
     timeout: Timeout,
     call: CallState,
     began: Time,
@@ -214,7 +214,7 @@ impl Driver {
             Command::Cancel(handle) => {
                 // If the operation has already taken a tuple, the delivery fails, and the driver puts the tuple back.
                 self.deliver();
-                self.remove_call(handle, &Ended::Closed(Effect::Possible));
+                self.remove_call(handle, &Completion::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
@@ -314,7 +314,7 @@ impl Driver {
             events,
         } = invocation;
         if self.closing.is_some() {
-            let _ = answer.send(Ended::Closed(Effect::None));
+            let _ = answer.send(Completion::Closed(Effect::None));
             return;
         }
         let timeout = if op.waits() {
@@ -328,7 +328,7 @@ impl Driver {
         };
         if left == Some(Duration::ZERO) {
             let overdue = self.overdue(None, timeout.duration().unwrap_or_default());
-            let _ = answer.send(Ended::TimedOut(overdue, Effect::None));
+            let _ = answer.send(Completion::TimedOut(overdue, Effect::None));
             return;
         }
         let deadline = left.map(|left| self.deadline_after(left));
@@ -366,17 +366,17 @@ impl Driver {
     }
 
     /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended it.
-    fn cancel(&mut self, handle: Handle) -> Option<Ended> {
+    fn cancel(&mut self, handle: Handle) -> Option<Completion> {
         if self.pacer.holds(handle) {
-            return Some(Ended::Closed(Effect::None));
+            return Some(Completion::Closed(Effect::None));
         }
         self.input(Input::Cancel(handle));
         let done = &mut self.outputs.done;
         let position = done.iter().position(|(other, _)| *other == handle)?;
         Some(match done.swap_remove(position).1 {
-            Outcome::Cancelled => Ended::Closed(Effect::None),
-            Outcome::Unknown => Ended::Closed(Effect::Possible),
-            other => Ended::Outcome(other),
+            Outcome::Cancelled => Completion::Closed(Effect::None),
+            Outcome::Unknown => Completion::Closed(Effect::Possible),
+            other => Completion::Outcome(other),
         })
     }
 
@@ -385,7 +385,10 @@ impl Driver {
             let handles: Vec<Handle> = self.calls.keys().copied().collect();
             for handle in handles {
                 let ended = self.cancel(handle);
-                self.answer(handle, ended.unwrap_or(Ended::Closed(Effect::Possible)));
+                self.answer(
+                    handle,
+                    ended.unwrap_or(Completion::Closed(Effect::Possible)),
+                );
             }
         }
         let until = self.deadline_after(CLOSE_TIMEOUT);
@@ -451,7 +454,7 @@ impl Driver {
             let now = self.now();
             for (handle, outcome) in std::mem::take(&mut self.outputs.done) {
                 self.pacer.on_done(handle, now);
-                self.answer(handle, Ended::Outcome(outcome));
+                self.answer(handle, Completion::Outcome(outcome));
             }
         }
     }
@@ -506,11 +509,11 @@ impl Driver {
         }
     }
 
-    fn answer(&mut self, handle: Handle, ended: Ended) {
+    fn answer(&mut self, handle: Handle, ended: Completion) {
         let Some(waiting) = self.remove_call(handle, &ended) else {
             return;
         };
-        if let Err(Ended::Outcome(Outcome::Taken(taken))) = waiting.answer.send(ended) {
+        if let Err(Completion::Outcome(Outcome::Taken(taken))) = waiting.answer.send(ended) {
             self.put_back(taken);
         }
     }
@@ -521,7 +524,7 @@ impl Driver {
         self.input(Input::Background(Op::put_back(taken)));
     }
 
-    fn remove_call(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {
+    fn remove_call(&mut self, handle: Handle, ended: &Completion) -> Option<Waiting> {
         let waiting = self.calls.remove(&handle)?;
         if let Some(spans) = &mut self.spans {
             spans.end(handle, ended);

@@ -45,7 +45,7 @@ pub(crate) struct Invocation {
     pub(crate) timeout: Timeout,
     /// The call of which the operation is a step.
     pub(crate) call: CallState,
-    pub(crate) answer: oneshot::Sender<Ended>,
+    pub(crate) answer: oneshot::Sender<Completion>,
     pub(crate) events: Option<WatchEvents>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
     clippy::large_enum_variant,
     reason = "the large variant is the usual one"
 )]
-pub(crate) enum Ended {
+pub(crate) enum Completion {
     Outcome(Outcome),
     TimedOut(Overdue, Effect),
     Closed(Effect),
@@ -144,7 +144,7 @@ impl Drop for Commands {
 pub(crate) struct Operation {
     handle: Handle,
     commands: Commands,
-    answer: oneshot::Receiver<Ended>,
+    answer: oneshot::Receiver<Completion>,
     ended: bool,
 }
 
@@ -167,7 +167,7 @@ impl Operation {
         };
         if let Some(Command::Invoke(refused)) = commands.send(Command::Invoke(invocation)) {
             // This cannot fail, because the receiver still exists.
-            let _ = refused.answer.send(Ended::Closed(Effect::None));
+            let _ = refused.answer.send(Completion::Closed(Effect::None));
         }
         Self {
             handle,
@@ -178,7 +178,7 @@ impl Operation {
     }
 
     /// Waits until the operation ends. Dropping the future earlier cancels the operation.
-    pub(crate) async fn ended(mut self) -> Ended {
+    pub(crate) async fn ended(mut self) -> Completion {
         self.wait().await
     }
 
@@ -188,12 +188,12 @@ impl Operation {
     }
 
     /// Waits until the operation ends. Cancel-safe.
-    pub(crate) async fn wait(&mut self) -> Ended {
+    pub(crate) async fn wait(&mut self) -> Completion {
         let ended = self.commands.answer(&mut self.answer).await;
         self.ended = true;
         match ended {
-            Ok(ended) => ended.unwrap_or(Ended::Closed(Effect::Possible)),
-            Err(forked) => Ended::Forked(forked),
+            Ok(ended) => ended.unwrap_or(Completion::Closed(Effect::Possible)),
+            Err(forked) => Completion::Forked(forked),
         }
     }
 }
@@ -206,7 +206,7 @@ impl Drop for Operation {
         // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Ended::Outcome(Outcome::Taken(found))) => Command::PutBack(found),
+            Ok(Completion::Outcome(Outcome::Taken(found))) => Command::PutBack(found),
             Ok(_) => return,
             Err(_) => Command::Cancel(self.handle),
         };
@@ -241,11 +241,11 @@ mod tests {
         }
     }
 
-    fn found() -> Ended {
+    fn found() -> Completion {
         let space = SpaceName::new("jobs").expect("a good name");
         let id = VersionId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
         let tuple = Tuple(vec!["task".into()]);
-        Ended::Outcome(Outcome::Taken(FoundVersion {
+        Completion::Outcome(Outcome::Taken(FoundVersion {
             id,
             hash: bts_core::key::UNWRITTEN,
             signer: PublicKey([1; 32]),
@@ -265,7 +265,7 @@ mod tests {
         op: Op,
     ) -> (
         Operation,
-        oneshot::Sender<Ended>,
+        oneshot::Sender<Completion>,
         mpsc::UnboundedReceiver<Command>,
     ) {
         let (commands, mut received) = Commands::channel();
@@ -316,10 +316,10 @@ mod tests {
             wait: false,
         };
         let (call, answer, mut commands) = started(read);
-        let Ended::Outcome(Outcome::Taken(found)) = found() else {
+        let Completion::Outcome(Outcome::Taken(found)) = found() else {
             unreachable!("it was just made");
         };
-        let read = Ended::Outcome(Outcome::Found(found));
+        let read = Completion::Outcome(Outcome::Found(found));
         assert!(answer.send(read).is_ok());
         drop(call);
         assert!(commands.try_recv().is_err());
@@ -335,7 +335,7 @@ mod tests {
         commands.fork();
         let begun_after = Operation::start(&commands, Handle(2), take(), Timeout::Never, None);
         for call in [begun_before, begun_after] {
-            let Ended::Forked(forked) = call.ended().await else {
+            let Completion::Forked(forked) = call.ended().await else {
                 panic!("a forked process has no driver");
             };
             let message = format!("this client was created by process {}; ", forked.created_by);

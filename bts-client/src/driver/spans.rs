@@ -10,7 +10,7 @@ use bts_core::message::ClientRequest;
 use bts_link::Identity;
 use bts_link::traces::{Side, Span, Tracer, span_name};
 
-use super::operation::Ended;
+use super::operation::Completion;
 
 /// Maximum number of spans of one operation.
 const REQUESTS_MAX: usize = 32;
@@ -60,7 +60,7 @@ impl Spans {
         }
     }
 
-    pub(super) fn end(&mut self, handle: Handle, ended: &Ended) {
+    pub(super) fn end(&mut self, handle: Handle, ended: &Completion) {
         let Some(operation) = self.open.remove(&handle) else {
             return;
         };
@@ -86,14 +86,14 @@ impl Spans {
     }
 }
 
-fn result_of(ended: &Ended) -> Result<&'static str, &'static str> {
+fn result_of(ended: &Completion) -> Result<&'static str, &'static str> {
     match ended {
-        Ended::Outcome(Outcome::Refused(_) | Outcome::Malformed(_)) => Err("refused"),
-        Ended::TimedOut(..) => Err("timeout"),
-        Ended::Outcome(Outcome::Cancelled | Outcome::Unknown)
-        | Ended::Closed(_)
-        | Ended::Forked(_) => Ok("cancelled"),
-        Ended::Outcome(Outcome::None) => Ok("none"),
-        Ended::Outcome(_) => Ok("done"),
+        Completion::Outcome(Outcome::Refused(_) | Outcome::Malformed(_)) => Err("refused"),
+        Completion::TimedOut(..) => Err("timeout"),
+        Completion::Outcome(Outcome::Cancelled | Outcome::Unknown)
+        | Completion::Closed(_)
+        | Completion::Forked(_) => Ok("cancelled"),
+        Completion::Outcome(Outcome::None) => Ok("none"),
+        Completion::Outcome(_) => Ok("done"),
     }
 }

@@ -6,7 +6,7 @@ use bts_core::client::{Handle, Input};
 use bts_core::time::{Span, Time};
 use tokio::time::Instant;
 
-use super::operation::{Ended, Overdue};
+use super::operation::{Completion, Overdue};
 use super::{Driver, QuorumWaiter};
 use crate::config::Timeout;
 use crate::error::Effect;
@@ -111,11 +111,11 @@ impl Driver {
         let after = waiting.and_then(|waiting| waiting.timeout.duration());
         let overdue = self.overdue(Some(handle), after.unwrap_or_default());
         let effect = match self.cancel(handle) {
-            Some(Ended::Closed(effect)) => effect,
+            Some(Completion::Closed(effect)) => effect,
             Some(ended) => return self.answer(handle, ended),
             None => Effect::Possible,
         };
-        self.answer(handle, Ended::TimedOut(overdue, effect));
+        self.answer(handle, Completion::TimedOut(overdue, effect));
     }
 
     /// Describes the step that runs, if any, when a call has used up its timeout `after`.

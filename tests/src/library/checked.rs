@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::lab::{CHECKED, Faults, Lab, Program, Queue};
-use super::ledger::{Attempt, End, Input, Submission};
+use super::ledger::{Attempt, AttemptOutcome, Input, Submission};
 use super::plan::WORKERS;
 use super::workers::{self, CHEAT};
 
@@ -129,7 +129,7 @@ fn check_end(
                 .iter()
                 .filter(|attempt| attempt.client == *name);
             own.any(
-                |attempt| matches!(attempt.end, Some((End::Succeeded, at)) if holds(attempt, at)),
+                |attempt| matches!(attempt.end, Some((AttemptOutcome::Succeeded, at)) if holds(attempt, at)),
             )
         };
         honest.filter(has_answered).count()

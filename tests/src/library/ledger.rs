@@ -114,11 +114,11 @@ pub(super) struct Attempt {
     pub(super) client: &'static str,
     pub(super) began: Duration,
     /// `None` while it runs, and if its process has crashed.
-    pub(super) end: Option<(End, Duration)>,
+    pub(super) end: Option<(AttemptOutcome, Duration)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum AttemptOutcome {
     Succeeded,
     Failed,
     Declined,
@@ -126,7 +126,7 @@ pub(super) enum End {
 }
 
 impl Input {
-    pub(super) fn count(&self, end: End) -> usize {
+    pub(super) fn count(&self, end: AttemptOutcome) -> usize {
         let ends = self.attempts.iter().filter_map(|attempt| attempt.end);
         ends.filter(|(other, _)| *other == end).count()
     }
@@ -228,10 +228,10 @@ impl Ledger {
         attempts.len() - 1
     }
 
-    pub(super) fn end(&mut self, number: usize, attempt: usize, end: End) {
+    pub(super) fn end(&mut self, number: usize, attempt: usize, end: AttemptOutcome) {
         self.trace(|| format!("attempt {attempt} of input {number}: {end:?}"));
         self.inputs[number].attempts[attempt].end = Some((end, self.now()));
-        if end != End::Declined {
+        if end != AttemptOutcome::Declined {
             self.note_progress();
         }
     }
@@ -242,7 +242,7 @@ impl Ledger {
         self.note_progress();
         let input = &self.inputs[number];
         let is_of = |(index, attempt): (usize, &Attempt)| {
-            matches!(attempt.end, Some((End::Succeeded, _)))
+            matches!(attempt.end, Some((AttemptOutcome::Succeeded, _)))
                 && self.result_of(number, index) == result
         };
         let was_revived = |at| {
@@ -326,10 +326,10 @@ impl Ledger {
 
     fn may_fail(&self, number: usize) -> bool {
         let input = &self.inputs[number];
-        let has_no_attempts =
-            input.count(End::Failed) >= ATTEMPTS && input.behavior != Behavior::NeedsService;
+        let has_no_attempts = input.count(AttemptOutcome::Failed) >= ATTEMPTS
+            && input.behavior != Behavior::NeedsService;
         has_no_attempts
-            || (input.behavior == Behavior::GivesUp && input.count(End::Failed) > 0)
+            || (input.behavior == Behavior::GivesUp && input.count(AttemptOutcome::Failed) > 0)
             || input.cancellation != Cancellation::None
             || input
                 .after
@@ -340,7 +340,8 @@ impl Ledger {
 
     /// A trusting map does not wait for a worker that is away. An outage of the cluster is no such reason.
     fn may_be_declined_by_all(&self, input: &Input) -> bool {
-        let Some((End::Declined, at)) = input.attempts.last().and_then(|attempt| attempt.end)
+        let Some((AttemptOutcome::Declined, at)) =
+            input.attempts.last().and_then(|attempt| attempt.end)
         else {
             return false;
         };
@@ -356,7 +357,7 @@ impl Ledger {
         let input = &self.inputs[number];
         let has_succeeded = |number: &usize| {
             let dependency = &self.inputs[*number];
-            dependency.count(End::Succeeded) > 0
+            dependency.count(AttemptOutcome::Succeeded) > 0
                 && !matches!(dependency.cancellation, Cancellation::Certain(_))
         };
         if input.submission == Submission::Void {
@@ -386,7 +387,7 @@ impl Ledger {
             return Err("a task runs again only if its attempt failed or its claim was lost");
         }
         let is_counted = |attempt: &&&Attempt| {
-            matches!(attempt.end, Some((End::Failed, _)))
+            matches!(attempt.end, Some((AttemptOutcome::Failed, _)))
                 && !self.was_silent(attempt.process, attempt.began)
         };
         let is_too_soon = |attempt: &&Attempt| match (&input.behavior, attempt.end) {
@@ -412,7 +413,10 @@ impl Ledger {
 
     /// Returns whether a process may run an input of which there was this attempt.
     fn may_repeat(&self, input: &Input, earlier: &Attempt, process: &Process) -> bool {
-        if matches!(earlier.end, Some((End::Failed | End::Declined, _))) {
+        if matches!(
+            earlier.end,
+            Some((AttemptOutcome::Failed | AttemptOutcome::Declined, _))
+        ) {
             return true;
         }
         // A claim that has expired is lost only if another worker takes the task.

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program};
-use super::ledger::{Behavior, Cancellation, End, Input, Submission};
+use super::ledger::{AttemptOutcome, Behavior, Cancellation, Input, Submission};
 use super::plan::Pressure;
 use crate::kit::rng::Rng;
 
@@ -319,7 +319,7 @@ async fn check_gone(program: &Program, number: usize) {
         ledger.mark("drop reported");
     }
     let input = &ledger.inputs[number];
-    let has_ended = input.count(End::Succeeded) > 0;
+    let has_ended = input.count(AttemptOutcome::Succeeded) > 0;
     let is_explained = match input.keep {
         _ if input.is_removed => true,
         Some(Duration::ZERO) => has_ended || were_dropped || ledger.now() > DAY,

@@ -8,7 +8,7 @@ use bts_client::{Error, Field};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program};
-use super::ledger::{Behavior, End};
+use super::ledger::{AttemptOutcome, Behavior};
 use super::plan::WORKERS;
 
 /// The only attester that may cheat.
@@ -64,7 +64,7 @@ struct Noted {
     number: usize,
     index: usize,
     slot: usize,
-    end: End,
+    end: AttemptOutcome,
 }
 
 impl Drop for Noted {
@@ -103,53 +103,61 @@ async fn run(program: Program, input: Field, attempt: Attempt) -> Outcome<String
         number,
         index,
         slot: attempt.slot(),
-        end: End::Stopped,
+        end: AttemptOutcome::Stopped,
     };
     noted.end = behave(&noted.program, number).await;
     let is_cheat = noted.program.process.name == CHEAT && lab.plan.has_hostile_client;
     let ledger = lab.ledger();
     let input = &ledger.inputs[number];
     match (noted.end, &input.behavior) {
-        (End::Succeeded, _) if !input.is_checked => Outcome::Done(ledger.result_of(number, index)),
-        (End::Succeeded, _) if is_cheat => Outcome::Done("a lie".into()),
-        (End::Succeeded, _) => Outcome::Done(ledger.result_of(number, 0)),
-        (End::Declined, _) => Outcome::Declined("it is not for this worker".into()),
+        (AttemptOutcome::Succeeded, _) if !input.is_checked => {
+            Outcome::Done(ledger.result_of(number, index))
+        }
+        (AttemptOutcome::Succeeded, _) if is_cheat => Outcome::Done("a lie".into()),
+        (AttemptOutcome::Succeeded, _) => Outcome::Done(ledger.result_of(number, 0)),
+        (AttemptOutcome::Declined, _) => Outcome::Declined("it is not for this worker".into()),
         (_, Behavior::GivesUp) => Outcome::GiveUp("as planned".into()),
         (_, Behavior::RetriesAfter(time)) => Outcome::RetryAfter(*time, "as planned".into()),
         _ => Outcome::Failed("as planned".into()),
     }
 }
 
-async fn behave(program: &Program, number: usize) -> End {
+async fn behave(program: &Program, number: usize) -> AttemptOutcome {
     let lab = &program.lab;
     let behavior = lab.ledger().inputs[number].behavior.clone();
     let duration = lab.ledger().inputs[number].duration;
     let is_checked = lab.ledger().inputs[number].is_checked;
     match behavior {
-        Behavior::DeclinedBy(name) if name == program.process.name => return End::Declined,
-        Behavior::Endless if program.process.name != "bob" => return End::Declined,
+        Behavior::DeclinedBy(name) if name == program.process.name => {
+            return AttemptOutcome::Declined;
+        }
+        Behavior::Endless if program.process.name != "bob" => return AttemptOutcome::Declined,
         // The attesters differ in speed.
         _ if is_checked => sleep(duration / lab.rng().between(1, 4) as u32).await,
         _ => sleep(duration).await,
     }
     match behavior {
-        Behavior::Fails(times) if lab.ledger().inputs[number].count(End::Failed) < times => {
-            End::Failed
+        Behavior::Fails(times)
+            if lab.ledger().inputs[number].count(AttemptOutcome::Failed) < times =>
+        {
+            AttemptOutcome::Failed
         }
-        Behavior::RetriesAfter(_) if lab.ledger().inputs[number].count(End::Failed) == 0 => {
-            End::Failed
+        Behavior::RetriesAfter(_)
+            if lab.ledger().inputs[number].count(AttemptOutcome::Failed) == 0 =>
+        {
+            AttemptOutcome::Failed
         }
-        Behavior::GivesUp => End::Failed,
-        Behavior::NeedsService if lab.has_faults() => End::Failed,
+        Behavior::GivesUp => AttemptOutcome::Failed,
+        Behavior::NeedsService if lab.has_faults() => AttemptOutcome::Failed,
         Behavior::Endless => std::future::pending().await,
         Behavior::Awaits(_) => {
             let has_begun = |number: usize| !lab.ledger().inputs[number].attempts.is_empty();
             while !awaited(lab, number).all(has_begun) {
                 sleep(lab.plan.scaled(Duration::from_millis(500))).await;
             }
-            End::Succeeded
+            AttemptOutcome::Succeeded
         }
-        _ => End::Succeeded,
+        _ => AttemptOutcome::Succeeded,
     }
 }
 

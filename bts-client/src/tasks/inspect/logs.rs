@@ -44,7 +44,7 @@ pub struct LogPart {
 type Attempt = (u64, u32, PublicKey);
 
 /// Waits until the task has finished or is gone.
-type End = BoxFuture<'static, Result<Option<Found>, Error>>;
+type UntilFinished = BoxFuture<'static, Result<Option<Found>, Error>>;
 
 struct Reader {
     queue: Queue,
@@ -55,7 +55,7 @@ struct Reader {
     read: BTreeMap<Attempt, u64>,
     parts: VecDeque<LogPart>,
     /// `None` after the last read.
-    following: Option<(Watch, End)>,
+    following: Option<(Watch, UntilFinished)>,
 }
 
 /// Returns the log so far. With `follow`, continues until the task has finished or is gone.

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::attempt::{Attempt, Ending, Execution};
+use super::attempt::{Attempt, Disposition, Execution};
 use super::outcome::Outcome;
 use super::panics;
 use super::parts::Input;
@@ -152,6 +152,6 @@ impl Assignment {
     /// A batch ends before the first input that is declined.
     fn decline(&mut self, reason: String) {
         self.inputs.clear();
-        self.execution.end_otherwise(Ending::Decline(reason));
+        self.execution.end_otherwise(Disposition::Decline(reason));
     }
 }

@@ -97,7 +97,7 @@ struct Progress {
     /// When the input began that runs now.
     running_since: Option<Instant>,
     output: KeptOutput,
-    ending: Ending,
+    ending: Disposition,
 }
 
 /// The end of what the latest input has written.
@@ -109,7 +109,7 @@ struct KeptOutput {
 
 /// How a claim is to end.
 #[derive(Debug)]
-pub(super) enum Ending {
+pub(super) enum Disposition {
     /// With the outcomes of the first inputs. Without any, the task returns to the queue.
     Outcomes(Vec<batch::Item>),
     Decline(String),
@@ -278,13 +278,13 @@ impl Progress {
         if let Err(failure) = &mut outcome {
             failure.output = self.output.to_field();
         }
-        if let Ending::Outcomes(outcomes) = &mut self.ending {
+        if let Disposition::Outcomes(outcomes) = &mut self.ending {
             outcomes.push(outcome);
         }
     }
 }
 
-impl Default for Ending {
+impl Default for Disposition {
     fn default() -> Self {
         Self::Outcomes(Vec::new())
     }
@@ -403,18 +403,18 @@ impl Execution {
     }
 
     /// Lets the claim end in another way, unless an input has an outcome or the execution is stopped.
-    pub(super) fn end_otherwise(&self, ending: Ending) {
+    pub(super) fn end_otherwise(&self, ending: Disposition) {
         let mut progress = lock(&self.progress);
         progress.running_since = None;
         let has_no_outcome =
-            matches!(&progress.ending, Ending::Outcomes(outcomes) if outcomes.is_empty());
+            matches!(&progress.ending, Disposition::Outcomes(outcomes) if outcomes.is_empty());
         if has_no_outcome && !self.is_stopped() {
             progress.ending = ending;
         }
     }
 
     /// Stops the execution, and returns how its claim is to end.
-    pub(super) fn finish(&self) -> Ending {
+    pub(super) fn finish(&self) -> Disposition {
         self.stop();
         std::mem::take(&mut lock(&self.progress).ending)
     }

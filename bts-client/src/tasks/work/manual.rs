@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::assignment::Assignment;
-use super::attempt::{Attempt, Ending, Execution};
+use super::attempt::{Attempt, Disposition, Execution};
 use super::outcome::Outcome;
 use crate::error::Error;
 use crate::tasks::record::{Failure, FailureKind};
@@ -103,6 +103,6 @@ impl<T, R: Serialize> Claim<T, R> {
     /// Returns the task to the queue as if the claim had expired, in the background. Call this if you have passed the task to
     /// another process that no longer responds. A task that kills all such processes then fails in the end.
     pub fn lose(self) {
-        self.assignment.execution.end_otherwise(Ending::Lose);
+        self.assignment.execution.end_otherwise(Disposition::Lose);
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct List {
     /// Where the previous part ended.
     after: Option<Digest>,
     /// Where this part ends. `None` until `q` replicas have sent their first page.
-    end: Option<End>,
+    end: Option<PageEnd>,
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, ListProgress>,
@@ -43,19 +43,19 @@ enum ListProgress {
     /// The client has requested the page after this position.
     Asked(RequestId, Option<Digest>),
     /// The replica has sent all versions up to this point.
-    Sent(End),
+    Sent(PageEnd),
 }
 
 /// The end of a page or of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum PageEnd {
     /// More versions may follow after this position.
     At(Digest),
     /// No versions follow.
     Last,
 }
 
-impl End {
+impl PageEnd {
     fn hash(self) -> Option<Digest> {
         match self {
             Self::At(hash) => Some(hash),
@@ -97,13 +97,13 @@ impl List {
             }
         }
         // A faulty replica may report versions of other parts, which the client would then return twice.
-        let is_in_range = |hash| self.after < Some(hash) && Some(End::At(hash)) <= self.end;
+        let is_in_range = |hash| self.after < Some(hash) && Some(PageEnd::At(hash)) <= self.end;
         self.candidates.keep_listed(step, finished, is_in_range);
         self.listed.extend(self.candidates.views.keys().cloned());
     }
 
     /// Returns the replicas that have answered the last request, and where the last page of each ends.
-    fn sent(&self) -> impl Iterator<Item = (ReplicaId, End)> {
+    fn sent(&self) -> impl Iterator<Item = (ReplicaId, PageEnd)> {
         self.pages.iter().filter_map(|(replica, page)| match page {
             ListProgress::Sent(end) => Some((*replica, *end)),
             ListProgress::Asked(..) => None,
@@ -112,7 +112,8 @@ impl List {
 
     /// Returns the replicas that have sent all versions of this part.
     fn finished(&self) -> ReplicaSet {
-        let has_finished = |(_, sent): &(ReplicaId, End)| self.end.is_some_and(|end| *sent >= end);
+        let has_finished =
+            |(_, sent): &(ReplicaId, PageEnd)| self.end.is_some_and(|end| *sent >= end);
         self.sent()
             .filter(has_finished)
             .map(|(replica, _)| replica)
@@ -154,8 +155,10 @@ impl List {
         {
             return;
         }
-        self.pages
-            .insert(from, ListProgress::Sent(next.map_or(End::Last, End::At)));
+        self.pages.insert(
+            from,
+            ListProgress::Sent(next.map_or(PageEnd::Last, PageEnd::At)),
+        );
         self.begin_round(step);
         if self.finished().len() >= step.size().quorum() && self.wait_until.is_none() {
             self.wait_until = Some(step.now + straggler_wait(step.now.since(self.began)));

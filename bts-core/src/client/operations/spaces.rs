@@ -19,7 +19,7 @@ pub(super) struct Spaces {
     asked: BTreeMap<ReplicaId, RequestId>,
     listed: BTreeMap<ReplicaId, Listed>,
     /// Where the part ends, once `q` replicas have answered.
-    end: Option<End>,
+    end: Option<NamesEnd>,
 }
 
 /// The pages of one replica.
@@ -27,11 +27,11 @@ pub(super) struct Spaces {
 struct Listed {
     spaces: Vec<SpaceUsage>,
     pages: usize,
-    end: End,
+    end: NamesEnd,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum NamesEnd {
     At(SpaceName),
     AfterAll,
 }
@@ -58,9 +58,9 @@ impl Spaces {
             .remove(&from)
             .map_or((Vec::new(), 0), |listed| (listed.spaces, listed.pages));
         let end = if page.is_last {
-            End::AfterAll
+            NamesEnd::AfterAll
         } else {
-            End::At(page.spaces.last()?.name.clone())
+            NamesEnd::At(page.spaces.last()?.name.clone())
         };
         spaces.extend(page.spaces);
         let names = self
@@ -73,9 +73,9 @@ impl Spaces {
         })
     }
 
-    fn ask_for_missing_pages(&mut self, step: &mut Step<'_>, end: &End) {
+    fn ask_for_missing_pages(&mut self, step: &mut Step<'_>, end: &NamesEnd) {
         for (replica, listed) in &self.listed {
-            if let End::At(last) = &listed.end
+            if let NamesEnd::At(last) = &listed.end
                 && listed.end < *end
                 && listed.pages < PAGES_MAX
             {
@@ -87,7 +87,7 @@ impl Spaces {
     }
 
     /// Returns the part, if `q` replicas have listed all of it.
-    fn outcome(&self, size: ClusterSize, end: End) -> Option<Outcome> {
+    fn outcome(&self, size: ClusterSize, end: NamesEnd) -> Option<Outcome> {
         let complete: Vec<_> = self
             .listed
             .values()
@@ -101,8 +101,8 @@ impl Spaces {
             reports.entry(&usage.name).or_default().push(usage);
         }
         let last = match end {
-            End::At(last) => Some(last),
-            End::AfterAll => None,
+            NamesEnd::At(last) => Some(last),
+            NamesEnd::AfterAll => None,
         };
         reports.retain(|name, usages| {
             last.as_ref().is_none_or(|last| *name <= last)

@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::assignment::Assignment;
-use super::attempt::{Ending, Start};
+use super::attempt::{Disposition, Start};
 use super::context::{Context, Token};
 use super::mailbox::{Mailbox, Message, Order, Place, Taker};
-use super::scheduler::{self, ClaimId, End, Ran, Won, Worked};
+use super::scheduler::{self, ClaimId, ClaimSummary, Ran, Won, Worked};
 use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
@@ -48,7 +48,7 @@ struct ClaimDriver {
     shutdown: ShutdownGuard,
     /// Tells the slot, once it has the task, whether its outcomes were recorded.
     recorded: Option<oneshot::Sender<Result<(), Error>>>,
-    end: End,
+    end: ClaimSummary,
 }
 
 struct Orders {
@@ -84,7 +84,7 @@ pub(super) fn start(
         orders: Orders { receiver },
         shutdown: client.shutdown.guard(),
         recorded: None,
-        end: End::default(),
+        end: ClaimSummary::default(),
     };
     let running = Box::pin(async move {
         let result = claim.run(found, token, is_ahead).await;
@@ -282,7 +282,7 @@ impl ClaimDriver {
         let (ending, ()) = tokio::join!(biased; running, log::publish(held, &log_end));
         match ending? {
             None => held.apply(&Event::Remove).await,
-            Some(Ending::Outcomes(outcomes)) if outcomes.is_empty() => {
+            Some(Disposition::Outcomes(outcomes)) if outcomes.is_empty() => {
                 let is_suspect = held.worker.has_failed() && held.execution.is_accepted();
                 let event = if is_suspect {
                     Event::Lose
@@ -291,7 +291,7 @@ impl ClaimDriver {
                 };
                 held.apply(&event).await
             }
-            Some(Ending::Outcomes(outcomes)) => {
+            Some(Disposition::Outcomes(outcomes)) => {
                 if let Some(event) = doubt_program(&held.worker, &held.claimed.task, &means).await?
                 {
                     tracing::warn!(
@@ -307,12 +307,12 @@ impl ClaimDriver {
                 Ok(())
             }
             // The reason may hold for the first input alone. The map makes a task of each input, so that none waits for another.
-            Some(Ending::Decline(reason)) if held.claimed.task.is_batch() => {
+            Some(Disposition::Decline(reason)) if held.claimed.task.is_batch() => {
                 held.apply(&Event::Abort(FailureReason::Declined, reason))
                     .await
             }
-            Some(Ending::Decline(reason)) => held.decline(reason).await,
-            Some(Ending::Lose) => held.apply(&Event::Lose).await,
+            Some(Disposition::Decline(reason)) => held.decline(reason).await,
+            Some(Disposition::Lose) => held.apply(&Event::Lose).await,
         }
     }
 
@@ -349,8 +349,8 @@ impl ClaimDriver {
         &mut self,
         held: &Held,
         left: Left,
-        mut ending: Ending,
-    ) -> Result<Option<Ending>, Error> {
+        mut ending: Disposition,
+    ) -> Result<Option<Disposition>, Error> {
         if !matches!(left, Left::Dropped)
             && let Some(recorded) = self.recorded.take()
         {
@@ -372,7 +372,8 @@ impl ClaimDriver {
             };
             return Ok(None);
         }
-        if let (Ran::Failure | Ran::SmallSuccess, Ending::Outcomes(outcomes)) = (ran, &mut ending)
+        if let (Ran::Failure | Ran::SmallSuccess, Disposition::Outcomes(outcomes)) =
+            (ran, &mut ending)
             && let Order::Forgive = self.orders.next().await
         {
             outcomes.truncate(
@@ -386,17 +387,17 @@ impl ClaimDriver {
     }
 }
 
-fn ran(held: &Held, ending: &Ending) -> Ran {
+fn ran(held: &Held, ending: &Disposition) -> Ran {
     let has_files = held.execution.files().is_some();
     match ending {
-        Ending::Outcomes(outcomes) if outcomes.iter().any(Result::is_err) => Ran::Failure,
-        Ending::Outcomes(outcomes)
+        Disposition::Outcomes(outcomes) if outcomes.iter().any(Result::is_err) => Ran::Failure,
+        Disposition::Outcomes(outcomes)
             if !outcomes.is_empty() && !has_files && encoded_len(outcomes) <= OUTPUT_BYTES_MAX =>
         {
             Ran::SmallSuccess
         }
-        Ending::Outcomes(_) | Ending::Lose => Ran::Other,
-        Ending::Decline(_) => Ran::Declined,
+        Disposition::Outcomes(_) | Disposition::Lose => Ran::Other,
+        Disposition::Decline(_) => Ran::Declined,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::events::{ClaimId, Effect, End, Mode, Ran, SlotId, Time, Won};
+use super::events::{ClaimId, ClaimSummary, Effect, Mode, Ran, SlotId, Time, Won};
 use super::pace::BATCH_TIME;
 use super::{Scheduler, Stage};
 use crate::tasks::record::Resources;
@@ -84,7 +84,7 @@ impl Scheduler {
         );
     }
 
-    pub(super) fn on_ended(&mut self, id: ClaimId, end: End) {
+    pub(super) fn on_ended(&mut self, id: ClaimId, end: ClaimSummary) {
         let Some(mut claim) = self.claims.remove(&id) else {
             return;
         };

@@ -87,7 +87,7 @@ pub(crate) enum Event {
     RoomElsewhere(ClaimId, bool),
     /// The slot has dropped a task that had booked more than this slot.
     Vacated(ClaimId),
-    Ended(ClaimId, End),
+    Ended(ClaimId, ClaimSummary),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -196,7 +196,7 @@ pub(crate) enum Ran {
 
 /// The worker has done all that it will do with a task.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct End {
+pub(crate) struct ClaimSummary {
     pub(crate) worked: Worked,
     /// The bytes of the worker's quota that the task uses now, if the worker has written it.
     pub(crate) size: Option<u64>,

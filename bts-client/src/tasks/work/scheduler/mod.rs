@@ -29,8 +29,8 @@ use rand::rngs::StdRng;
 use bookings::Bookings;
 pub use events::Worked;
 pub(crate) use events::{
-    ClaimId, Effect, End, Event, Look, Mode, Plan, Ran, Search, Searched, Settings, SlotId, Tidied,
-    Tidy, Time, Won,
+    ClaimId, ClaimSummary, Effect, Event, Look, Mode, Plan, Ran, Search, Searched, Settings,
+    SlotId, Tidied, Tidy, Time, Won,
 };
 use health::Health;
 use pace::Pace;

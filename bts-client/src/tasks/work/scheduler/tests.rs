@@ -68,14 +68,14 @@ fn reserved_with(needs: Vec<Resources>) -> Event {
     }))
 }
 
-fn ended(finished: u64, size: u64) -> End {
-    End {
+fn ended(finished: u64, size: u64) -> ClaimSummary {
+    ClaimSummary {
         worked: Worked {
             finished,
             ..Worked::default()
         },
         size: Some(size),
-        ..End::default()
+        ..ClaimSummary::default()
     }
 }
 
@@ -391,7 +391,7 @@ fn scheduler_stops_its_tasks_after_the_grace_period() {
         [Effect::Enter(Mode::Stopped)]
     );
     assert_eq!(
-        worker.on(Event::Ended(FIRST, End::default())),
+        worker.on(Event::Ended(FIRST, ClaimSummary::default())),
         [Effect::Enter(Mode::Ended)]
     );
 }
@@ -481,7 +481,7 @@ fn scheduler_holds_a_large_task_until_its_slots_are_free() {
         Some(&[SlotId(3)][..])
     );
     // The claim may be lost while its program still runs.
-    assert_eq!(worker.on(Event::Ended(SECOND, End::default())), []);
+    assert_eq!(worker.on(Event::Ended(SECOND, ClaimSummary::default())), []);
     assert_eq!(worker.on(Event::Vacated(SECOND)), [reserve(1)]);
 }
 
@@ -492,7 +492,7 @@ fn scheduler_believes_reports_of_room_less_each_time_that_a_task_comes_back() {
     for seconds in [1, 3, 7] {
         let effects = worker.on(Event::RoomElsewhere(claim, true));
         assert_eq!(effects, [Effect::Release(claim)]);
-        worker.on(Event::Ended(claim, End::default()));
+        worker.on(Event::Ended(claim, ClaimSummary::default()));
         assert_eq!(worker.wakes_after(1000 * MS), [reserve(1)]);
         claim.0 += 1;
         assert_eq!(win_large_task(&mut worker), [Effect::Prepare(claim)]);
