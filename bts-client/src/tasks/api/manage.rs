@@ -20,7 +20,7 @@ use crate::tasks::inspect::info::TaskInfo;
 use crate::tasks::record::tuple::{Phase, Position, RUN, group_field};
 use crate::tasks::record::{FailureReason, Group, TaskState};
 use crate::tasks::store::{CONCURRENT, Queue, Stored, drops, job_list};
-use crate::tasks::work::Scope;
+use crate::tasks::work::ClaimScope;
 
 /// Number of checked tasks whose runs a listing reads at the same time.
 const CHECKED_AT_ONCE: usize = 8;
@@ -52,7 +52,7 @@ impl<T, R> Tasks<T, R> {
     ///
     /// Dropping the future has no effect.
     pub async fn holdups(&self) -> Result<Vec<Holdup>, Error> {
-        calls::run(holdup::of_scope(&self.queue, &Scope::All)).await
+        calls::run(holdup::of_scope(&self.queue, &ClaimScope::All)).await
     }
 
     /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no workers, and a queue with a similar

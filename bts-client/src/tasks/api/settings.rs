@@ -275,16 +275,16 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns a worker for this queue, with the settings of this handle.
     pub fn worker(&self) -> Worker<T, R> {
-        self.worker_in(work::Scope::All)
+        self.worker_in(work::ClaimScope::All)
     }
 
-    pub(crate) fn worker_in(&self, scope: work::Scope) -> Worker<T, R> {
+    pub(crate) fn worker_in(&self, scope: work::ClaimScope) -> Worker<T, R> {
         let mut queue = self.queue.without_timeout();
         // Another client may have begun an ordinary job, whose submitter and inputs the worker compares instead.
         let trusts_only_itself = match scope {
-            work::Scope::All => false,
-            work::Scope::Heartbeat(_) => true,
-            work::Scope::Job(_) => self.check.is_some(),
+            work::ClaimScope::All => false,
+            work::ClaimScope::Heartbeat(_) => true,
+            work::ClaimScope::Job(_) => self.check.is_some(),
         };
         if trusts_only_itself {
             queue.trusted = Some([queue.me()].into());

@@ -37,12 +37,12 @@ const OUTPUT: &str = "/dev/stdout";
 pub struct Receipt {
     payload_type: String,
     payload: String,
-    signatures: Vec<Signed>,
+    signatures: Vec<EnvelopeSignature>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Signed {
+struct EnvelopeSignature {
     /// The attester's public key, in hexadecimal.
     keyid: String,
     sig: String,
@@ -68,7 +68,7 @@ pub struct Verified {
     pub unchecked_inputs: BTreeMap<String, String>,
     /// The same for the returned files.
     pub unchecked_outputs: BTreeMap<String, String>,
-    output: (Kind, Digests),
+    output: (Kind, DigestSet),
 }
 
 /// Where a receipt must come from. Attesters may serve several queues with different programs, and several submitters. `None` allows
@@ -155,11 +155,11 @@ pub(super) struct Statement {
 #[derive(Debug, Serialize, Deserialize)]
 struct Resource {
     name: String,
-    digest: Digests,
+    digest: DigestSet,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Digests {
+struct DigestSet {
     sha256: String,
 }
 
@@ -171,7 +171,7 @@ struct Predicate {
     queue: String,
     id: String,
     submitter: String,
-    input: Digests,
+    input: DigestSet,
     input_type: Kind,
     output_type: Kind,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -198,7 +198,7 @@ impl Receipt {
     pub const BYTES_MAX: usize = 8 << 20;
 
     pub(super) fn new(statement: &Statement, signatures: &[(PublicKey, &[u8])]) -> Self {
-        let signed = |(key, signature): &(PublicKey, &[u8])| Signed {
+        let signed = |(key, signature): &(PublicKey, &[u8])| EnvelopeSignature {
             keyid: key.to_string(),
             sig: BASE64.encode(signature),
         };
@@ -300,7 +300,7 @@ impl Receipt {
         let output = subjects
             .extract_if(.., |subject| subject.name == OUTPUT)
             .next();
-        let output = output.map_or(Digests::of(Sha256::digest([]).into()), |subject| {
+        let output = output.map_or(DigestSet::of(Sha256::digest([]).into()), |subject| {
             subject.digest
         });
         let input = check_value(Side::Input, task, predicate.input_type, &predicate.input)?;
@@ -350,7 +350,7 @@ impl Receipt {
         agree: usize,
     ) -> Result<Vec<PublicKey>, ReceiptError> {
         let mut signers = Vec::new();
-        for Signed { keyid, sig } in &self.signatures {
+        for EnvelopeSignature { keyid, sig } in &self.signatures {
             let key = from_hex(keyid).map(PublicKey);
             let key = key.ok_or_else(|| malformed("a keyid is no public key"))?;
             let signature = BASE64.decode(sig.as_bytes()).unwrap_or_default();
@@ -442,7 +442,7 @@ impl Statement {
         if subject.is_empty() || !is_empty {
             subject.push(Resource {
                 name: OUTPUT.into(),
-                digest: Digests::of(output.fingerprint.sha256),
+                digest: DigestSet::of(output.fingerprint.sha256),
             });
         }
         Self {
@@ -455,7 +455,7 @@ impl Statement {
                 queue: queue.name.clone(),
                 id: id.into(),
                 submitter: hex(&submitter.0),
-                input: Digests::of(input.fingerprint.sha256),
+                input: DigestSet::of(input.fingerprint.sha256),
                 input_type: input.fingerprint.kind,
                 output_type: output.fingerprint.kind,
                 input_files,
@@ -507,7 +507,7 @@ impl Statement {
     }
 }
 
-impl Digests {
+impl DigestSet {
     fn of(sha256: [u8; 32]) -> Self {
         Self {
             sha256: hex(&sha256),
@@ -531,7 +531,7 @@ fn resources(list: &FileList) -> (Vec<Resource>, Vec<String>) {
             EMPTY_DIRECTORY => directories.push(name),
             hash => files.push(Resource {
                 name,
-                digest: Digests::of(hash),
+                digest: DigestSet::of(hash),
             }),
         }
     }
@@ -553,7 +553,7 @@ fn check_value(
     side: Side,
     value: &(impl Serialize + ?Sized),
     kind: Kind,
-    digest: &Digests,
+    digest: &DigestSet,
 ) -> Result<Field, ReceiptError> {
     let what = match side {
         Side::Input => "task",

@@ -15,7 +15,7 @@ use crate::tasks::record::tuple::{Phase, Position, Stage};
 use crate::tasks::record::{DECLINED, Resources, Status};
 use crate::tasks::store::presence::{self, WorkerInfo};
 use crate::tasks::store::{Queue, Stored};
-use crate::tasks::work::Scope;
+use crate::tasks::work::ClaimScope;
 use crate::tuple::Field;
 
 /// Number of waiting tasks that stand for all.
@@ -138,7 +138,7 @@ pub(crate) async fn of_task(queue: &Queue, found: Found) -> Result<Vec<Holdup>, 
     explain(queue, &tasks).await
 }
 
-pub(crate) async fn of_scope(queue: &Queue, scope: &Scope) -> Result<Vec<Holdup>, Error> {
+pub(crate) async fn of_scope(queue: &Queue, scope: &ClaimScope) -> Result<Vec<Holdup>, Error> {
     let first = |count, position, field: Field| scope.list(queue, position, field).take(count);
     let mut tasks: Vec<_> = first(EXAMINED, Position::Stage, Stage::Claimable.into())
         .try_collect()

@@ -41,7 +41,7 @@ pub struct LogPart {
 }
 
 /// When an attempt began, its number, and its worker.
-type Attempt = (u64, u32, PublicKey);
+type AttemptId = (u64, u32, PublicKey);
 
 /// Waits until the task has finished or is gone.
 type UntilFinished = BoxFuture<'static, Result<Option<Found>, Error>>;
@@ -52,7 +52,7 @@ struct Reader {
     /// Each attester of a checked task, with the entry of its run.
     runs: Option<Vec<(PublicKey, VersionId)>>,
     /// How many bytes of each log were passed on or cut.
-    read: BTreeMap<Attempt, u64>,
+    read: BTreeMap<AttemptId, u64>,
     parts: VecDeque<LogPart>,
     /// `None` after the last read.
     following: Option<(Watch, UntilFinished)>,
@@ -117,7 +117,7 @@ impl Reader {
     }
 
     async fn read_on(&mut self) -> Result<(), Error> {
-        let mut logs = BTreeMap::<Attempt, BTreeMap<_, _>>::new();
+        let mut logs = BTreeMap::<AttemptId, BTreeMap<_, _>>::new();
         for (worker, page) in self.pages().await? {
             let log = logs
                 .entry((page.started, page.attempt, worker))

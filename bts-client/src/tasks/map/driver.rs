@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{self, Permit};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::feed::{Command, Intake};
+use super::feed::{FeedRequest, Intake};
 use super::requests;
 use super::results::News;
 use super::submitter::{
@@ -29,7 +29,7 @@ use crate::tasks::save::directories::Names;
 use crate::tasks::store::files::Files;
 use crate::tasks::store::overlaps::Overlaps;
 use crate::tasks::store::presence;
-use crate::tasks::work::Scope;
+use crate::tasks::work::ClaimScope;
 use crate::tuple::Field;
 
 pub(super) type Inputs = BoxStream<'static, Vec<Result<Input, Failed>>>;
@@ -38,7 +38,7 @@ pub(super) type Observations = BoxStream<'static, Result<Event, Error>>;
 
 /// What a map does if its results leave the workers no room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum RoomPolicy {
     Awaited,
     /// It releases what it has collected.
     Made,
@@ -54,7 +54,7 @@ pub(super) struct Driver {
     /// One future for each effect and each question that has no answer yet. It returns `None` if the submitter needs none.
     requests: FuturesUnordered<Request>,
     /// What ephemeral tasks need until their removal.
-    held: BTreeMap<TaskNumber, Held>,
+    held: BTreeMap<TaskNumber, Retained>,
     /// The callers that wait for the withdrawal of the input at each position.
     withdrawing: BTreeMap<u64, Vec<oneshot::Sender<bool>>>,
     waits_because: Option<&'static str>,
@@ -65,14 +65,14 @@ pub(super) struct Driver {
 }
 
 #[derive(Default)]
-struct Held {
+struct Retained {
     holdings: Holdings,
     collecting: Option<AbortHandle>,
     finished: Option<Found>,
 }
 
-type Request = BoxFuture<'static, Result<Option<Answer>, Error>>;
-type Answer = (Event, Held);
+type Request = BoxFuture<'static, Result<Option<Response>, Error>>;
+type Response = (Event, Retained);
 
 impl Driver {
     pub(super) fn new(
@@ -194,8 +194,8 @@ impl Driver {
         }
     }
 
-    /// Yields the number of slots that serve this scope, again and again. With [`Room::Made`], also yields whether its tasks wait for room.
-    pub(super) fn observe_workers(&self, scope: Scope, room: Room) -> Observations {
+    /// Yields the number of slots that serve this scope, again and again. With [`RoomPolicy::Made`], also yields whether its tasks wait for room.
+    pub(super) fn observe_workers(&self, scope: ClaimScope, room: RoomPolicy) -> Observations {
         let shared = Arc::new((self.tasks.queue.clone(), scope, Arc::clone(&self.news)));
         let look = move |(pause, mut same_since)| {
             let shared = Arc::clone(&shared);
@@ -205,7 +205,7 @@ impl Driver {
                 let mut serving = presence::list(&queue.space, Some(&queue.name)).await?;
                 serving.retain(|worker| worker.serves(scope.group().as_ref()));
                 let mut shortage = None;
-                if room == Room::Made {
+                if room == RoomPolicy::Made {
                     shortage = requests::shortage(queue, scope, &serving).await?;
                 }
                 if shortage.is_some() {
@@ -237,20 +237,20 @@ impl Driver {
     }
 
     /// No command at all means that the feed is dropped.
-    async fn on_commands(&mut self, commands: Vec<Command>) -> Result<(), Error> {
+    async fn on_commands(&mut self, commands: Vec<FeedRequest>) -> Result<(), Error> {
         if commands.is_empty() {
             self.intake = None;
             self.handle(Event::InputsEnded);
         }
         for command in commands {
             match command {
-                Command::Send(input) if self.overlaps.is_none() => self.add_input(input),
-                Command::Send(input) => self.check_and_add(vec![input]).await?,
-                Command::Withdraw(position, caller) => {
+                FeedRequest::Send(input) if self.overlaps.is_none() => self.add_input(input),
+                FeedRequest::Send(input) => self.check_and_add(vec![input]).await?,
+                FeedRequest::Withdraw(position, caller) => {
                     self.withdrawing.entry(position).or_default().push(caller);
                     self.handle(Event::Unwanted(position));
                 }
-                Command::HasBegun(position, caller) => self.look_up(position, caller),
+                FeedRequest::HasBegun(position, caller) => self.look_up(position, caller),
             }
         }
         Ok(())
@@ -270,7 +270,7 @@ impl Driver {
         self.requests.push(looking.boxed());
     }
 
-    fn on_answer(&mut self, answer: Option<Answer>) {
+    fn on_answer(&mut self, answer: Option<Response>) {
         let Some((event, held)) = answer else {
             return;
         };
@@ -332,7 +332,7 @@ impl Driver {
 
     fn request(&mut self, effect: Effect) -> Request {
         let tasks = self.tasks.clone();
-        let mut held = Held::default();
+        let mut held = Retained::default();
         match effect {
             Effect::Push(number, mut task, parts) => {
                 self.identify(&mut task);

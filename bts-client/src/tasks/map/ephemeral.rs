@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::driver::{Driver, Inputs, Observations, Room};
+use super::driver::{Driver, Inputs, Observations, RoomPolicy};
 use super::feed::{Feed, invalid};
 use super::results::{Map, News, Port};
 use super::submitter::{CHUNK, Event, Input, Lifetime, Order};
@@ -20,7 +20,7 @@ use crate::tasks::checked::{self, Checked};
 use crate::tasks::record::tuple::{Position, Stage, group_field};
 use crate::tasks::record::{Group, InputId, Task};
 use crate::tasks::store::{Queue, presence};
-use crate::tasks::work::Scope;
+use crate::tasks::work::ClaimScope;
 use crate::tuple::Field;
 use crate::value::to_field;
 use crate::watch::{Observed, Watch, WatchOptions};
@@ -93,7 +93,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         let driver = calls::run(starting).await?;
         let news = Arc::clone(&driver.news);
         let drive = |port| drive(driver, token, inputs, port);
-        Map::start(&self.queue, Scope::Heartbeat(token), news, drive)
+        Map::start(&self.queue, ClaimScope::Heartbeat(token), news, drive)
     }
 
     /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome as soon as it has it.
@@ -137,7 +137,7 @@ impl<T: Serialize, R> Tasks<T, R> {
             driver.intake = Some(intake);
             drive(driver, token, stream::pending().boxed(), port).await
         };
-        let map = Map::start(&self.queue, Scope::Heartbeat(token), news, drive)?;
+        let map = Map::start(&self.queue, ClaimScope::Heartbeat(token), news, drive)?;
         Ok((feed, map))
     }
 }
@@ -173,7 +173,7 @@ async fn start(
 async fn drive(mut driver: Driver, token: u64, inputs: Inputs, port: Port) -> Result<(), Error> {
     let running = async {
         let queue = driver.tasks.queue.clone();
-        let slots = driver.observe_workers(Scope::Heartbeat(token), Room::Awaited);
+        let slots = driver.observe_workers(ClaimScope::Heartbeat(token), RoomPolicy::Awaited);
         let observations = stream::select(cuts(queue, token), slots).boxed();
         driver.run(inputs, observations, port.outputs).await
     };

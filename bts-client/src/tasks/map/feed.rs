@@ -26,7 +26,7 @@ use crate::value::to_field;
 pub struct Feed<T> {
     /// The number of inputs so far. Its lock keeps their commands in order.
     sent: Arc<Mutex<u64>>,
-    commands: mpsc::UnboundedSender<Command>,
+    commands: mpsc::UnboundedSender<FeedRequest>,
     demand: watch::Receiver<Option<u64>>,
     is_checked: bool,
     has_files: bool,
@@ -36,14 +36,14 @@ pub struct Feed<T> {
 /// The driver's end of a [`Feed`].
 #[derive(Debug)]
 pub(super) struct Intake {
-    pub(super) commands: mpsc::UnboundedReceiver<Command>,
+    pub(super) commands: mpsc::UnboundedReceiver<FeedRequest>,
     /// The index of the input that the submitter wants next, if it wants any.
     pub(super) demand: watch::Sender<Option<u64>>,
 }
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "almost all commands are inputs")]
-pub(super) enum Command {
+pub(super) enum FeedRequest {
     Send(Result<Input, Failed>),
     Withdraw(u64, oneshot::Sender<bool>),
     HasBegun(u64, oneshot::Sender<bool>),
@@ -116,7 +116,7 @@ impl<T> Feed<T> {
     /// Once the call has begun, it finishes in the background if the future is dropped.
     pub fn withdraw(&self, index: u64) -> impl Future<Output = bool> + Send + use<T> {
         let (sender, answer) = oneshot::channel();
-        let _ = self.commands.send(Command::Withdraw(index, sender));
+        let _ = self.commands.send(FeedRequest::Withdraw(index, sender));
         async { answer.await.unwrap_or(false) }
     }
 
@@ -127,14 +127,16 @@ impl<T> Feed<T> {
     /// Dropping the future has no effect.
     pub fn has_begun(&self, index: u64) -> impl Future<Output = bool> + Send + use<T> {
         let (sender, answer) = oneshot::channel();
-        let _ = self.commands.send(Command::HasBegun(index, sender));
+        let _ = self.commands.send(FeedRequest::HasBegun(index, sender));
         async { answer.await.unwrap_or(true) }
     }
 
     fn add(&self, input: Result<Input, String>, batching: Batching) -> u64 {
         let input = input.map(|input| Input { batching, ..input });
         let mut sent = lock(&self.sent);
-        let _ = self.commands.send(Command::Send(input.map_err(invalid)));
+        let _ = self
+            .commands
+            .send(FeedRequest::Send(input.map_err(invalid)));
         *sent += 1;
         *sent - 1
     }

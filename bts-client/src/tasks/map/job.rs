@@ -15,7 +15,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::driver::{Driver, Room};
+use super::driver::{Driver, RoomPolicy};
 use super::plan::{self, JobPlan, Planned, Reuse, counted};
 use super::requests;
 use super::results::{Map, News, Port, pause_between_counts};
@@ -28,7 +28,7 @@ use crate::tasks::api::settings::Tasks;
 use crate::tasks::inspect::counts::{Census, OnOverflow};
 use crate::tasks::record::{FailureReason, Fingerprint, TaskState};
 use crate::tasks::store::{CONCURRENT, Command, Queue, is_interrupted, job_list};
-use crate::tasks::work::{JobScope, Scope};
+use crate::tasks::work::{ClaimScope, JobScope};
 use crate::tuple::Field;
 use crate::value::untyped;
 
@@ -263,7 +263,7 @@ impl<R> Job<R> {
         let has_others = unused.iter().any(|task| !task.state.is_finished());
         let are_others_done = unused.iter().all(|task| task.state == TaskState::Done);
         let other_successes = self.planned.other_successes + unused.len() as u64;
-        let scope = Scope::Job(Arc::new(JobScope {
+        let scope = ClaimScope::Job(Arc::new(JobScope {
             name: name.clone(),
             submitter: self.survey.submitter,
             recipes: std::mem::take(&mut self.planned.inputs),
@@ -329,13 +329,13 @@ impl<R> Job<R> {
     }
 
     /// A reader that names some of the returned files does not save all that a release would remove.
-    fn room(&self) -> Room {
+    fn room(&self) -> RoomPolicy {
         let files = &self.survey.tasks.queue.files;
         let saves_all = !files.returns_any() || files.results_directory().is_some();
         match self.role {
-            Role::Submitter => Room::Made,
-            Role::Collector if saves_all && self.survey.is_own() => Room::Made,
-            Role::Collector | Role::Guest => Room::Awaited,
+            Role::Submitter => RoomPolicy::Made,
+            Role::Collector if saves_all && self.survey.is_own() => RoomPolicy::Made,
+            Role::Collector | Role::Guest => RoomPolicy::Awaited,
         }
     }
 

@@ -30,7 +30,7 @@ use crate::tasks::store::charges::{self, Stock};
 use crate::tasks::store::files::{Files, Saving, Scanned};
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{Queue, is_interrupted, is_temporary};
-use crate::tasks::work::Scope;
+use crate::tasks::work::ClaimScope;
 use crate::tuple::Field;
 
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
@@ -231,7 +231,7 @@ async fn is_lost(queue: &Queue, finished: &Found, failed: &Failed) -> Result<boo
 /// Returns those of the workers that serve a job for which its tasks wait, because they lack room.
 pub(super) async fn shortage(
     queue: &Queue,
-    scope: &Scope,
+    scope: &ClaimScope,
     serving: &[WorkerInfo],
 ) -> Result<Option<Shortage>, Error> {
     let name = queue.name_of(queue.me());

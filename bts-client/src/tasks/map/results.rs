@@ -28,7 +28,7 @@ use crate::tasks::record::FailureReason;
 use crate::tasks::save::directories;
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{Queue, recheck_after};
-use crate::tasks::work::{Scope, Worker};
+use crate::tasks::work::{ClaimScope, Worker};
 use crate::tuple::Field;
 use crate::value::from_field;
 use crate::{calls, host};
@@ -61,7 +61,7 @@ pub struct Map<R> {
     news: Arc<News>,
     queue: Queue,
     /// The tasks of this map.
-    scope: Scope,
+    scope: ClaimScope,
     running: Option<JoinHandle<Result<(), Error>>>,
     /// Stops the map when dropped.
     stop: DropGuard,
@@ -112,7 +112,7 @@ impl<R> Map<R> {
     /// Spawns the future that drives a map.
     pub(super) fn start<F>(
         queue: &Queue,
-        scope: Scope,
+        scope: ClaimScope,
         news: Arc<News>,
         drive: impl FnOnce(Port) -> F,
     ) -> Result<Self, Error>

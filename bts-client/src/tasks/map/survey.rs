@@ -47,7 +47,7 @@ pub(super) struct Survey {
 }
 
 /// A task of an earlier run, whose files have not been compared yet.
-struct Listed {
+struct EarlierTask {
     older: Older,
     entry: VersionId,
     form: Form,
@@ -202,7 +202,7 @@ impl Survey {
     }
 
     /// Compares the files of a task with those that its input has on this host. A file that cannot be read counts as changed.
-    async fn has_same_files(&self, task: &Listed, value: &Field) -> Result<bool, Error> {
+    async fn has_same_files(&self, task: &EarlierTask, value: &Field) -> Result<bool, Error> {
         let queue = &self.tasks.queue.without_timeout();
         let comparing = async {
             let declared = self.hash_of_declared(value).await?;
@@ -293,15 +293,15 @@ impl Survey {
     }
 
     /// Returns each task of the job once.
-    async fn list(&self) -> Result<Vec<Listed>, Error> {
+    async fn list(&self) -> Result<Vec<EarlierTask>, Error> {
         let queue = &self.tasks.queue;
         let group = Group::Job(self.name.clone());
         let template = queue.tasks([(Position::Group, group_field(Some(&group)))]);
         let ordinary = queue.list(template.with_origin(Origin::Creator(self.submitter)));
-        let mut listed = ordinary.map_ok(Listed::ordinary).boxed();
+        let mut listed = ordinary.map_ok(EarlierTask::ordinary).boxed();
         if self.is_own() {
             let checked = entry::list(queue, entry::own_in_group(queue, &group));
-            listed = listed.chain(checked.map_ok(Listed::checked)).boxed();
+            listed = listed.chain(checked.map_ok(EarlierTask::checked)).boxed();
         }
         let mut by_entry = BTreeMap::new();
         while let Some(task) = listed.try_next().await? {
@@ -311,7 +311,11 @@ impl Survey {
     }
 
     /// A task escapes a listing if a worker claims it meanwhile. So this looks for the missing ones by their ids.
-    async fn add_unlisted(&self, listed: &mut Vec<Listed>, ids: &[String]) -> Result<(), Error> {
+    async fn add_unlisted(
+        &self,
+        listed: &mut Vec<EarlierTask>,
+        ids: &[String],
+    ) -> Result<(), Error> {
         let queue = &self.tasks.queue.without_timeout();
         let known = BTreeSet::from_iter(listed.iter().map(|task| &task.older.queued.id));
         let unlisted = Vec::from_iter(ids.iter().filter(|id| !known.contains(id)));
@@ -320,7 +324,12 @@ impl Survey {
             .map(find)
             .buffered(CONCURRENT);
         let found: Vec<_> = found.try_collect().await?;
-        listed.extend(found.into_iter().flatten().filter_map(Listed::ordinary));
+        listed.extend(
+            found
+                .into_iter()
+                .flatten()
+                .filter_map(EarlierTask::ordinary),
+        );
         Ok(())
     }
 
@@ -343,7 +352,7 @@ fn version_of<'a>((name, file): (&'a FileName, &Packed)) -> (&'a FileName, ([u8;
     (name, file.version())
 }
 
-impl Listed {
+impl EarlierTask {
     /// A checked task has no place for a confirmation.
     fn is_confirmed(&self) -> bool {
         !self.older.is_unconfirmed && !self.older.is_checked

@@ -1,7 +1,7 @@
 //! The placeholders in the names of files and in the arguments of programs. They are those of GNU parallel.
 
 /// Each placeholder, with the function that takes its part of an input.
-const PLACEHOLDERS: [(&str, Part); 5] = [
+const PLACEHOLDERS: [(&str, Extractor); 5] = [
     ("{}", |input| input),
     ("{.}", without_extension),
     ("{/}", base_name),
@@ -9,7 +9,7 @@ const PLACEHOLDERS: [(&str, Part); 5] = [
     ("{/.}", |input| without_extension(base_name(input))),
 ];
 
-type Part = fn(&[u8]) -> &[u8];
+type Extractor = fn(&[u8]) -> &[u8];
 
 /// A text with placeholders for an input, or for parts of it.
 ///
@@ -32,7 +32,7 @@ pub struct TextTemplate(Vec<Piece>);
 #[derive(Clone, Debug)]
 enum Piece {
     Text(Vec<u8>),
-    Placeholder(Part),
+    Placeholder(Extractor),
 }
 
 impl TextTemplate {
@@ -41,7 +41,7 @@ impl TextTemplate {
         let mut pieces = Vec::new();
         let mut rest = text.as_ref();
         while let Some((byte, later)) = rest.split_first() {
-            let begins = |(name, _): &&(&str, Part)| rest.starts_with(name.as_bytes());
+            let begins = |(name, _): &&(&str, Extractor)| rest.starts_with(name.as_bytes());
             if let Some((name, part)) = PLACEHOLDERS.iter().find(begins) {
                 pieces.push(Piece::Placeholder(*part));
                 rest = &rest[name.len()..];

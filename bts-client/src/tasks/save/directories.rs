@@ -17,7 +17,7 @@ use crate::tasks::record::names::Need;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::{FAILED, Files, ResultDirectory, Saving};
-use crate::tasks::store::outputs::Output;
+use crate::tasks::store::outputs::OutputTree;
 use crate::tasks::store::unpack::bytes_in;
 use crate::text::json::field_value;
 use crate::tuple::Field;
@@ -114,7 +114,9 @@ async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<Field, Fai
 fn remove_failure(path: PathBuf) {
     let files = BTreeMap::new();
     if path.exists() {
-        let _ = Files::default().saver().save(vec![Output { path, files }]);
+        let _ = Files::default()
+            .saver()
+            .save(vec![OutputTree { path, files }]);
     }
 }
 

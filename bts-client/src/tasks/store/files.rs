@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
 use super::disk::{Follow, check_count, hash_of_file, metadata_of, select};
-use super::outputs::{Content, Equal, Output, Overwrite, Saver};
+use super::outputs::{Content, Equal, OutputTree, Overwrite, Saver};
 use super::watched::{Stamp, Watched};
 use crate::error::Error;
 use crate::host;
@@ -179,7 +179,7 @@ impl Files {
     ///
     /// [`Error::File`] if the bytes cannot be written, or if a file of the user has this path.
     pub fn save(&self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
-        let output = Output {
+        let output = OutputTree {
             path: self.directory.join(path),
             files: [(PathBuf::new(), Content::Bytes(bytes.into()))].into(),
         };

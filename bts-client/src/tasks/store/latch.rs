@@ -19,7 +19,7 @@ use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
 use super::queue::{Applied, CONCURRENT, Queue, Stored};
-use super::trust::{Digest, Proof};
+use super::trust::{Proof, PushDigest};
 use crate::access::now_ms;
 use crate::calls;
 use crate::error::{Error, if_usable};
@@ -51,7 +51,7 @@ pub(crate) struct Dependencies {
 pub(crate) struct Awaited {
     pub(crate) submitter: PublicKey,
     pub(crate) id: String,
-    pub(crate) digest: Digest,
+    pub(crate) digest: PushDigest,
     pub(crate) latch: VersionId,
 }
 

@@ -27,11 +27,11 @@ pub(super) enum Digest {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The ledger has 256 parts, so that each is short.
-    parts: BTreeMap<u8, Part>,
+    parts: BTreeMap<u8, Shard>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct Shard {
     file: File,
     /// An output has two digests while it is being replaced.
     lines: Vec<(String, Vec<Digest>)>,
@@ -42,7 +42,7 @@ impl Ledger {
     pub(super) fn lock<'a>(directory: &Path, paths: impl Iterator<Item = &'a Path>) -> Self {
         // All callers lock in the same order.
         let numbers: BTreeSet<u8> = paths.map(|path| part_of(&key_of(path))).collect();
-        let lock = |number| Ok((number, Part::lock(directory, number)?));
+        let lock = |number| Ok((number, Shard::lock(directory, number)?));
         let parts: io::Result<_> = numbers.into_iter().map(lock).collect();
         let parts = parts.inspect_err(warn).unwrap_or_default();
         Self { parts }
@@ -68,7 +68,7 @@ impl Ledger {
     }
 }
 
-impl Part {
+impl Shard {
     fn lock(directory: &Path, number: u8) -> io::Result<Self> {
         let mut builder = fs::DirBuilder::new();
         #[cfg(unix)]
@@ -135,11 +135,11 @@ mod tests {
         let present = directory.path().to_string_lossy().into_owned();
         let gone = (0..50).map(|number| format!("{present}/gone-{number}"));
         for key in [present.clone()].into_iter().chain(gone) {
-            let mut part = Part::lock(directory.path(), 0)?;
+            let mut part = Shard::lock(directory.path(), 0)?;
             part.lines.push((key, Vec::new()));
             part.write()?;
         }
-        let part = Part::lock(directory.path(), 0)?;
+        let part = Shard::lock(directory.path(), 0)?;
         assert_eq!(part.lines, [(present, Vec::new())]);
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(super) enum Equal {
 
 /// What a path is to hold.
 #[derive(Debug)]
-pub(crate) struct Output {
+pub(crate) struct OutputTree {
     pub(crate) path: PathBuf,
     /// By their names within the output. The empty name is the output itself. Without any, the path is to be free.
     pub(crate) files: BTreeMap<PathBuf, Content>,
@@ -154,13 +154,16 @@ impl Saver {
     }
 
     /// Saves outputs that have no [stored](Content::Stored) files.
-    pub(crate) fn save(&self, outputs: Vec<Output>) -> Result<(), Unsaved> {
+    pub(crate) fn save(&self, outputs: Vec<OutputTree>) -> Result<(), Unsaved> {
         let (staged, _) = self.stage(outputs)?;
         staged.commit()
     }
 
     /// Prepares the outputs that are not here yet. Changes none of them.
-    pub(super) fn stage(&self, outputs: Vec<Output>) -> Result<(Staged, Vec<Lacking>), Unsaved> {
+    pub(super) fn stage(
+        &self,
+        outputs: Vec<OutputTree>,
+    ) -> Result<(Staged, Vec<Lacking>), Unsaved> {
         let mut staged = Staged {
             saver: self.clone(),
             outputs: Vec::new(),
@@ -247,7 +250,7 @@ impl Staged {
     /// Writes the files of an output that need no transfer, and notes the others.
     fn add(
         &mut self,
-        output: Output,
+        output: OutputTree,
         new: Tree,
         present: &Tree,
         lacking: &mut Vec<Lacking>,
@@ -300,7 +303,7 @@ impl Drop for Staged {
     }
 }
 
-impl Output {
+impl OutputTree {
     fn tree(&self) -> Tree {
         let hash_of = |content: &Content| match content {
             Content::Bytes(bytes) => Sha256::digest(bytes).into(),
@@ -526,9 +529,9 @@ mod tests {
         ]
     }
 
-    fn output(path: &Path, files: &Files) -> Output {
+    fn output(path: &Path, files: &Files) -> OutputTree {
         let content = |(name, byte): (&&str, &u8)| (name.into(), Content::Bytes(vec![*byte]));
-        Output {
+        OutputTree {
             path: path.into(),
             files: files.iter().map(content).collect(),
         }

@@ -90,7 +90,7 @@ pub(crate) struct Details {
 
 /// The JSON in the tuple of a worker.
 #[derive(Serialize, Deserialize)]
-struct Record<I, D> {
+struct PresenceRecord<I, D> {
     #[serde(flatten)]
     info: I,
     #[serde(flatten)]
@@ -153,7 +153,8 @@ pub(crate) fn parse(found: &FoundVersion) -> Result<WorkerInfo, Junk> {
     let [_, Field::Text(queue), Field::Text(json)] = found.tuple.fields() else {
         return Err(Junk::Malformed);
     };
-    let record: Record<WorkerInfo, _> = serde_json::from_str(json).or(Err(Junk::Malformed))?;
+    let record: PresenceRecord<WorkerInfo, _> =
+        serde_json::from_str(json).or(Err(Junk::Malformed))?;
     let worker = record.info;
     if worker.queue != *queue || check_queue(queue).is_err() || json.len() > JSON_BYTES_MAX {
         return Err(Junk::Malformed);
@@ -275,7 +276,7 @@ async fn write(
     };
     let period = period_now(ttl);
     let began = Instant::now();
-    let record = Record {
+    let record = PresenceRecord {
         info: &info,
         details: &info.details,
     };

@@ -29,7 +29,7 @@ pub(crate) struct Decided([u8; 32]);
 
 /// The hash of one push, and of its entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Digest(pub(crate) [u8; 32]);
+pub(crate) struct PushDigest(pub(crate) [u8; 32]);
 
 /// What a signature says about one push.
 #[derive(Clone, Copy, Serialize)]
@@ -125,7 +125,7 @@ impl Queue {
         }
     }
 
-    pub(crate) fn digest_of(&self, entry: &VersionId, task: &Task) -> Digest {
+    pub(crate) fn digest_of(&self, entry: &VersionId, task: &Task) -> PushDigest {
         self.decided_by(task).in_entry(entry)
     }
 
@@ -161,7 +161,7 @@ impl Queue {
     }
 
     /// Returns why this handle must not believe that a push has succeeded.
-    pub(super) fn check_proof(&self, digest: Digest, proof: &Proof) -> Result<(), String> {
+    pub(super) fn check_proof(&self, digest: PushDigest, proof: &Proof) -> Result<(), String> {
         let checked = self.check(|| digest.signer(Signed::Result(proof.output), &proof.signature));
         checked.map_err(|why| format!("the result {why}"))
     }
@@ -215,8 +215,8 @@ impl Queue {
 
 impl Decided {
     /// The id of an entry contains its space.
-    pub(crate) fn in_entry(self, entry: &VersionId) -> Digest {
-        Digest(hash(&(self.0, entry.at(0))))
+    pub(crate) fn in_entry(self, entry: &VersionId) -> PushDigest {
+        PushDigest(hash(&(self.0, entry.at(0))))
     }
 
     /// Checks that the creator of an entry has signed this push for it.
@@ -233,7 +233,7 @@ impl Decided {
     }
 }
 
-impl Digest {
+impl PushDigest {
     pub(crate) fn sign(self, key: &SigningKey, signed: Signed<'_>) -> String {
         let signature = key.sign(&message(self, signed)).to_bytes();
         BASE64.encode(&[key.verifying_key().as_bytes(), &signature[..]].concat())
@@ -270,7 +270,7 @@ pub(crate) fn hash_of_access(access: &Access) -> Option<String> {
 }
 
 /// Returns the bytes to sign. They differ from everything else that a client key signs.
-fn message(digest: Digest, signed: Signed<'_>) -> Vec<u8> {
+fn message(digest: PushDigest, signed: Signed<'_>) -> Vec<u8> {
     [b"BTS signed task 4", &hash(&(digest, signed))[..]].concat()
 }
 

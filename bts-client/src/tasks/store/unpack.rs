@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::disk::{Confined, write_attributes};
 use super::files::{Files, ResultDirectory, Saving};
-use super::outputs::{Content, Lacking, Output, Unsaved};
+use super::outputs::{Content, Lacking, OutputTree, Unsaved};
 use super::parcels::Direction;
 use super::queue::Queue;
 use crate::error::{Error, Unusable};
@@ -25,7 +25,7 @@ use crate::tuple::Field;
 use crate::value::untyped;
 
 /// A file of a parcel.
-type Item<'a> = (&'a FileName, &'a Manifest, &'a Packed);
+type ParcelFile<'a> = (&'a FileName, &'a Manifest, &'a Packed);
 
 impl Queue {
     pub(crate) fn with_files(&self, files: Files) -> Self {
@@ -148,7 +148,7 @@ impl Queue {
     /// Writes a file of a parcel into an empty local one, which has this path in error messages.
     pub(crate) async fn fetch(
         &self,
-        (name, manifest, file): Item<'_>,
+        (name, manifest, file): ParcelFile<'_>,
         to: (File, &Path),
     ) -> Result<File, Unusable> {
         let reference = manifest.reference(file);
@@ -163,13 +163,13 @@ impl Queue {
         Err(Unusable::Defect(why))
     }
 
-    fn named_output(&self, wanted: &Return, files: BTreeMap<FileName, Packed>) -> Output {
+    fn named_output(&self, wanted: &Return, files: BTreeMap<FileName, Packed>) -> OutputTree {
         let base = wanted.pattern.base();
         let within = |(name, packed): (FileName, Packed)| {
             let within = name.as_path().iter().skip(base.iter().count()).collect();
             (within, Content::Stored(name, packed))
         };
-        Output {
+        OutputTree {
             path: self.files.path_of(&base),
             files: files.into_iter().map(within).collect(),
         }
@@ -178,7 +178,7 @@ impl Queue {
     async fn save(
         &self,
         manifest: Option<&Manifest>,
-        outputs: Vec<Output>,
+        outputs: Vec<OutputTree>,
     ) -> Result<Result<(), Failed>, Unusable> {
         let stage = |files: &Files| Ok(files.saver().stage(outputs));
         let (staged, lacking) = match self.on_disk(stage).await? {
@@ -208,7 +208,7 @@ impl Queue {
     /// Creates a file of a parcel under a name within a directory. It has this path in error messages.
     async fn fetch_into(
         &self,
-        item: Item<'_>,
+        item: ParcelFile<'_>,
         (directory, name): (PathBuf, PathBuf),
         path: &Path,
     ) -> Result<(), Unusable> {
@@ -260,7 +260,7 @@ fn result_directory(
     directory: &ResultDirectory,
     value: &Field,
     returned: impl Iterator<Item = (FileName, Packed)>,
-) -> Output {
+) -> OutputTree {
     let mut files = BTreeMap::from([("stdout".into(), Content::Bytes(bytes_in(value)))]);
     for (name, bytes) in &directory.description {
         files.insert(name.into(), Content::Bytes(bytes.clone()));
@@ -269,7 +269,7 @@ fn result_directory(
         let within = Path::new("files").join(name.as_path());
         files.insert(within, Content::Stored(name, packed));
     }
-    Output {
+    OutputTree {
         path: directory.path.clone(),
         files,
     }

@@ -13,7 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::attempt::{Attempt, Disposition, Execution};
 use super::outcome::Outcome;
 use super::panics;
-use super::parts::Input;
+use super::parts::PendingInput;
 use super::workspace::Workspace;
 use crate::access::millis;
 use crate::error::Error;
@@ -32,7 +32,7 @@ const SHORT_INPUT_BYTES: usize = 16 << 10;
 pub(super) struct Assignment {
     pub(super) execution: Arc<Execution>,
     /// The inputs that have not begun.
-    inputs: VecDeque<Input>,
+    inputs: VecDeque<PendingInput>,
     bytes_left: u64,
     has_time_limit: bool,
     /// Keeps the directory while an input runs, also after the claim has ended.
@@ -55,7 +55,7 @@ pub(super) struct Assigned {
 impl Assignment {
     pub(super) fn new(
         execution: &Arc<Execution>,
-        inputs: Vec<Input>,
+        inputs: Vec<PendingInput>,
         workspace: Option<Arc<Workspace>>,
         booking: Option<oneshot::Sender<()>>,
         size_limit: u64,
@@ -97,7 +97,8 @@ impl Assignment {
     /// Returns the inputs that a runner may begin by itself. With a time limit there are none, because the worker would learn too late
     /// which input is to blame.
     pub(super) fn later_inputs<T: DeserializeOwned>(&self) -> impl Iterator<Item = (T, Attempt)> {
-        let is_shown = |input: &&Input| !self.has_time_limit && input.len() <= SHORT_INPUT_BYTES;
+        let is_shown =
+            |input: &&PendingInput| !self.has_time_limit && input.len() <= SHORT_INPUT_BYTES;
         let shown = self.inputs.iter().take_while(is_shown).zip(0..);
         shown.map_while(|(input, skipped)| {
             // A panic counts when it is the turn of this input.

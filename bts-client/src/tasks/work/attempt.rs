@@ -72,7 +72,7 @@ pub(super) struct Execution {
     inputs: u32,
     submitter: PublicKey,
     start: OnceLock<Start>,
-    progress: Mutex<Progress>,
+    progress: Mutex<ExecutionState>,
     report: Mutex<String>,
     log: Mutex<Log>,
     stop: CancellationToken,
@@ -89,7 +89,7 @@ pub(super) struct Start {
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct ExecutionState {
     /// Whether the slot has got the task.
     is_accepted: bool,
     /// The number of inputs that have begun.
@@ -273,7 +273,7 @@ impl KeptOutput {
     }
 }
 
-impl Progress {
+impl ExecutionState {
     fn add_outcome(&mut self, mut outcome: batch::Item) {
         if let Err(failure) = &mut outcome {
             failure.output = self.output.to_field();

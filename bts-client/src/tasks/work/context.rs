@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::drop_reports::DropReports;
 use super::parts::PartCache;
-use super::scheduler::{Mode, Report, Settings};
+use super::scheduler::{Mode, Settings, WorkerStatus};
 use super::workspace::Workspaces;
 use crate::error::Error;
 use crate::mutex::lock;
@@ -46,13 +46,13 @@ pub(crate) struct Setup {
     pub(crate) queue: Queue,
     pub(crate) limits: Limits,
     pub(crate) command: Option<Arc<Command>>,
-    pub(crate) scope: Scope,
+    pub(crate) scope: ClaimScope,
     pub(crate) runs: &'static dyn Runs,
 }
 
 /// The tasks that a worker claims. Any client can imitate the field by which a local worker finds its tasks.
 #[derive(Clone, Debug)]
-pub(crate) enum Scope {
+pub(crate) enum ClaimScope {
     All,
     /// Those that its own client has signed with this token.
     Heartbeat(u64),
@@ -123,7 +123,7 @@ pub(super) struct Context {
     pub(super) name: String,
     /// The driver publishes these two for the scheduler.
     mode: watch::Sender<Mode>,
-    report: Mutex<Report>,
+    report: Mutex<WorkerStatus>,
     /// Is cancelled when the program has dropped the worker.
     pub(super) abandoned: CancellationToken,
     /// The runtime of the worker's own slots.
@@ -156,7 +156,7 @@ pub(super) struct Token {
 #[derive(Debug)]
 pub(super) struct Storing<'a>(&'a Context, PublicKey);
 
-impl Scope {
+impl ClaimScope {
     /// Returns the template for the tasks and runs in this scope that have this field.
     pub(crate) fn template(&self, queue: &Queue, position: Position, field: Field) -> Template {
         let group = self
@@ -251,7 +251,7 @@ impl Context {
     }
 
     pub(super) fn info(&self) -> WorkerInfo {
-        let Report {
+        let WorkerStatus {
             worked,
             is_failing,
             full_for,
@@ -280,7 +280,7 @@ impl Context {
         let queue = self.queue();
         let short = |key: &PublicKey| hash_of(key.0);
         let served = match &self.setup.scope {
-            Scope::Job(job) => Some(std::slice::from_ref(&job.submitter)),
+            ClaimScope::Job(job) => Some(std::slice::from_ref(&job.submitter)),
             _ => queue.trusted.as_deref(),
         };
         let served = served.filter(|served| served.len() <= SERVED_MAX);
@@ -303,11 +303,11 @@ impl Context {
         Storing(self, submitter)
     }
 
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&self) -> WorkerStatus {
         lock(&self.report).clone()
     }
 
-    pub(super) fn set_report(&self, report: Report) {
+    pub(super) fn set_report(&self, report: WorkerStatus) {
         let earlier = std::mem::replace(&mut *lock(&self.report), report.clone());
         for submitter in report
             .full_for

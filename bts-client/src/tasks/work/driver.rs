@@ -16,7 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::claim;
 use super::context::Context;
-use super::mailbox::{FreeSlot, Mailbox, Message, Order, Place, Taker};
+use super::mailbox::{FreeSlot, Instruction, Mailbox, Message, Place, Taker};
 use super::requests;
 use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, SlotId, Time};
 use super::sizes;
@@ -35,7 +35,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The program's end of a driver. The driver ends after this is dropped and all claims have ended, or when the client closes.
 #[derive(Debug)]
-pub(super) struct Handle {
+pub(super) struct DriverHandle {
     pub(super) context: Arc<Context>,
     mailbox: Mailbox,
     next_slot: Arc<AtomicU64>,
@@ -48,7 +48,7 @@ struct Driver {
     mailbox: Mailbox,
     slots: BTreeMap<SlotId, FreeSlot>,
     /// Each claim, with the unverified id of its task.
-    claims: BTreeMap<ClaimId, (mpsc::UnboundedSender<Order>, Field)>,
+    claims: BTreeMap<ClaimId, (mpsc::UnboundedSender<Instruction>, Field)>,
     /// The tasks of those claims that the worker may have to hold.
     large_tasks: BTreeMap<ClaimId, FoundVersion>,
     search: Option<BoxFuture<'static, SearchResult>>,
@@ -65,7 +65,7 @@ struct Driver {
 
 type SearchResult = Result<(Searched, Vec<FoundVersion>), Error>;
 
-impl Handle {
+impl DriverHandle {
     /// Starts the driver, and makes the worker visible.
     pub(super) fn start(context: Context) -> Self {
         let context = Arc::new(context);
@@ -126,7 +126,7 @@ impl Handle {
     }
 }
 
-impl Drop for Handle {
+impl Drop for DriverHandle {
     fn drop(&mut self) {
         if std::thread::panicking() || self.context.has_failed() {
             self.context.note_failure();
@@ -254,7 +254,7 @@ impl Driver {
                 let orders = claim::start(worker, self.mailbox.clone(), claim, found, is_ahead);
                 self.claims.insert(claim, (orders, task));
             }
-            Effect::Prepare(claim) => self.order(claim, Order::Prepare),
+            Effect::Prepare(claim) => self.order(claim, Instruction::Prepare),
             Effect::Start(claim, slot) => self.start(claim, slot),
             Effect::AskForRoom(claim) => {
                 let task = self.large_tasks[&claim].clone();
@@ -265,9 +265,9 @@ impl Driver {
                 };
                 self.other_requests.push(asking.boxed());
             }
-            Effect::Release(claim) => self.order(claim, Order::Release),
-            Effect::Record(claim) => self.order(claim, Order::Record),
-            Effect::Forgive(claim) => self.order(claim, Order::Forgive),
+            Effect::Release(claim) => self.order(claim, Instruction::Release),
+            Effect::Record(claim) => self.order(claim, Instruction::Record),
+            Effect::Forgive(claim) => self.order(claim, Instruction::Forgive),
             Effect::Refuse(slot) => {
                 if let Some((slot, error)) = self.slots.remove(&slot).zip(worker.report().error) {
                     let _ = slot.assignment.send(Err(error));
@@ -290,17 +290,17 @@ impl Driver {
         }
         // The slot may have left after the scheduler has chosen it.
         let order = match self.slots.remove(&slot) {
-            Some(slot) => Order::Start(Place {
+            Some(slot) => Instruction::Start(Place {
                 slot,
                 further_slots,
                 booking,
             }),
-            None => Order::Release,
+            None => Instruction::Release,
         };
         self.order(claim, order);
     }
 
-    fn order(&self, claim: ClaimId, order: Order) {
+    fn order(&self, claim: ClaimId, order: Instruction) {
         if let Some((orders, _)) = self.claims.get(&claim) {
             let _ = orders.send(order);
         }

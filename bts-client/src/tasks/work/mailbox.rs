@@ -49,7 +49,7 @@ pub(super) enum Taker {
 
 /// What a claim receives: the [effects](super::scheduler::Effect) with these names.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum Instruction {
     Prepare,
     Start(Place),
     Release,

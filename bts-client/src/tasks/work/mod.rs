@@ -39,7 +39,7 @@ mod worker;
 mod workspace;
 
 pub use attempt::{Attempt, TestAttempt};
-pub(crate) use context::{Delivery, JobScope, Runs, Scope, Setup, Wanted};
+pub(crate) use context::{ClaimScope, Delivery, JobScope, Runs, Setup, Wanted};
 pub use manual::Claim;
 pub use outcome::{Outcome, TaskOutput};
 pub use runner::Runner;

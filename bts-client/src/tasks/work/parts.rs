@@ -29,12 +29,12 @@ type Cell = Arc<OnceCell<Arc<Field>>>;
 
 /// An input that has not begun. The inputs of a batch may share large parts, so each is joined only in its turn.
 #[derive(Clone, Debug)]
-pub(super) enum Input {
+pub(super) enum PendingInput {
     Whole(Field),
     Parts(Vec<Arc<Field>>),
 }
 
-impl Input {
+impl PendingInput {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Whole(field) => bytes_of(field).len(),
@@ -66,7 +66,7 @@ impl PartCache {
         queue: &Queue,
         entry: &VersionId,
         packed: &Field,
-    ) -> Result<Vec<Input>, Unusable> {
+    ) -> Result<Vec<PendingInput>, Unusable> {
         let Some(layout) = Layout::unpack(packed) else {
             return Err(Unusable::Defect("its list of parts is malformed".into()));
         };
@@ -95,7 +95,7 @@ impl PartCache {
             parts.push(part?);
         }
         let part_at = |index: &u16| Arc::clone(parts[usize::from(*index)]);
-        let input_of = |list: &Vec<u16>| Input::Parts(list.iter().map(part_at).collect());
+        let input_of = |list: &Vec<u16>| PendingInput::Parts(list.iter().map(part_at).collect());
         Ok(layout.inputs.iter().map(input_of).collect())
     }
 

@@ -12,7 +12,7 @@ use bts_core::template::{Origin, Pattern, Template};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::context::{Context, Scope};
+use super::context::{ClaimScope, Context};
 use super::scheduler::{Admitted, COUNTED_BY, Look, Search, Searched, Tidied, Tidy, Usage, key_in};
 use super::sizes::{self, Fitting};
 use crate::access::now_ms;
@@ -154,7 +154,7 @@ async fn reserve_any(
 ) -> Result<Reserved, Error> {
     let entries = worker.queue().entries();
     let scope = &worker.setup.scope;
-    let Scope::Job(job) = scope else {
+    let ClaimScope::Job(job) = scope else {
         return entries
             .reserve(template, waits, count, has_lost_a_race)
             .await;

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::context::{Context, Setup};
-use super::driver::Handle;
+use super::driver::DriverHandle;
 use super::mailbox::Taker;
 use super::manual::Claim;
 use super::scheduler::Settings;
@@ -46,7 +46,7 @@ pub struct Worker<T, R> {
     stopper: Stopper,
     /// The wait that the next [`claim`](Self::claim) continues.
     parked: Mutex<Option<Waiter>>,
-    driver: OnceLock<Handle>,
+    driver: OnceLock<DriverHandle>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -181,14 +181,14 @@ impl<T, R> Worker<T, R> {
     }
 
     /// The first call starts the driver.
-    fn driver(&self) -> Result<&Handle, Error> {
+    fn driver(&self) -> Result<&DriverHandle, Error> {
         self.setup.queue.check_name()?;
         self.setup.queue.entries().shared.check_process()?;
-        let start = || Handle::start(Context::new(self.setup.clone(), self.settings));
+        let start = || DriverHandle::start(Context::new(self.setup.clone(), self.settings));
         Ok(self.driver.get_or_init(start))
     }
 
-    pub(super) fn into_driver(self) -> Result<Handle, Error> {
+    pub(super) fn into_driver(self) -> Result<DriverHandle, Error> {
         self.driver()?;
         Ok(self.driver.into_inner().expect("it has started"))
     }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::assignment::Assignment;
 use super::attempt::{Disposition, Start};
 use super::context::{Context, Token};
-use super::mailbox::{Mailbox, Message, Order, Place, Taker};
+use super::mailbox::{Instruction, Mailbox, Message, Place, Taker};
 use super::scheduler::{self, ClaimId, ClaimSummary, Ran, Won, Worked};
 use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
@@ -52,7 +52,7 @@ struct ClaimDriver {
 }
 
 struct Orders {
-    receiver: mpsc::UnboundedReceiver<Order>,
+    receiver: mpsc::UnboundedReceiver<Instruction>,
 }
 
 /// Why a task has left its slot.
@@ -73,7 +73,7 @@ pub(super) fn start(
     id: ClaimId,
     found: FoundVersion,
     is_ahead: bool,
-) -> mpsc::UnboundedSender<Order> {
+) -> mpsc::UnboundedSender<Instruction> {
     let client = &worker.queue().entries().shared;
     let (orders, receiver) = mpsc::unbounded_channel();
     let token = worker.new_token();
@@ -98,11 +98,11 @@ pub(super) fn start(
 
 impl Orders {
     /// The driver ends when the client closes. A task that has not started then returns to the queue.
-    async fn next(&mut self) -> Order {
-        self.receiver.recv().await.unwrap_or(Order::Release)
+    async fn next(&mut self) -> Instruction {
+        self.receiver.recv().await.unwrap_or(Instruction::Release)
     }
 
-    /// Waits for [`Order::Release`], the only order that can come while the scheduler expects an event. It closes the channel, so that
+    /// Waits for [`Instruction::Release`], the only order that can come while the scheduler expects an event. It closes the channel, so that
     /// [`next`](Self::next) returns this order from then on.
     async fn released(&mut self) {
         self.next().await;
@@ -230,7 +230,7 @@ impl ClaimDriver {
 
     async fn until_started(&mut self, held: &Held) -> Result<(Ready, Place), Obstacle> {
         let release = || Obstacle::Event(Event::Release);
-        let Order::Prepare = self.orders.next().await else {
+        let Instruction::Prepare = self.orders.next().await else {
             return Err(release());
         };
         let preparing = async {
@@ -247,7 +247,7 @@ impl ClaimDriver {
         }?;
         self.tell(scheduler::Event::Prepared(self.id));
         match self.orders.next().await {
-            Order::Start(place) => Ok((ready, place)),
+            Instruction::Start(place) => Ok((ready, place)),
             _ => Err(release()),
         }
     }
@@ -374,7 +374,7 @@ impl ClaimDriver {
         }
         if let (Ran::Failure | Ran::SmallSuccess, Disposition::Outcomes(outcomes)) =
             (ran, &mut ending)
-            && let Order::Forgive = self.orders.next().await
+            && let Instruction::Forgive = self.orders.next().await
         {
             outcomes.truncate(
                 outcomes

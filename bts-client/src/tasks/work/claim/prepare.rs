@@ -12,8 +12,8 @@ use crate::tasks::record::parcel::{Inventory, Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
 use crate::tasks::store::latch::Progress;
 use crate::tasks::store::{Revision, Stored};
-use crate::tasks::work::context::{Context, Scope, Wanted};
-use crate::tasks::work::parts::Input;
+use crate::tasks::work::context::{ClaimScope, Context, Wanted};
+use crate::tasks::work::parts::PendingInput;
 use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
 
@@ -23,7 +23,7 @@ const DEPENDENCIES_AT_ONCE: usize = 32;
 /// A task that may run.
 #[derive(Debug)]
 pub(super) struct Ready {
-    pub(super) inputs: Vec<Input>,
+    pub(super) inputs: Vec<PendingInput>,
     /// The files of the input that the worker's client key pays for, because it has submitted the task.
     pub(super) own_files: Vec<Root>,
     pub(super) means: Means,
@@ -171,7 +171,7 @@ async fn program_for(worker: &Context, task: &Task) -> Result<Option<Revision>, 
 
 /// The local worker of a job runs only its inputs.
 fn is_in_scope(worker: &Context, claimed: &Stored, input: &Parcel) -> bool {
-    let Scope::Job(job) = &worker.setup.scope else {
+    let ClaimScope::Job(job) = &worker.setup.scope else {
         return true;
     };
     let terms = &claimed.task.terms;
@@ -279,15 +279,18 @@ async fn inputs_of(
     worker: &Context,
     claimed: &Stored,
     input: Field,
-) -> Result<Vec<Input>, Obstacle> {
+) -> Result<Vec<PendingInput>, Obstacle> {
     let task = &claimed.task;
     let mut inputs = match task.terms.form {
-        Form::Value | Form::Files => return Ok(vec![Input::Whole(input)]),
+        Form::Value | Form::Files => return Ok(vec![PendingInput::Whole(input)]),
         // A run signs its result as that of the stored input, so it must run exactly that.
         _ if task.run_of().is_some() => Vec::new(),
         Form::Batch(_) => {
             let items = batch::unpack(&input).unwrap_or_default().into_iter();
-            items.map_while(Result::ok).map(Input::Whole).collect()
+            items
+                .map_while(Result::ok)
+                .map(PendingInput::Whole)
+                .collect()
         }
         Form::Parts(_) => {
             let reading = worker.parts.read(worker.queue(), &claimed.version, &input);

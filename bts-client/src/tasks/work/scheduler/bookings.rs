@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::events::{ClaimId, Effect, SlotId, Time};
-use super::{Scheduler, Stage};
+use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
 
 /// A worker that has passed a task on claims nothing for this time. If the report was wrong, it then gets the task back, and is emptier.
@@ -23,7 +23,7 @@ const PASSED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Bookings {
     granted: BTreeMap<ClaimId, Booking>,
-    held: Option<Held>,
+    held: Option<HeldClaim>,
     /// The [places](super::Won::place) of the tasks that the worker has passed on, the latest last.
     passed: VecDeque<u64>,
 }
@@ -36,7 +36,7 @@ struct Booking {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct HeldClaim {
     claim: ClaimId,
     since: Time,
     /// When to ask whether another worker has room. `None` while the question is open.
@@ -91,12 +91,12 @@ impl Scheduler {
         let passed = self.bookings.passed.iter();
         let returns = passed.filter(|passed| **passed == place).count();
         let delay = ASKING_MIN * ((1 << returns.min(24)) - 1);
-        self.bookings.held = Some(Held {
+        self.bookings.held = Some(HeldClaim {
             claim: id,
             since: self.now,
             ask_at: Some(self.now + delay),
         });
-        for later in self.ids(Stage::lacks_slot) {
+        for later in self.ids(ClaimStage::lacks_slot) {
             self.release(later, "an earlier task waits for cores or memory");
         }
     }
@@ -113,7 +113,7 @@ impl Scheduler {
         };
         if held.ask_at.is_some_and(|time| self.is_due_or_wake_at(time)) {
             let ask_at = None;
-            self.bookings.held = Some(Held { ask_at, ..held });
+            self.bookings.held = Some(HeldClaim { ask_at, ..held });
             let reason = "the task waits for cores or memory";
             self.emit(Effect::AskForRoom(held.claim), reason);
         }

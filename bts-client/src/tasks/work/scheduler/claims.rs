@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::events::{ClaimId, ClaimSummary, Effect, Mode, Ran, SlotId, Time, Won};
 use super::pace::BATCH_TIME;
-use super::{Scheduler, Stage};
+use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
 
 /// How long a worker pauses when only declined tasks are left.
@@ -20,14 +20,14 @@ impl Scheduler {
         let until = self.now + self.pace.patience();
         if let Some(claim) = self.claims.get_mut(&id) {
             claim.won = Some(won);
-            if let Stage::Taking { .. } = claim.stage {
-                claim.stage = Stage::Won { until };
+            if let ClaimStage::Taking { .. } = claim.stage {
+                claim.stage = ClaimStage::Won { until };
             }
         }
     }
 
     pub(super) fn on_prepared(&mut self, id: ClaimId) {
-        let Some(Stage::Preparing { slot, since }) = self.stage(id) else {
+        let Some(ClaimStage::Preparing { slot, since }) = self.stage(id) else {
             return;
         };
         if self.alone.is_some() {
@@ -37,7 +37,7 @@ impl Scheduler {
             self.alone = Some(id);
         }
         if self.alone.is_some() || self.held() == Some(id) {
-            self.set_stage(id, Stage::Prepared { slot, since });
+            self.set_stage(id, ClaimStage::Prepared { slot, since });
         } else {
             self.start(id, slot, since, "its input is at hand");
         }
@@ -47,7 +47,7 @@ impl Scheduler {
         if ran == Ran::Declined && self.won(id).was_declined {
             self.pause(DECLINED_PAUSE, "only declined tasks are left");
         }
-        let Some(Stage::Running { since }) = self.stage(id) else {
+        let Some(ClaimStage::Running { since }) = self.stage(id) else {
             return;
         };
         let took = self.now - since;
@@ -62,10 +62,10 @@ impl Scheduler {
         }
         if ran == Ran::SmallSuccess {
             let until = self.now + BATCH_TIME;
-            return self.set_stage(id, Stage::Succeeded { until });
+            return self.set_stage(id, ClaimStage::Succeeded { until });
         }
         if ran != Ran::Failure {
-            return self.set_stage(id, Stage::Recording);
+            return self.set_stage(id, ClaimStage::Recording);
         }
         self.health.note_failure(self.won(id).submitter);
         self.claims
@@ -78,7 +78,7 @@ impl Scheduler {
         };
         self.set_stage(
             id,
-            Stage::Failed {
+            ClaimStage::Failed {
                 until: self.now + doubt,
             },
         );
@@ -92,7 +92,7 @@ impl Scheduler {
         if let Some(slot) = claim.stage.slot() {
             self.free_slots.push_front(slot);
             self.vacate(id);
-        } else if let Stage::Running { .. } = claim.stage {
+        } else if let ClaimStage::Running { .. } = claim.stage {
             self.looking.idle_since = self.now;
         }
         self.searching.has_lost_a_race |= end.has_lost_a_race;
@@ -113,7 +113,7 @@ impl Scheduler {
             self.fail(error);
         }
         if end.size.is_some_and(|size| self.room.add(id, size)) {
-            claim.stage = Stage::Counting;
+            claim.stage = ClaimStage::Counting;
             self.claims.insert(id, claim);
         }
     }
@@ -130,7 +130,7 @@ impl Scheduler {
     /// Returns the newest of the tasks for which neither a slot waits nor the worker claims ahead.
     pub(super) fn release_surplus(&mut self, reason: &'static str) {
         let capacity = self.usable_slots() + self.ahead();
-        for id in self.ids(Stage::lacks_slot).into_iter().skip(capacity) {
+        for id in self.ids(ClaimStage::lacks_slot).into_iter().skip(capacity) {
             self.release(id, reason);
         }
     }
@@ -139,7 +139,7 @@ impl Scheduler {
     pub(super) fn assign_slots(&mut self) {
         let mut left = self.usable_slots();
         let mut is_first = true;
-        for id in self.ids(Stage::lacks_slot) {
+        for id in self.ids(ClaimStage::lacks_slot) {
             let needs = self.needs(id);
             // A larger task could book the slots of an earlier one.
             let must_wait = !is_first && needs != Resources::ONE_CORE;
@@ -147,11 +147,11 @@ impl Scheduler {
                 return;
             }
             left = left.saturating_sub(needs.cores);
-            if let Some(Stage::Won { .. }) = self.stage(id)
+            if let Some(ClaimStage::Won { .. }) = self.stage(id)
                 && let Some(slot) = self.free_slots.pop_front()
             {
                 let since = self.now;
-                self.set_stage(id, Stage::Preparing { slot, since });
+                self.set_stage(id, ClaimStage::Preparing { slot, since });
                 self.emit(Effect::Prepare(id), "it has a slot");
                 self.book_or_hold(id);
             } else {
@@ -167,19 +167,19 @@ impl Scheduler {
         for (id, stage) in Vec::from_iter(stages) {
             match stage {
                 // Such a claim may wait for quota, and must not keep the worker from the tasks of other submitters.
-                Stage::Taking { assumes_room: true } if is_limited => {
+                ClaimStage::Taking { assumes_room: true } if is_limited => {
                     self.release(id, "a submitter lacks room")
                 }
-                Stage::Won { until } if self.is_due_or_wake_at(until) => {
+                ClaimStage::Won { until } if self.is_due_or_wake_at(until) => {
                     self.release(id, "no slot has become free in time")
                 }
-                Stage::Prepared { .. } if self.held() == Some(id) => {}
-                Stage::Prepared { slot, since } if self.alone.is_none() => {
+                ClaimStage::Prepared { .. } if self.held() == Some(id) => {}
+                ClaimStage::Prepared { slot, since } if self.alone.is_none() => {
                     self.start(id, slot, since, "its cores and memory are free")
                 }
-                Stage::Prepared { .. } if self.alone != Some(id) => {}
+                ClaimStage::Prepared { .. } if self.alone != Some(id) => {}
                 // A suspect must not share the blame for a crash with a task whose outcome is not recorded yet.
-                Stage::Prepared { slot, since } if self.count(Stage::is_at_risk) == 0 => {
+                ClaimStage::Prepared { slot, since } if self.count(ClaimStage::is_at_risk) == 0 => {
                     self.start(
                         id,
                         slot,
@@ -187,17 +187,17 @@ impl Scheduler {
                         "it may kill workers, and no other task runs now",
                     );
                 }
-                Stage::Failed { .. } if self.mode.is_requested_stop() => {
-                    self.set_stage(id, Stage::Recording);
+                ClaimStage::Failed { .. } if self.mode.is_requested_stop() => {
+                    self.set_stage(id, ClaimStage::Recording);
                     self.emit(
                         Effect::Forgive(id),
                         "it may have got the same signal as its worker",
                     );
                 }
-                Stage::Failed { until }
+                ClaimStage::Failed { until }
                     if self.mode == Mode::Failed || self.is_due_or_wake_at(until) =>
                 {
-                    self.set_stage(id, Stage::Recording);
+                    self.set_stage(id, ClaimStage::Recording);
                     self.emit(
                         Effect::Record(id),
                         "it has failed, and nobody has stopped its worker",
@@ -211,13 +211,13 @@ impl Scheduler {
     /// Records the waiting results together, so that they share a signature, packets and disk syncs.
     pub(super) fn record_successes(&mut self) {
         let deadlines = self.claims.values().filter_map(|claim| match claim.stage {
-            Stage::Succeeded { until } => Some(until),
+            ClaimStage::Succeeded { until } => Some(until),
             _ => None,
         });
         let Some(until) = deadlines.min() else {
             return;
         };
-        let has_next_task = self.count(|stage| matches!(stage, Stage::Won { .. })) > 0;
+        let has_next_task = self.count(|stage| matches!(stage, ClaimStage::Won { .. })) > 0;
         let reason = if self.ahead() == 0 || !has_next_task {
             "no short task waits for a slot"
         } else if self.is_due_or_wake_at(until) {
@@ -225,28 +225,28 @@ impl Scheduler {
         } else {
             return;
         };
-        for id in self.ids(|stage| matches!(stage, Stage::Succeeded { .. })) {
-            self.set_stage(id, Stage::Recording);
+        for id in self.ids(|stage| matches!(stage, ClaimStage::Succeeded { .. })) {
+            self.set_stage(id, ClaimStage::Recording);
             self.emit(Effect::Record(id), reason);
         }
     }
 
     fn start(&mut self, id: ClaimId, slot: SlotId, since: Time, reason: &'static str) {
-        self.set_stage(id, Stage::Running { since });
+        self.set_stage(id, ClaimStage::Running { since });
         self.emit(Effect::Start(id, slot), reason);
     }
 
     pub(super) fn release(&mut self, id: ClaimId, reason: &'static str) {
-        if let Some(slot) = self.stage(id).and_then(Stage::slot) {
+        if let Some(slot) = self.stage(id).and_then(ClaimStage::slot) {
             self.free_slots.push_front(slot);
             self.vacate(id);
         }
         self.alone.take_if(|alone| *alone == id);
-        self.set_stage(id, Stage::Releasing);
+        self.set_stage(id, ClaimStage::Releasing);
         self.emit(Effect::Release(id), reason);
     }
 
-    pub(super) fn ids(&self, is_chosen: impl Fn(Stage) -> bool) -> Vec<ClaimId> {
+    pub(super) fn ids(&self, is_chosen: impl Fn(ClaimStage) -> bool) -> Vec<ClaimId> {
         let chosen = self
             .claims
             .iter()
@@ -254,11 +254,11 @@ impl Scheduler {
         chosen.map(|(id, _)| *id).collect()
     }
 
-    fn stage(&self, id: ClaimId) -> Option<Stage> {
+    fn stage(&self, id: ClaimId) -> Option<ClaimStage> {
         self.claims.get(&id).map(|claim| claim.stage)
     }
 
-    fn set_stage(&mut self, id: ClaimId, stage: Stage) {
+    fn set_stage(&mut self, id: ClaimId, stage: ClaimStage) {
         self.claims
             .entry(id)
             .and_modify(|claim| claim.stage = stage);

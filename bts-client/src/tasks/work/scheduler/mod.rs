@@ -34,7 +34,7 @@ pub(crate) use events::{
 };
 use health::Health;
 use pace::Pace;
-use room::{Next, Room};
+use room::{Next, QuotaRoom};
 pub(crate) use usage::{Admitted, COUNTED_BY, Usage, key_in};
 
 use crate::error::Error;
@@ -61,14 +61,14 @@ pub(crate) struct Scheduler {
     grace_ends: Time,
     pace: Pace,
     health: Health,
-    room: Room,
+    room: QuotaRoom,
     worked: Worked,
     error: Option<Error>,
 }
 
 /// What others see of a worker.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Report {
+pub(crate) struct WorkerStatus {
     pub(crate) worked: Worked,
     pub(crate) is_failing: bool,
     /// The largest task that it would start at once.
@@ -83,7 +83,7 @@ pub(crate) struct Report {
 
 #[derive(Clone, Copy, Debug)]
 struct ClaimState {
-    stage: Stage,
+    stage: ClaimStage,
     /// What the worker counts for the task. A program that claims by itself does its own counting.
     needs: Resources,
     won: Option<Won>,
@@ -93,7 +93,7 @@ struct ClaimState {
 
 /// A claim passes these stages in this order, but may skip some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum ClaimStage {
     /// The replicas vote. If room is *assumed*, the latest count has shown room for all submitters.
     Taking {
         assumes_room: bool,
@@ -172,7 +172,7 @@ impl Scheduler {
             grace_ends: Time::MAX,
             pace: Pace::new(settings.slots),
             health: Health::default(),
-            room: Room::new(queue, settings.results_max),
+            room: QuotaRoom::new(queue, settings.results_max),
             worked: Worked::default(),
             error: None,
         }
@@ -221,8 +221,8 @@ impl Scheduler {
         std::mem::take(&mut self.plan)
     }
 
-    pub(crate) fn report(&self) -> Report {
-        Report {
+    pub(crate) fn report(&self) -> WorkerStatus {
+        WorkerStatus {
             worked: self.worked,
             is_failing: self.health.is_failing(),
             free: self.free(),
@@ -279,7 +279,7 @@ impl Scheduler {
         time <= self.now
     }
 
-    fn count(&self, is_counted: impl Fn(Stage) -> bool) -> usize {
+    fn count(&self, is_counted: impl Fn(ClaimStage) -> bool) -> usize {
         self.claims
             .values()
             .filter(|claim| is_counted(claim.stage))
@@ -298,7 +298,8 @@ impl Scheduler {
     /// further than the worker claims ahead.
     fn usable_slots(&self) -> usize {
         let unrecorded_max = self.settings.slots.saturating_mul(1 + self.ahead());
-        let is_behind = self.has_own_slots && self.count(Stage::is_unrecorded) > unrecorded_max;
+        let is_behind =
+            self.has_own_slots && self.count(ClaimStage::is_unrecorded) > unrecorded_max;
         if self.mode != Mode::Working || is_behind {
             return 0;
         }
@@ -306,7 +307,7 @@ impl Scheduler {
     }
 }
 
-impl Stage {
+impl ClaimStage {
     fn lacks_slot(self) -> bool {
         matches!(self, Self::Taking { .. } | Self::Won { .. })
     }

@@ -22,7 +22,7 @@ const SMALL_DROPS_MAX: u32 = 3;
 pub(super) const SURVEY_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct QuotaRoom {
     queue: String,
     results_max: u64,
     /// `None` before the first count.
@@ -36,12 +36,12 @@ pub(super) struct Room {
     is_awaited: bool,
     /// The submitters that seemed to have claimable tasks at this time.
     submitters: Option<(Time, Vec<PublicKey>)>,
-    round: Option<Round>,
+    round: Option<CleanupRound>,
 }
 
 /// Counts and drops in turns.
 #[derive(Debug, Default)]
-struct Round {
+struct CleanupRound {
     /// The claims that wait for this round. Without any, it drops nothing.
     claims: Vec<ClaimId>,
     small_drops: u32,
@@ -56,7 +56,7 @@ pub(super) enum Next {
     Done(Vec<ClaimId>),
 }
 
-impl Room {
+impl QuotaRoom {
     pub(super) fn new(queue: &str, results_max: u64) -> Self {
         Self {
             queue: queue.into(),
@@ -131,9 +131,9 @@ impl Room {
         if self.round.is_some() || (self.due.is_empty() && !self.is_awaited) {
             return None;
         }
-        self.round = Some(Round {
+        self.round = Some(CleanupRound {
             claims: std::mem::take(&mut self.due),
-            ..Round::default()
+            ..CleanupRound::default()
         });
         Some(if self.is_awaited && self.is_known() {
             Tidy::Survey

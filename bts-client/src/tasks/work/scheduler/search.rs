@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 
 use super::events::{ClaimId, Effect, Mode, Search, Searched, Time};
 use super::room::SURVEY_EVERY;
-use super::{ClaimState, Scheduler, Stage};
+use super::{ClaimStage, ClaimState, Scheduler};
 use crate::error::Error;
 use crate::tasks::record::Resources;
 
@@ -34,7 +34,7 @@ impl Scheduler {
         }
         let count = self.tasks_for(self.wanted()?);
         // Waiting until half of the tasks ahead are used up makes claims come in batches.
-        if self.count(Stage::lacks_slot) > self.usable_slots() + self.ahead() / 2 {
+        if self.count(ClaimStage::lacks_slot) > self.usable_slots() + self.ahead() / 2 {
             return Err("it has enough tasks");
         }
         let (paused_until, reason) = self.searching.paused;
@@ -160,7 +160,7 @@ impl Scheduler {
             let claim = ClaimId(self.next_claim);
             self.next_claim += 1;
             let new = ClaimState {
-                stage: Stage::Taking { assumes_room },
+                stage: ClaimStage::Taking { assumes_room },
                 needs,
                 won: None,
                 has_failed: false,

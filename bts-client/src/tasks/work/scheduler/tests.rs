@@ -14,7 +14,7 @@ const BOB: PublicKey = PublicKey([2; 32]);
 const FIRST: ClaimId = ClaimId(0);
 const SECOND: ClaimId = ClaimId(1);
 
-struct Worker {
+struct Harness {
     scheduler: Scheduler,
     now: Time,
     wake_at: Option<Time>,
@@ -79,7 +79,7 @@ fn ended(finished: u64, size: u64) -> ClaimSummary {
     }
 }
 
-impl Worker {
+impl Harness {
     /// Returns a worker that has counted its quota, and searches for one task.
     fn new(settings: Settings) -> Self {
         let mut worker = Self {
@@ -135,7 +135,7 @@ impl Worker {
 
 #[test]
 fn scheduler_claims_one_task_for_each_free_slot_and_keeps_their_order() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     assert_eq!(worker.free_slot(), []);
     let claims = [FIRST, SECOND].map(|claim| Effect::Claim {
         claim,
@@ -159,7 +159,7 @@ fn scheduler_claims_one_task_for_each_free_slot_and_keeps_their_order() {
 
 #[test]
 fn scheduler_claims_ahead_after_a_short_task_and_returns_what_gets_no_slot() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     worker.start();
     assert_eq!(
         worker.on(Event::Ran(FIRST, Ran::SmallSuccess)),
@@ -189,14 +189,14 @@ fn scheduler_gathers_results_only_while_short_tasks_wait() {
         });
         recorded.collect()
     };
-    let run = |worker: &mut Worker, number| {
+    let run = |worker: &mut Harness, number| {
         worker.on(Event::Prepared(ClaimId(number)));
         let mut effects = worker.on(Event::Ran(ClaimId(number), Ran::SmallSuccess));
         effects.extend(worker.free_slot());
         records(effects)
     };
     for is_next_long in [false, true] {
-        let mut worker = Worker::new(settings());
+        let mut worker = Harness::new(settings());
         for _ in 0..5 {
             worker.scheduler.pace.note_success(worker.now, MS);
         }
@@ -222,7 +222,7 @@ fn scheduler_gathers_results_only_while_short_tasks_wait() {
 
 #[test]
 fn scheduler_gives_the_slot_of_a_task_that_cannot_run_to_the_next() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     worker.on(reserved(1));
     worker.on(Event::Won(
         FIRST,
@@ -239,7 +239,7 @@ fn scheduler_gives_the_slot_of_a_task_that_cannot_run_to_the_next() {
 
 #[test]
 fn scheduler_does_not_outrun_its_outcomes() {
-    let mut worker = Worker::new(Settings {
+    let mut worker = Harness::new(Settings {
         slots: 1,
         ..settings()
     });
@@ -254,7 +254,7 @@ fn scheduler_does_not_outrun_its_outcomes() {
 
 #[test]
 fn scheduler_runs_a_suspect_alone() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     worker.start();
     worker.free_slot();
     let (suspect, effects) = worker.prepare(Won {
@@ -278,7 +278,7 @@ fn scheduler_runs_a_suspect_alone() {
 #[test]
 fn scheduler_counts_a_failure_only_if_the_worker_lives_on() {
     for is_stopped in [false, true] {
-        let mut worker = Worker::new(settings());
+        let mut worker = Harness::new(settings());
         worker.start();
         worker.after(60_000 * MS);
         assert_eq!(worker.on(Event::Ran(FIRST, Ran::Failure)), []);
@@ -297,7 +297,7 @@ fn scheduler_counts_a_failure_only_if_the_worker_lives_on() {
 #[test]
 fn scheduler_lets_others_go_first_while_all_its_attempts_fail_but_serves_other_submitters() {
     let (failing, other) = (PublicKey([7; 32]), PublicKey([8; 32]));
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     for failures in 1..=3 {
         let (claim, _) = worker.prepare(Won {
             submitter: Some(failing),
@@ -327,7 +327,7 @@ fn scheduler_lets_others_go_first_while_all_its_attempts_fail_but_serves_other_s
 
 #[test]
 fn scheduler_serves_only_the_submitters_that_have_room() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     worker.start();
     worker.on(Event::Ran(FIRST, Ran::Other));
     worker.free_slot();
@@ -353,7 +353,7 @@ fn scheduler_serves_only_the_submitters_that_have_room() {
 
 #[test]
 fn scheduler_drops_surplus_results_before_it_ends() {
-    let mut worker = Worker::new(Settings {
+    let mut worker = Harness::new(Settings {
         results_max: 1,
         ..settings()
     });
@@ -379,7 +379,7 @@ fn scheduler_drops_surplus_results_before_it_ends() {
 
 #[test]
 fn scheduler_stops_its_tasks_after_the_grace_period() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     worker.start();
     worker.free_slot();
     assert_eq!(
@@ -398,7 +398,7 @@ fn scheduler_stops_its_tasks_after_the_grace_period() {
 
 #[test]
 fn scheduler_is_idle_only_if_the_replicas_confirm_it() {
-    let mut worker = Worker::new(Settings {
+    let mut worker = Harness::new(Settings {
         idle_timeout: Some(5000 * MS),
         ..settings()
     });
@@ -424,7 +424,7 @@ fn scheduler_is_idle_only_if_the_replicas_confirm_it() {
 
 #[test]
 fn scheduler_ends_after_an_error() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     let stopped = [Mode::Failed, Mode::Ended].map(Effect::Enter);
     assert_eq!(worker.on(Event::Searched(Err(Error::Closed))), stopped);
     assert!(worker.scheduler.report().error.is_some());
@@ -432,7 +432,7 @@ fn scheduler_ends_after_an_error() {
 
 #[test]
 fn scheduler_forgives_no_failure_because_of_an_error() {
-    let mut worker = Worker::new(settings());
+    let mut worker = Harness::new(settings());
     worker.start();
     worker.on(Event::Ran(FIRST, Ran::Failure));
     worker.free_slot();
@@ -444,8 +444,8 @@ fn scheduler_forgives_no_failure_because_of_an_error() {
 }
 
 /// Returns a worker that runs a small task in one of its two slots, and has just won a task that needs both.
-fn holding_worker() -> Worker {
-    let mut worker = Worker::new(settings());
+fn holding_worker() -> Harness {
+    let mut worker = Harness::new(settings());
     worker.start();
     worker.free_slot();
     let effects = win_large_task(&mut worker);
@@ -456,7 +456,7 @@ fn holding_worker() -> Worker {
     worker
 }
 
-fn win_large_task(worker: &mut Worker) -> Vec<Effect> {
+fn win_large_task(worker: &mut Harness) -> Vec<Effect> {
     let claim = ClaimId(worker.scheduler.next_claim);
     let is_ahead = true;
     let needs = vec![Resources {
@@ -503,7 +503,7 @@ fn scheduler_believes_reports_of_room_less_each_time_that_a_task_comes_back() {
 
 #[test]
 fn scheduler_claims_only_one_task_beyond_its_memory() {
-    let mut worker = Worker::new(Settings {
+    let mut worker = Harness::new(Settings {
         slots: 3,
         ..settings()
     });

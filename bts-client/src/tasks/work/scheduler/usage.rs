@@ -32,7 +32,7 @@ const DROPPABLE_EIGHTHS: u64 = 3;
 pub(crate) struct Usage {
     pub(crate) quota: u64,
     submitters: BTreeMap<PublicKey, Share>,
-    droppable: BTreeMap<String, Results>,
+    droppable: BTreeMap<String, ResultTotals>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -45,7 +45,7 @@ struct Share {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Results {
+struct ResultTotals {
     number: u64,
     bytes: u64,
 }
@@ -119,7 +119,8 @@ impl Usage {
     /// Returns a queue that has too many droppable results, and how many. If they use too many bytes, this is the queue that uses most.
     pub(crate) fn excess<'a>(&'a self, own: &'a str, results_max: u64) -> Option<(&'a str, u64)> {
         // The worker's only result stays. It does not count, or a huge one would displace all others.
-        let is_counted = |(name, results): &(&String, &Results)| *name != own || results.number > 1;
+        let is_counted =
+            |(name, results): &(&String, &ResultTotals)| *name != own || results.number > 1;
         let counted = self.droppable.iter().filter(is_counted);
         let total = counted
             .clone()
