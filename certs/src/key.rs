@@ -65,7 +65,7 @@ impl PrivateKey {
                 Ok(socket) => Some(socket.ip().to_string()),
                 Err(_) => address.rsplit_once(':').map(|(host, _)| host.to_owned()),
             };
-            let hosts = CertificateParams::new(Vec::from_iter(host));
+            let hosts = CertificateParams::new(host.into_iter().collect::<Vec<_>>());
             params.subject_alt_names = hosts.unwrap_or_default().subject_alt_names;
         }
         let request = params.serialize_request(&self.pair());

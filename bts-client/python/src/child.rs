@@ -328,7 +328,7 @@ fn request_for(
     later: &[(Field, Attempt)],
 ) -> io::Result<Vec<u8>> {
     let later = later.iter().map(|(input, attempt)| (attempt.id(), input));
-    let inputs = Vec::from_iter([(attempt.id(), input)].into_iter().chain(later));
+    let inputs: Vec<_> = [(attempt.id(), input)].into_iter().chain(later).collect();
     let deadline = (SystemTime::now() + AHEAD_TIME).duration_since(UNIX_EPOCH);
     framed(&(
         attempt.number(),

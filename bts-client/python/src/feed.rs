@@ -136,7 +136,7 @@ impl Feed {
                 let lacks_workers = matches!(holdup.cause, Cause::NoWorker { .. });
                 (holdup.to_string(), lacks_workers)
             };
-            Ok(Vec::from_iter(holdups.into_iter().flatten().map(show)))
+            Ok(holdups.into_iter().flatten().map(show).collect::<Vec<_>>())
         })
     }
 

@@ -40,13 +40,15 @@ impl Keys {
         let (space, client) = (self.space.clone(), self.client.clone());
         self.runtime.call(async move {
             let keys = space.keys(&prefix).await?.into_iter();
-            Ok(Vec::from_iter(keys.map(|info| {
-                (
-                    info.name,
-                    info.version,
-                    info.author.map(|key| client.name_of(key)),
-                )
-            })))
+            Ok(keys
+                .map(|info| {
+                    (
+                        info.name,
+                        info.version,
+                        info.author.map(|key| client.name_of(key)),
+                    )
+                })
+                .collect::<Vec<_>>())
         })
     }
 
@@ -54,9 +56,9 @@ impl Keys {
         let (space, client) = (self.space.clone(), self.client.clone());
         self.runtime.call(async move {
             let locks = space.locks().await?.into_iter();
-            Ok(Vec::from_iter(locks.map(|lock| {
-                (lock.name, lock.kind.name(), client.name_of(lock.holder))
-            })))
+            Ok(locks
+                .map(|lock| (lock.name, lock.kind.name(), client.name_of(lock.holder)))
+                .collect::<Vec<_>>())
         })
     }
 
@@ -138,7 +140,8 @@ impl Keys {
         let (election, runtime) = (self.space.election(name), self.runtime);
         runtime.call(async move {
             let leaders = election.watch().await?;
-            Ok(runtime.stream(leaders.map_ok(|leader| Vec::from_iter(leader.map(Value)))))
+            let lists = leaders.map_ok(|leader| leader.into_iter().map(Value).collect::<Vec<_>>());
+            Ok(runtime.stream(lists))
         })
     }
 

@@ -120,12 +120,11 @@ impl Client {
                     space.tuples,
                     space.keys,
                     space.bytes,
-                    BTreeMap::from_iter(clients),
+                    clients.collect::<BTreeMap<_, _>>(),
                 )
             };
-            Ok(Vec::from_iter(
-                client.client.spaces().await?.into_iter().map(row),
-            ))
+            let spaces = client.client.spaces().await?;
+            Ok(spaces.into_iter().map(row).collect::<Vec<_>>())
         })
     }
 
@@ -190,7 +189,7 @@ impl Space {
                 space.read_stream(query, last, true).await?
             };
             let found = found.expect("the call has waited for a match");
-            let fields = Vec::from_iter(found.tuple.0[..last].iter().cloned().map(Value));
+            let fields: Vec<_> = found.tuple.0[..last].iter().cloned().map(Value).collect();
             let next = async |mut streamed: Streamed| {
                 Ok(streamed.next().await?.map(|bytes| (bytes, streamed)))
             };

@@ -79,7 +79,10 @@ impl Queue {
         let values: Vec<_> = values.into_iter().map(|value| value.0).collect();
         Ok(call!(self, |queue| {
             let tasks = queue.tasks.push_all_with(values, options).await?;
-            Vec::from_iter(tasks.into_iter().map(|task| queue.handle(task)))
+            tasks
+                .into_iter()
+                .map(|task| queue.handle(task))
+                .collect::<Vec<_>>()
         }))
     }
 
@@ -187,7 +190,8 @@ impl Queue {
             (false, true) => Reuse::Nothing,
             (true, true) => return Err(PyValueError::new_err("choose either keep_done or force")),
         };
-        let inputs = inputs.map(|inputs| Vec::from_iter(inputs.into_iter().map(|value| value.0)));
+        let inputs =
+            inputs.map(|inputs| inputs.into_iter().map(|value| value.0).collect::<Vec<_>>());
         Ok(call!(self, |queue| {
             let job = match inputs {
                 Some(inputs) => queue.tasks.plan_job(&name, inputs, reuse).await?,

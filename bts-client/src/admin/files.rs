@@ -99,7 +99,7 @@ impl Operator {
         let reports = answers
             .into_iter()
             .filter_map(|(replica, report)| Some((replica, report?)));
-        let reports = BTreeMap::from_iter(reports);
+        let reports: BTreeMap<_, _> = reports.collect();
         if reports.len() >= configuration.size().quorum() {
             return Ok(lost_files(configuration, &reports));
         }

@@ -454,7 +454,7 @@ impl Operator {
                     _ => {}
                 }
             }
-            let keys = Vec::from_iter(repaired.iter().map(|replica| replica.key));
+            let keys: Vec<_> = repaired.iter().map(|replica| replica.key).collect();
             self.approve_for(change, &keys).await
         })
         .await
@@ -464,7 +464,10 @@ impl Operator {
     #[doc(hidden)]
     pub fn replicas_named(&self, names: &[&str]) -> Result<Vec<ReplicaInfo>, AdminError> {
         let mut replicas = self.replicas();
-        let known = Vec::from_iter(replicas.iter().map(|replica| replica.name.as_str()));
+        let known: Vec<_> = replicas
+            .iter()
+            .map(|replica| replica.name.as_str())
+            .collect();
         if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
             let known = known.join(", ");
             let why = format!("no replica has the name {unknown}: the replicas are {known}");

@@ -28,7 +28,7 @@ pub enum BackupError {
     FilesUnavailable,
     #[error(
         "no backup was made, because files are lost: see `When files are lost` in docs/operations.md{}",
-        String::from_iter(.0.iter().map(|file| format!("\n  {file}")))
+        .0.iter().map(|file| format!("\n  {file}")).collect::<String>()
     )]
     FilesLost(Vec<LostFile>),
     #[error("{} exists: name a new file", .0.display())]

@@ -216,7 +216,7 @@ impl Backup {
         let now = Span::from_millis(now_ms());
         let files = stored_files(&self.cluster, self).map_err(RestoreError::from)?;
         let omitted = files.keys().filter(|file| self.omits(file));
-        let omitted = Vec::from_iter(omitted.map(|file| Selection::File(file.name())));
+        let omitted: Vec<_> = omitted.map(|file| Selection::File(file.name())).collect();
         let genesis = restore(self.cluster.configuration(), now, &omitted, self, target)?;
         Ok(new
             .restored(&self.cluster, genesis)

@@ -159,7 +159,7 @@ fn check_timeout(
             Some((ReplicaId(replica), Some(Refused::Limit(why.to_string()))))
         }
     };
-    let answered = BTreeMap::from_iter((0..).zip(answers).filter_map(answered));
+    let answered: BTreeMap<_, _> = (0..).zip(answers).filter_map(answered).collect();
     let overdue = Overdue {
         after,
         lacks_quorum: answered.len() < shared.cluster().configuration().size().quorum(),
@@ -441,8 +441,8 @@ fn median_of(reports: Vec<FileReport>) -> FileUsage {
         reached_by(half, reports.iter().map(|report| report.quota_bytes)).unwrap_or(0);
     let used = reports
         .into_iter()
-        .map(|report| BTreeMap::from_iter(report.used_bytes));
-    let used = Vec::from_iter(used);
+        .map(|report| report.used_bytes.into_iter().collect::<BTreeMap<_, _>>());
+    let used: Vec<_> = used.collect();
     let median = |client: &PublicKey| {
         let bytes = reached_by(
             half,

@@ -129,7 +129,7 @@ impl<M: Mode> Space<M> {
             if refused.is_empty() {
                 return Ok(());
             }
-            let writes = Vec::from_iter(refused.iter_mut().map(Taken::put_back));
+            let writes: Vec<_> = refused.iter_mut().map(Taken::put_back).collect();
             let writing = stream::iter(writes).buffer_unordered(CONCURRENT_WRITES);
             // One failed write must not cancel the others.
             let all = writing.fold(Ok(()), |all, written| ready(all.and(written)));

@@ -99,7 +99,7 @@ impl<S: Serializer> Serializer for Sorted<S> {
         if !is_named::<I>("HashSet") {
             return self.0.collect_seq(items);
         }
-        let mut items = Vec::from_iter(items);
+        let mut items: Vec<_> = items.collect();
         items.sort_by_cached_key(|item| serde_json::to_string(item).ok());
         self.0.collect_seq(items)
     }
@@ -127,7 +127,7 @@ impl<M: SerializeMap> SerializeMap for SortedMap<M> {
     }
 
     fn end(mut self) -> Result<M::Ok, M::Error> {
-        let mut entries = Vec::from_iter(self.keys.iter().zip(&self.values));
+        let mut entries: Vec<_> = self.keys.iter().zip(&self.values).collect();
         entries.sort_by_key(|(key, _)| *key);
         for (key, value) in entries {
             self.map.serialize_entry(key, value)?;

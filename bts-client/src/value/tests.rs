@@ -263,12 +263,16 @@ fn value_with_hash_maps_and_sets_has_one_encoding() {
         rest: M,
     }
     fn report<M: FromIterator<(u32, S)> + Serialize, S: FromIterator<u8>>() -> Report<M, S> {
-        let map = || M::from_iter((10..99).map(|key| (key, S::from_iter(10..99))));
-        let counts = HashMap::<u32, u32>::from_iter((10..99).zip(0..));
+        let map = || {
+            (10..99)
+                .map(|key| (key, (10..99).collect::<S>()))
+                .collect::<M>()
+        };
+        let counts: HashMap<u32, u32> = (10..99).zip(0..).collect();
         Report {
             nested: vec![Some(map())],
             json: serde_json::json!(counts),
-            set: S::from_iter(10..99),
+            set: (10..99).collect(),
             rest: map(),
         }
     }
@@ -280,8 +284,8 @@ fn value_with_hash_maps_and_sets_has_one_encoding() {
         sorted(report::<BTreeMap<_, _>, BTreeSet<_>>())
     );
     assert_eq!(
-        sorted(HashSet::<u8>::from_iter(10..99)),
-        sorted(Vec::from_iter(10..99))
+        sorted((10..99).collect::<HashSet<u8>>()),
+        sorted((10..99).collect::<Vec<_>>())
     );
     let list: Box<[_]> = [HashSet::from([2]), HashSet::from([1])].into();
     assert_eq!(sorted(list), "[[2],[1]]".into());

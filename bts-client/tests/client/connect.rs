@@ -170,7 +170,7 @@ fn link(answers: &ReplicaAnswers, index: u16) -> &LinkState {
 fn cluster(behaviors: [Behavior; 4]) -> Config {
     let alice = PrivateKey::generate();
     let start = |(index, behavior)| listen(index, behavior, alice.public());
-    let replicas = Vec::from_iter((0..).zip(behaviors).map(start));
+    let replicas: Vec<_> = (0..).zip(behaviors).map(start).collect();
     let cluster = Cluster::new(ClusterId([7; 32]), 1, &replicas, &policy_of(alice.public()));
     Config::new(cluster.expect("a cluster"), alice.identity("alice"))
         .expect("a client")
@@ -243,7 +243,7 @@ async fn connect_limits_the_handshakes_of_one_process() -> Result<(), Box<dyn st
     while packets.len() < 80 {
         packets.push(silent.recv_from(&mut [0; 2048]).await?.1);
     }
-    let senders = std::collections::BTreeSet::from_iter(packets);
+    let senders: std::collections::BTreeSet<_> = packets.into_iter().collect();
     assert!(senders.len() <= 32, "{}", senders.len());
     Ok(())
 }

@@ -235,7 +235,7 @@ async fn space_survives_one_crash_and_reports_two() {
     };
     // The effect depends on whether the client has noticed the crash before it signs.
     assert_eq!(answers.needed, 3);
-    let silent = Vec::from_iter(answers.silent.iter().map(|one| &one.replica));
+    let silent: Vec<_> = answers.silent.iter().map(|one| &one.replica).collect();
     assert_eq!(silent, ["replica-1", "replica-3"], "{answers}");
     client.close().await;
 }

@@ -143,7 +143,11 @@ impl<V: Value> Instance<V> {
             promise.payload().ballot == ballot && prepared.is_none_or(|hash| knows(&hash))
         };
         let promises = self.promises.values().map(|(promise, _)| promise);
-        let promises = Vec::from_iter(promises.filter(is_usable).take(size.all_but_f()).cloned());
+        let promises: Vec<_> = promises
+            .filter(is_usable)
+            .take(size.all_but_f())
+            .cloned()
+            .collect();
         let choice = choose(size, &promises).ok()?;
         Some((promises, choice))
     }

@@ -196,7 +196,7 @@ mod tests {
                 );
             }
         }
-        let all = Vec::from_iter(map.keys().cloned());
+        let all: Vec<_> = map.keys().cloned().collect();
         let mut cursor = Cursor::Start;
         for (number, id) in all.iter().enumerate() {
             assert_eq!(map.next_key(&mut cursor).as_ref(), Some(id));

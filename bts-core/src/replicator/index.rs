@@ -350,9 +350,9 @@ impl Index {
 
     /// Returns the clients to which the most bytes are charged.
     pub(super) fn largest_charges(&self) -> Vec<(PublicKey, u64)> {
-        let clients = BTreeSet::from_iter(self.accounts.keys().map(|(client, _)| *client));
+        let clients: BTreeSet<_> = self.accounts.keys().map(|(client, _)| *client).collect();
         let charge = |client| (client, self.charged_to(client));
-        let mut all = Vec::from_iter(clients.into_iter().map(charge));
+        let mut all: Vec<_> = clients.into_iter().map(charge).collect();
         all.sort_by_key(|(_, bytes)| Reverse(*bytes));
         all.truncate(REPORTED_CLIENTS_MAX);
         all

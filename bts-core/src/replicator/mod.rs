@@ -270,7 +270,7 @@ impl Replicator {
         let recent = self
             .index
             .select(|_, file| is_unchanged && file.is_recent());
-        let mut gone = BTreeSet::from_iter(self.entries.keys().cloned());
+        let mut gone: BTreeSet<_> = self.entries.keys().cloned().collect();
         // The numbers of records begin anew, and all present anchors are durable.
         self.synced = Lsn(0);
         for EntryAnchors { entry, anchors, .. } in all {

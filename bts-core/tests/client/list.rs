@@ -97,7 +97,10 @@ fn list_part_ends_at_a_point_that_a_correct_replica_has_reached() {
     let outcome = harness.outcome();
     assert!(matches!(&outcome, Outcome::Listed(part) if part.end == Some(all[1].0)));
     let expected = BTreeSet::from([all[0].1.id.clone(), all[1].1.id.clone()]);
-    assert_eq!(BTreeSet::from_iter(listed(outcome)), expected);
+    assert_eq!(
+        listed(outcome).into_iter().collect::<BTreeSet<_>>(),
+        expected
+    );
 }
 
 /// a faulty replica repeats an entry of an earlier part.
@@ -150,7 +153,7 @@ fn list_r47_part_has_the_ranks_in_its_range() {
     };
     let expected = [first, second, third, plain].map(|entry| entry.hash);
     assert_eq!(
-        Vec::from_iter(found.iter().map(|entry| entry.hash)),
+        found.iter().map(|entry| entry.hash).collect::<Vec<_>>(),
         expected
     );
 }

@@ -45,7 +45,7 @@ fn reserve_r43d_waits_for_the_contents_instead_of_fetching_each() {
     }
     assert!(harness.fetches().is_empty());
     answer(&mut harness, 3, request, &all);
-    assert_eq!(reserved(&mut harness), (Vec::from_iter(0..40), false));
+    assert_eq!(reserved(&mut harness), ((0..40).collect::<Vec<_>>(), false));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn reserve_r43d_read_follows_the_take_requests_of_its_batch() {
     harness.input_in_batch(Input::Invoke(Handle(1001), reserve(2)));
     harness.sign();
     let sent = harness.sent_of(|body| Some(matches!(body, ClientBody::Read(_))));
-    let are_reads = Vec::from_iter(sent.iter().map(|sent| sent.2));
+    let are_reads: Vec<_> = sent.iter().map(|sent| sent.2).collect();
     assert_eq!(are_reads, [[false; 4], [true; 4]].concat());
 }
 
@@ -118,7 +118,11 @@ fn reserve_r43d_asks_a_replica_again_that_makes_no_more_offers() {
     (0..4).for_each(|from| answer(&mut harness, from, request, &[]));
     harness.reply(2, request, ReplyBody::NewEvents);
     assert_eq!(
-        Vec::from_iter(harness.reads().iter().map(|read| read.0)),
+        harness
+            .reads()
+            .iter()
+            .map(|read| read.0)
+            .collect::<Vec<_>>(),
         [2]
     );
 }

@@ -22,7 +22,10 @@ fn usages(spaces: &[(&str, u64)]) -> Vec<SpaceUsage> {
         name: SpaceName::new(name).expect("a name"),
         entries: size,
         bytes: size,
-        clients: Vec::from_iter((size > 0).then_some((PublicKey([1; 32]), size))),
+        clients: (size > 0)
+            .then_some((PublicKey([1; 32]), size))
+            .into_iter()
+            .collect(),
     };
     spaces.iter().map(usage).collect()
 }

@@ -162,7 +162,7 @@ fn watch_r86_is_not_slowed_down_by_reports_that_stay_unconfirmed() {
         fixture.report(from, &[]);
     }
     for page in 0..260 {
-        let changes = Vec::from_iter((page * 256..(page + 1) * 256).map(written));
+        let changes: Vec<_> = (page * 256..(page + 1) * 256).map(written).collect();
         fixture.report(0, &changes);
     }
     let next = (0, fixture.request, fixture.cursors[0]);

@@ -139,7 +139,9 @@ fn writeback_e5_entry_is_dropped_if_f_plus_1_call_it_removed() {
             ClientBody::RemovalHint { id } => Some(id.clone()),
             _ => None,
         });
-        Vec::from_iter(sent.into_iter().map(|(to, _, id)| (to, id)))
+        sent.into_iter()
+            .map(|(to, _, id)| (to, id))
+            .collect::<Vec<_>>()
     };
     harness.replies([0, 0], request, &removed(&entry));
     assert_eq!(hints(&mut harness), []);

@@ -81,7 +81,7 @@ impl Samples {
 }
 
 fn file(length: usize) -> (Root, Vec<Block>) {
-    let bytes = Vec::from_iter((0..length).map(|offset| (offset % 251) as u8));
+    let bytes: Vec<_> = (0..length).map(|offset| (offset % 251) as u8).collect();
     let links = Links::of(&bytes);
     let block = |(bytes, index): (&[u8], u64)| links.block(index, bytes.into());
     let blocks = bytes.chunks(BLOCK_BYTES).zip(0..).map(block).collect();

@@ -33,7 +33,10 @@ fn archives_r92_of_similar_replicas_share_their_chunks() {
         (ReplicaId(i), files.snapshot_of_log(options, &log))
     });
     let merged = merge_stored(&world, &named, &[], &files).expect("nobody lies");
-    assert_eq!(BTreeSet::from_iter(&merged.written).len(), ENTRIES);
+    assert_eq!(
+        merged.written.iter().collect::<BTreeSet<_>>().len(),
+        ENTRIES
+    );
     assert_eq!(
         merged.unforgotten(&world.keys.configuration).records.len(),
         ENTRIES
@@ -89,7 +92,7 @@ fn archives_r92_need_only_the_certificates_of_winners_that_few_replicas_name() {
     else {
         panic!("one winner is unproven");
     };
-    let [(ReplicaId(1), chunks)] = &Vec::from_iter(lacking)[..] else {
+    let [(ReplicaId(1), chunks)] = &lacking.into_iter().collect::<Vec<_>>()[..] else {
         panic!("only s1 names it");
     };
     assert_eq!(chunks.len(), 1);

@@ -25,7 +25,7 @@ pub(crate) fn merge_stored(
     let snapshots = Snapshot::read_all(&world.keys.verifier, named, files)?;
     Merged::of(
         &world.keys.verifier,
-        &Vec::from_iter(&snapshots),
+        &snapshots.iter().collect::<Vec<_>>(),
         drops,
         files,
     )
@@ -44,7 +44,7 @@ pub(crate) fn merge_dropping(
     };
     merge_stored(
         world,
-        &Vec::from_iter(replicas.iter().map(store)),
+        &replicas.iter().map(store).collect::<Vec<_>>(),
         drops,
         &files,
     )

@@ -217,7 +217,7 @@ fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
         .iter()
         .map(|event| (event.id.clone(), event.author()));
     let written = (target.id.next(), Some(client.at.key));
-    assert_eq!(Vec::from_iter(events), [written]);
+    assert_eq!(events.collect::<Vec<_>>(), [written]);
 }
 
 /// Offers replica 0 a request in every way: from a client, and in the votes, promises and proposals of all peers.
@@ -284,7 +284,7 @@ fn patch_r810_a14_forged_replacement_wins_no_merge() {
         let target = write(&mut world, &client, new);
         world.isolate_all();
         for i in 1..=voters {
-            let peers = Vec::from_iter(ALL.into_iter().filter(|peer| *peer != i));
+            let peers: Vec<_> = ALL.into_iter().filter(|peer| *peer != i).collect();
             say_expired(&mut world, &peers, i, &target);
         }
         let expected = (voters >= 2).then(|| expiry_of(&world, &target));

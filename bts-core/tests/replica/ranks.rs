@@ -66,8 +66,11 @@ fn ranks_r47_order_reads_and_pages_after_swaps_and_restarts() {
     let swap = client.take_or_swap(&target, 1, Some(NewTuple { tuple, attributes }));
     world.decide_take(&[0], &swap);
     for start in [0, 77, u64::MAX] {
-        assert_eq!(find(&mut world, &client, start, 1), Vec::from_iter(0..13));
-        assert_eq!(listed(&mut world, &client), Vec::from_iter(0..13));
+        assert_eq!(
+            find(&mut world, &client, start, 1),
+            (0..13).collect::<Vec<_>>()
+        );
+        assert_eq!(listed(&mut world, &client), (0..13).collect::<Vec<_>>());
         world.restart_with(0, &[&client]);
     }
 }
@@ -100,10 +103,10 @@ fn ranks_r47_each_content_of_a_version_has_its_own_place() {
     }
     assert_eq!(
         listed(&mut world, &client),
-        Vec::from_iter((0..10).chain([0]))
+        (0..10).chain([0]).collect::<Vec<_>>()
     );
     world.decide_take(&[0], &client.take(&target, 1));
-    assert_eq!(listed(&mut world, &client), Vec::from_iter(1..10));
+    assert_eq!(listed(&mut world, &client), (1..10).collect::<Vec<_>>());
 }
 
 #[test]

@@ -192,7 +192,9 @@ fn rescue_r917_from_enough_logs_is_the_merge_of_a_change() {
         let left = ALL.into_iter().filter(|replica| *replica != lost);
         let found = rescued(
             &world,
-            &Vec::from_iter(left.map(|replica| disk(&world, replica))),
+            &left
+                .map(|replica| disk(&world, replica))
+                .collect::<Vec<_>>(),
         );
         let merged = merge_logs(&world, &[lost]).unforgotten(&world.keys.configuration);
         assert_eq!(found.doubts, None);

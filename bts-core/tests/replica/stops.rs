@@ -153,7 +153,10 @@ impl Cluster {
             );
             self.now = self.now + ROUND;
             let now = self.now;
-            let arrived = Vec::from_iter(self.underway.extract_if(.., |(at, ..)| *at <= now));
+            let arrived: Vec<_> = self
+                .underway
+                .extract_if(.., |(at, ..)| *at <= now)
+                .collect();
             for (_, to, input) in arrived {
                 self.handle(to, input);
             }

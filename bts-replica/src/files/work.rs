@@ -147,7 +147,7 @@ impl Files {
         let all = previous
             .chain([current])
             .flat_map(|cluster| cluster.replicas());
-        let mut others = BTreeMap::from_iter(all.map(|(_, replica)| (replica.key, replica)));
+        let mut others: BTreeMap<_, _> = all.map(|(_, replica)| (replica.key, replica)).collect();
         others.remove(&history.settings.public_key());
         let host = self.host.borrow();
         let link = |(key, replica)| {

@@ -125,7 +125,7 @@ fn routes(monitor: &Monitor) -> Router {
                 .map(|(_, text)| format!("warning: {text}\n"));
             (
                 code,
-                format!("{name}: {meaning}\n{files}{}", String::from_iter(warnings)),
+                format!("{name}: {meaning}\n{files}{}", warnings.collect::<String>()),
             )
         })
     };

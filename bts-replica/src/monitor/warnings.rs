@@ -68,7 +68,7 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
         .as_ref()
         .map(|error| format!("{error}. Repair the file before you restart this replica"));
     let texts = expiry.into_iter().chain(unusable);
-    let mut warnings = Vec::from_iter(texts.map(|text| (Warning::Certificate, text)));
+    let mut warnings: Vec<_> = texts.map(|text| (Warning::Certificate, text)).collect();
     let configuration = status.cluster.configuration();
     let of_roots = authority_warnings(configuration.policy());
     warnings.extend(of_roots.map(|text| (Warning::Authority, text)));

@@ -627,7 +627,10 @@ mod tests {
             let draft = has_draft.then(|| dir.draft(records(1, 2)));
             let snapshot = dir.snapshot(records(3, 2)).expect("there is room");
             dir.delete_draft(draft.unwrap_or_default(), Some(snapshot));
-            BTreeSet::from_iter(names_in(&dir.changes()).expect("it is readable"))
+            names_in(&dir.changes())
+                .expect("it is readable")
+                .into_iter()
+                .collect::<BTreeSet<_>>()
         };
         assert_eq!(files_after(true), files_after(false));
     }

@@ -35,7 +35,10 @@ impl StoppedLog {
 
     pub(super) fn within(wal_dir: WalDir) -> Option<Self> {
         let names = wal_dir.dir.names().ok()?;
-        let files = Vec::from_iter(names.iter().filter_map(|name| SegmentId::of_name(name)));
+        let files: Vec<_> = names
+            .iter()
+            .filter_map(|name| SegmentId::of_name(name))
+            .collect();
         (!files.is_empty()).then_some(Self { wal_dir, files })
     }
 
@@ -67,7 +70,11 @@ impl StoppedLog {
     /// The list of the log's files may be damaged, so this reads all files. Those that the log no longer lists have only copies of
     /// records, and obsolete records.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> + use<> {
-        let salts = BTreeSet::from_iter(self.files.iter().filter_map(|file| self.salt_of(*file)));
+        let salts: BTreeSet<_> = self
+            .files
+            .iter()
+            .filter_map(|file| self.salt_of(*file))
+            .collect();
         let mut records = BTreeMap::new();
         for salt in salts {
             for reader in self

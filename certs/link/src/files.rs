@@ -358,7 +358,7 @@ impl Download {
         let others = others.map(|index| (index, self.links[index].request(request.clone())));
         let racing = others.chain(late.map(|reply| (source, reply)));
         let racing = racing.map(|(index, reply)| async move { (index, reply.await.ok()) });
-        let mut replies = FuturesUnordered::from_iter(racing);
+        let mut replies: FuturesUnordered<_> = racing.collect();
         let mut answered = BTreeSet::new();
         let deadline = began + 2 * self.patience;
         while !gives_up(&self.lacking)
@@ -427,5 +427,9 @@ pub fn ask_all(
         let reply = link.request(request.clone());
         async move { (position, reply.await.ok()) }
     };
-    FuturesUnordered::from_iter(links.iter().enumerate().map(ask))
+    links
+        .iter()
+        .enumerate()
+        .map(ask)
+        .collect::<FuturesUnordered<_>>()
 }

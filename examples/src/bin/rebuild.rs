@@ -85,11 +85,10 @@ fn build(name: &str, attempt: &Attempt) -> Result<String> {
 async fn rebuild() -> Result {
     let cluster = Cluster::start_with_faulty(4, 1, &[&[SUBMITTER], &ATTESTERS[..]].concat())?;
     let client = Client::connect(Config::load(cluster.settings(SUBMITTER))?).await?;
-    let attesters = Vec::from_iter(
-        ATTESTERS
-            .iter()
-            .filter_map(|attester| client.public_key_of(attester)),
-    );
+    let attesters: Vec<_> = ATTESTERS
+        .iter()
+        .filter_map(|attester| client.public_key_of(attester))
+        .collect();
     println!("four replicas run, and one of them lies");
 
     fs::create_dir_all("rebuild")?;
@@ -155,7 +154,11 @@ fn save(receipt: &Receipt, attesters: &[PublicKey]) -> Result {
     let line = |(name, key): (&&str, &PublicKey)| format!("{name} = \"{key}\"\n");
     fs::write(
         "rebuild/attesters.toml",
-        String::from_iter(ATTESTERS.iter().zip(attesters).map(line)),
+        ATTESTERS
+            .iter()
+            .zip(attesters)
+            .map(line)
+            .collect::<String>(),
     )?;
     fs::write("rebuild/login.json", receipt.to_json())?;
     #[cfg(unix)]

@@ -216,7 +216,7 @@ impl ChangeLiar {
             replica,
             ..vote.clone()
         };
-        let certificate = certificate(&Vec::from_iter(ended.replicas().map(of)))?;
+        let certificate = certificate(&ended.replicas().map(of).collect::<Vec<_>>())?;
         Some(Transition {
             generation: ended.generation().number + 1,
             ended: ended.genesis(),

@@ -49,7 +49,10 @@ pub(super) fn requests(
             let entry = forge.entry(forge.id(id.space(), number), key::tuple(name, None));
             vec![ClientBody::Out { entry }]
         }
-        8 => Vec::from_iter(some_expiry(adversaries, rng).map(|expiry| request(unsigned(&expiry)))),
+        8 => some_expiry(adversaries, rng)
+            .map(|expiry| request(unsigned(&expiry)))
+            .into_iter()
+            .collect(),
         _ => Vec::from([shared(), trusted(), restricted()].map(|space| {
             ClientBody::Watch(WatchRequest {
                 space,

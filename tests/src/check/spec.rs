@@ -175,13 +175,13 @@ impl Contents {
     }
 
     fn only(&self, content: &TupleVersion) -> FixedBitSet {
-        FixedBitSet::from_iter([self.number(content)])
+        [self.number(content)].into_iter().collect()
     }
 
     fn write(&self, content: &TupleVersion) -> Step {
         let taken_mark = self.taken_marks.get(&content.id).copied();
         Step {
-            absent: FixedBitSet::from_iter(taken_mark),
+            absent: taken_mark.into_iter().collect(),
             new: self.only(content),
             ..Step::default()
         }
@@ -202,7 +202,7 @@ impl Contents {
 
     fn absent(&self, numbers: impl IntoIterator<Item = usize>) -> Step {
         Step {
-            absent: FixedBitSet::from_iter(numbers),
+            absent: numbers.into_iter().collect(),
             ..Step::default()
         }
     }
@@ -214,8 +214,8 @@ impl Contents {
         let puts = puts.iter().map(|replacement| self.number(replacement));
         Step {
             present: self.only(taken),
-            removed: FixedBitSet::from_iter(of_id),
-            new: FixedBitSet::from_iter(puts.chain(taken_mark)),
+            removed: of_id.collect(),
+            new: puts.chain(taken_mark).collect(),
             ..Step::default()
         }
     }

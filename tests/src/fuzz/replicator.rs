@@ -288,7 +288,7 @@ impl Harness {
                 Action::ReportDamage(name) => panic!("nobody has damaged {name}"),
             }
         }
-        let distinct = BTreeSet::from_iter(&self.fetches);
+        let distinct: BTreeSet<_> = self.fetches.iter().collect();
         assert_eq!(
             distinct.len(),
             self.fetches.len(),

@@ -128,7 +128,7 @@ fn signed() -> Seeds {
     let promises = invented().filter(|message| message.kind() == "promise");
     let mut claims: BTreeMap<(&str, u8), Vec<Vec<u8>>> = BTreeMap::new();
     let mut claim = |target, kind, bytes| claims.entry((target, kind)).or_default().push(bytes);
-    for message in &Vec::from_iter(short_run().into_iter().chain(promises)) {
+    for message in &short_run().into_iter().chain(promises).collect::<Vec<_>>() {
         parts::visit(message, &mut |part| match part {
             Part::Entry(signed) => {
                 claim("payload", 0, signed.payload.clone());

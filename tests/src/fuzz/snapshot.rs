@@ -111,7 +111,12 @@ impl Fixture {
         files: &MemoryFiles,
     ) -> Result<Merged, MergeError> {
         let snapshots = Snapshot::read_all(&self.verifier, named, files)?;
-        Merged::of(&self.verifier, &Vec::from_iter(&snapshots), &[], files)
+        Merged::of(
+            &self.verifier,
+            &snapshots.iter().collect::<Vec<_>>(),
+            &[],
+            files,
+        )
     }
 
     /// Stores a snapshot that the bytes determine.

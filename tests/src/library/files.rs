@@ -93,7 +93,7 @@ async fn run_one(
             .violate(format!("a result comes with its files: {name}"));
     }
     let parts: Vec<_> = task.logs(false).await?.try_collect().await?;
-    let log = Vec::from_iter(parts.into_iter().flat_map(|part| part.bytes));
+    let log: Vec<_> = parts.into_iter().flat_map(|part| part.bytes).collect();
     let whole = first_line(&name) + "done\n";
     // A log never delays its task for long, so faults may cut it short.
     let is_right =

@@ -68,7 +68,7 @@ pub(super) async fn map(lab: Arc<Lab>) {
 async fn in_order(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(), Error> {
     let value_of = |number: &usize| program.lab.ledger().value_of(*number);
     match queue
-        .map(Vec::from_iter(numbers.iter().map(value_of)))
+        .map(numbers.iter().map(value_of).collect::<Vec<_>>())
         .await
     {
         Ok(map) => read(program, map, numbers).await,
@@ -117,7 +117,7 @@ async fn feed(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(),
         }
     };
     let reading = async {
-        let mut open = BTreeSet::from_iter(0..numbers.len());
+        let mut open: BTreeSet<_> = (0..numbers.len()).collect();
         while let Some(outcome) = map.next_outcome().await? {
             let index = map.index() as usize;
             let mut ledger = lab.ledger();
@@ -141,7 +141,7 @@ async fn feed(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(),
 async fn job(lab: &Arc<Lab>) {
     let numbers = add_inputs(lab, false);
     let count = 1 + lab.rng().index(numbers.len());
-    let first = Vec::from_iter(numbers[..count].iter().rev().copied());
+    let first: Vec<_> = numbers[..count].iter().rev().copied().collect();
     let begin = async move |program: Program| {
         let map = run_job(&program, &program.queue(), &first).await;
         sleep(program.lab.up_to(5)).await;

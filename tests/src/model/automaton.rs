@@ -41,7 +41,7 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
             make: Box::new(make),
             inputs: Vec::new(),
             paths: vec![Vec::new()],
-            numbers: HashMap::from_iter([(first, 0)]),
+            numbers: [(first, 0)].into(),
             arrows: vec![Vec::new()],
             effects: HashMap::default(),
         }

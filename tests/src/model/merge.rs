@@ -199,14 +199,14 @@ impl Messages {
         for (correct, faulty) in pairs(&possible, &multisets(&lies, f)) {
             let logs = [correct.as_slice(), faulty].concat();
             // The order matters, because only the first `n-f` snapshots determine the take request.
-            for (shift, subset) in pairs(&Vec::from_iter(0..n), &subsets) {
+            for (shift, subset) in pairs(&(0..n).collect::<Vec<_>>(), &subsets) {
                 let chosen = (0..n).filter(|at| subset >> at & 1 == 1);
                 let of = |at: usize| {
                     &snapshots[(at + shift) % n][lies.partition_point(|lie| *lie < logs[at])]
                 };
                 let merged = Merged::of(
                     &self.keys.verifier,
-                    &Vec::from_iter(chosen.map(of)),
+                    &chosen.map(of).collect::<Vec<_>>(),
                     &[],
                     &files,
                 );

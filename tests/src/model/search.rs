@@ -168,7 +168,7 @@ impl<M: Model> Search<M> {
         let mut starts = self.model.starts().into_iter();
         let start = starts.find(|start| self.model.key(start) == path[0]);
         let mut state = start.expect("the path begins with a first state");
-        let mut lines = Vec::from_iter(self.model.show(&state));
+        let mut lines: Vec<_> = self.model.show(&state).into_iter().collect();
         for wanted in path[1..].iter().copied().map(Ok).chain(step.map(Err)) {
             let mut steps = self.model.steps(&state).into_iter();
             let taken = steps.find_map(|step| {

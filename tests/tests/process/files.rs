@@ -141,7 +141,7 @@ async fn file_survives_the_replacement_of_one_replica_after_another() -> Outcome
 async fn files_survive_the_repair_of_one_disk_after_another() -> Outcome {
     const FILES: usize = 8;
     let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
-    let values = Vec::from_iter((0..FILES).map(|_| random(1_000_000)));
+    let values: Vec<_> = (0..FILES).map(|_| random(1_000_000)).collect();
     let space = cluster.space(1, "files").await;
     space
         .out_all(values.iter().map(|value| ("scan", value)))

@@ -46,7 +46,12 @@ async fn keys_counters_and_logs_agree_despite_a_liar_and_a_restart() -> Result<(
     let (firsts, appended): (BTreeSet<_>, Vec<_>) = results(writers).await?.into_iter().unzip();
     assert_eq!(firsts.len(), 1, "all clients get the same first value");
     assert_eq!(
-        Vec::from_iter(BTreeSet::from_iter(appended.concat())),
+        appended
+            .concat()
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect::<Vec<_>>(),
         log,
         "each value is at the index that its writer got"
     );

@@ -248,13 +248,13 @@ async fn many_tuples_are_listed_counted_and_taken_once_with_their_authors() -> O
         listed.push(job.value.1);
     }
     listed.sort_unstable();
-    assert_eq!(listed, Vec::from_iter(0..700));
+    assert_eq!(listed, (0..700).collect::<Vec<_>>());
     let spaces = [files(&one), files(&other)];
     let (some, more) = tokio::try_join!(
         spaces[0].take_up_to(60, query()),
         spaces[1].take_up_to(40, query())
     )?;
-    assert_eq!(BTreeSet::from_iter(some.iter().chain(&more)).len(), 100);
+    assert_eq!(some.iter().chain(&more).collect::<BTreeSet<_>>().len(), 100);
     assert_eq!(files(&one).count(query()).await?, 600);
     files(&one).out(("last",)).await?;
     assert_eq!(

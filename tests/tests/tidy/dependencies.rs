@@ -33,7 +33,7 @@ fn dependencies_of_the_client_do_not_change_the_programs_of_users() {
     }
     demand_none(
         "features: enable them only in the package that needs them",
-        &Vec::from_iter(findings),
+        &findings.into_iter().collect::<Vec<_>>(),
     );
 }
 

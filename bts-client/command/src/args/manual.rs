@@ -57,7 +57,7 @@ impl Pages {
 
 fn pages_of(command: &Command) -> Vec<Man> {
     let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-    let mut pages = Vec::from_iter(shown.flat_map(pages_of));
+    let mut pages: Vec<_> = shown.flat_map(pages_of).collect();
     pages.push(Man::new(command.clone()));
     pages
 }

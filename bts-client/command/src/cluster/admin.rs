@@ -121,7 +121,7 @@ pub(crate) async fn run(
             dry_run,
         } => {
             overrule.apply(&mut operator, output)?;
-            let names = Vec::from_iter(names.iter().map(String::as_str));
+            let names: Vec<_> = names.iter().map(String::as_str).collect();
             if *dry_run {
                 operator.replicas_named(&names)?;
                 output.line(&describe_pause(&operator, &operator.cluster().unchanged()).await?)?;
@@ -261,7 +261,7 @@ async fn wait_for_files(operator: &Operator, output: &Output) -> Result<Unanswer
         let describe = |(name, bytes): (&String, &u64)| format!("{name} {}", HumanBytes(*bytes));
         output.message(&format!(
             "the cluster serves, but keep all replicas running, also removed ones. Files left to copy: {}",
-            Vec::from_iter(left.iter().map(describe)).join(", ")
+            left.iter().map(describe).collect::<Vec<_>>().join(", ")
         ));
     };
     let behind = operator.wait_for_files(show).await?;
@@ -298,7 +298,7 @@ async fn list_pending(operator: &mut Operator, output: &Output) -> Result<Exit, 
             output.line(&format!("  {title}"))?;
         }
         let name = |key: &PublicKey| policy.name_of(key).map_or(key.to_string(), String::from);
-        let names = Vec::from_iter(pending.approved_by.iter().map(name));
+        let names: Vec<_> = pending.approved_by.iter().map(name).collect();
         let needed = policy.approvals_needed();
         output.line(&format!(
             "{} of {needed} approvals: {}",

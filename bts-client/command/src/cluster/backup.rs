@@ -77,16 +77,19 @@ impl Backup {
         let saved = backup::Backup::open(&self.file).map_err(failure)?;
         let spaces = saved.verify().map_err(failure)?;
         let omitted = saved.omitted_files().map_err(failure)?;
-        let omitted = Vec::from_iter(omitted.iter().map(ToString::to_string));
+        let omitted: Vec<_> = omitted.iter().map(ToString::to_string).collect();
         let missing = saved.missing_files().map_err(failure)?;
-        let missing = Vec::from_iter(missing.iter().map(ToString::to_string));
+        let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
         let exit = Exit::found(missing.is_empty());
         let cluster = saved.cluster();
         let policy = cluster.configuration().policy();
         let name = |key: &PublicKey| policy.name_of(key).map_or(key.to_string(), String::from);
-        let replicas = Vec::from_iter(cluster.replicas().map(|(_, replica)| replica.name.clone()));
-        let operators = Vec::from_iter(policy.operators.iter().map(name));
-        let clients = Vec::from_iter(policy.clients.iter().map(name));
+        let replicas: Vec<_> = cluster
+            .replicas()
+            .map(|(_, replica)| replica.name.clone())
+            .collect();
+        let operators: Vec<_> = policy.operators.iter().map(name).collect();
+        let clients: Vec<_> = policy.clients.iter().map(name).collect();
         if output.json {
             let spaces = spaces
                 .iter()
@@ -97,7 +100,7 @@ impl Backup {
                 "replicas": replicas,
                 "operators": operators,
                 "clients": clients,
-                "spaces": Value::from_iter(spaces),
+                "spaces": spaces.collect::<Value>(),
                 "omitted": omitted,
                 "missing": missing,
                 "may_lack_writes": saved.may_lack_writes(),
@@ -150,7 +153,7 @@ pub(crate) fn own_client(settings: &Path) -> Result<Option<Config>, Failure> {
 pub(crate) fn print_saved(path: &Path, saved: &Saved, output: &Output) -> Result<Exit, Failure> {
     let backup = backup::Backup::open(path).map_err(failure)?;
     let census = total(&backup.census().map_err(failure)?);
-    let omitted = Vec::from_iter(saved.omitted.iter().map(ToString::to_string));
+    let omitted: Vec<_> = saved.omitted.iter().map(ToString::to_string).collect();
     if output.json {
         let mut json = census_as_json(census);
         json["bytes"] = saved.bytes.into();

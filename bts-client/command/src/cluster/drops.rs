@@ -137,7 +137,10 @@ impl Dropped {
                 let mut with_value = key::template(&self.stored_name);
                 with_value.patterns[1] = bts_core::template::Pattern::Exact(true.into());
                 let count = keys.count(with_value).await?.min(*below);
-                Vec::from_iter((count > 0).then(|| format!("up to {count} values")))
+                (count > 0)
+                    .then(|| format!("up to {count} values"))
+                    .into_iter()
+                    .collect::<Vec<_>>()
             }
         };
         Ok(if lines.is_empty() {

@@ -175,7 +175,7 @@ impl Found {
     /// Returns the members in the directory, which are at least one. Fails if the code of one is missing.
     fn own_members(&self) -> Result<Vec<Member>, Failure> {
         let dir = &self.files.dir;
-        let mut members = Vec::from_iter(Member::open(dir, Role::Replica)?);
+        let mut members: Vec<_> = Member::open(dir, Role::Replica)?.into_iter().collect();
         members.extend(Member::open(dir, Role::Client)?);
         let missing = members
             .iter()

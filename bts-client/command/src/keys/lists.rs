@@ -46,12 +46,12 @@ pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Fai
 
 /// Names the clients that use the most bytes.
 fn charges(client: &Client, bytes: &BTreeMap<PublicKey, u64>) -> String {
-    let mut all = Vec::from_iter(bytes);
+    let mut all: Vec<_> = bytes.iter().collect();
     all.sort_by_key(|(_, bytes)| Reverse(**bytes));
     let show = |(key, bytes): &(&PublicKey, &u64)| {
         format!("{} {}", short_name(client, **key), HumanBytes(**bytes))
     };
-    let mut shown = Vec::from_iter(all.iter().take(CLIENTS_SHOWN).map(show));
+    let mut shown: Vec<_> = all.iter().take(CLIENTS_SHOWN).map(show).collect();
     if all.len() > CLIENTS_SHOWN {
         shown.push(format!("and {} more", all.len() - CLIENTS_SHOWN));
     }
@@ -66,7 +66,8 @@ pub(crate) async fn keys(
 ) -> Result<Exit, Failure> {
     let keys = space.keys(prefix).await?;
     if output.json {
-        output.line(&Value::from_iter(keys.iter().map(|key| key_json(client, key))).to_string())?
+        let keys: Value = keys.iter().map(|key| key_json(client, key)).collect();
+        output.line(&keys.to_string())?
     } else {
         // Only names, so that scripts can pass them on.
         output.lines(keys.iter().map(|key| escape(&key.name)))?
@@ -103,7 +104,7 @@ fn print<T, const N: usize>(
     json: impl Fn(&T) -> Value,
 ) -> Result<Exit, Failure> {
     if output.json {
-        output.line(&Value::from_iter(items.iter().map(json)).to_string())?
+        output.line(&items.iter().map(json).collect::<Value>().to_string())?
     } else {
         output.lines(table(&titles, items.iter().map(row)))?
     }
@@ -120,7 +121,7 @@ pub(crate) fn space_json(client: &Client, space: &SpaceInfo) -> Value {
         "tuples": space.tuples,
         "keys": space.keys,
         "bytes": space.bytes,
-        "clients": Value::from_iter(clients),
+        "clients": clients.collect::<Value>(),
     })
 }
 

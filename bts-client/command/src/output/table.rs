@@ -10,7 +10,7 @@ pub(crate) fn table(
     titles: &[&str],
     rows: impl IntoIterator<Item: AsRef<[String]>>,
 ) -> Vec<String> {
-    let mut all = vec![Vec::from_iter(titles.iter().map(ToString::to_string))];
+    let mut all = vec![titles.iter().map(ToString::to_string).collect::<Vec<_>>()];
     for row in rows {
         all.push(row.as_ref().iter().map(|cell| escape(cell)).collect());
     }

@@ -65,7 +65,10 @@ pub(super) async fn queue(
     }
     if output.json {
         let all = |tasks: &[TaskInfo]| {
-            Value::from_iter(tasks.iter().map(|task| json::task(client, task)))
+            tasks
+                .iter()
+                .map(|task| json::task(client, task))
+                .collect::<Value>()
         };
         let mut object = counts_as_json(&info);
         object["details"] =

@@ -96,7 +96,7 @@ impl Printer<'_> {
     }
 
     fn flush(&mut self, length: usize) -> Result<(), Failure> {
-        let mut bytes = Vec::from_iter(self.unprinted.drain(..length));
+        let mut bytes: Vec<_> = self.unprinted.drain(..length).collect();
         if stdout().is_terminal() {
             bytes = for_terminal(&with_line_feeds(&bytes)).into_bytes();
         }

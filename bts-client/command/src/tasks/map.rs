@@ -370,7 +370,7 @@ impl Printer {
         let describe = |(attester, count)| {
             format!("{attester} had not answered for {count} of {all} when the others agreed")
         };
-        let mut lines = Vec::from_iter(self.silent.iter().map(describe));
+        let mut lines: Vec<_> = self.silent.iter().map(describe).collect();
         if let Some(id) = &self.first_failed {
             let place = results.map_or(
                 "--results DIR saves all that failed tasks have left".into(),

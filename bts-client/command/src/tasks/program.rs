@@ -98,7 +98,7 @@ impl Program {
             found => found.map_err(|why| Failure::new(Exit::Usage, why))?,
         };
         let parse = |argument: &OsString| TextTemplate::parse(argument.as_encoded_bytes());
-        let templates = Vec::from_iter(arguments.iter().map(parse));
+        let templates: Vec<_> = arguments.iter().map(parse).collect();
         Ok(Self {
             reads_task: templates.iter().all(TextTemplate::is_fixed),
             templates,
@@ -240,11 +240,11 @@ impl Program {
     fn check_files(&self, attempt: &Attempt) -> Result<(), String> {
         let is_separator =
             |character: char| character.is_whitespace() || "=;&|<>()'\"`:,".contains(character);
-        let arguments = Vec::from_iter(
-            self.arguments
-                .iter()
-                .map(|argument| argument.to_string_lossy()),
-        );
+        let arguments: Vec<_> = self
+            .arguments
+            .iter()
+            .map(|argument| argument.to_string_lossy())
+            .collect();
         let words = arguments
             .iter()
             .flat_map(|argument| argument.split(is_separator).chain([&**argument]));

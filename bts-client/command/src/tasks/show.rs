@@ -34,7 +34,7 @@ pub(super) async fn run(
     }
     let mut rows = rows(client, &task, SystemTime::now());
     for (name, files) in [("returns", &task.returns), ("files", &task.files)] {
-        let names = Vec::from_iter(files.iter().map(|file| file.to_string_lossy()));
+        let names: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
         if !names.is_empty() {
             rows.insert(2, (name, names.join("\n")));
         }

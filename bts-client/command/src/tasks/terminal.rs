@@ -51,7 +51,7 @@ pub(super) fn failure(failed: &Failed) -> String {
         _ => return error,
     };
     let lines = output.trim_end().lines().rev().take(OUTPUT_LINES);
-    let mut lines = Vec::from_iter(lines.map(|line| without_middle(line, LINE_WIDTH)));
+    let mut lines: Vec<_> = lines.map(|line| without_middle(line, LINE_WIDTH)).collect();
     lines.push("its standard output ends with:".into());
     lines.reverse();
     format!("{error}\n  {}", indented(&lines.join("\n"), 4))

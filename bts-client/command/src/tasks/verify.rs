@@ -103,7 +103,7 @@ impl Verify {
         let file = File::open(&self.receipt).map(|file| file.take(Receipt::BYTES_MAX as u64 + 1));
         let was_read = file.and_then(|mut file| file.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
-        let keys = Vec::from_iter(attesters.values().copied());
+        let keys: Vec<_> = attesters.values().copied().collect();
         let verify = |receipt| self.check(&receipt, &keys, &task, result.as_ref());
         let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
@@ -119,7 +119,7 @@ impl Verify {
         let signers = attesters
             .iter()
             .filter(|(_, key)| verified.signers.contains(key));
-        let signers = Vec::from_iter(signers.map(|(name, _)| name.as_str()));
+        let signers: Vec<_> = signers.map(|(name, _)| name.as_str()).collect();
         let unchecked = unchecked(&verified);
         let (id, queue, space) = (verified.id, verified.queue, verified.space);
         let (submitter, cluster) = (verified.submitter, verified.cluster);

@@ -45,7 +45,7 @@ fn interrupt_bench(site: &Site) {
 fn bench_measures_all_requested_workloads() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let line = "bench --dir . --json --all --clients 2x2 --seconds 0.3 --live 10 --backlog 40";
-    let output = succeeds(directory.path(), &Vec::from_iter(line.split(' ')));
+    let output = succeeds(directory.path(), &line.split(' ').collect::<Vec<_>>());
     let left = std::fs::read_dir(&directory)
         .expect("it was just made")
         .count();

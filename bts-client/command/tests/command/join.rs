@@ -28,7 +28,7 @@ impl Hosts {
 
     fn command(&self, host: &str, line: &str) -> Command {
         let home = self.home(host);
-        let mut command = bts_in(&home, &Vec::from_iter(line.split_whitespace()));
+        let mut command = bts_in(&home, &line.split_whitespace().collect::<Vec<_>>());
         command.env("XDG_DATA_HOME", home.join("data"));
         command
     }

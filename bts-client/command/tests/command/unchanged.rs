@@ -58,7 +58,7 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     run(site, "tasks work q --until-empty -- cat", b"");
     let mapped = run(site, "tasks map m -- cat", &lines.join(&b'\n'));
     let ended = |line: &Vec<u8>| [line, &b"\n"[..]].concat();
-    assert_eq!(mapped, Vec::from_iter(lines.iter().flat_map(ended)));
+    assert_eq!(mapped, lines.iter().flat_map(ended).collect::<Vec<_>>());
 
     let mut back = Vec::new();
     for line in str::from_utf8(&run(site, "tasks results q", b""))?.lines() {
@@ -175,7 +175,7 @@ fn any_field() -> impl Strategy<Value = Field> {
         any::<u64>().prop_map(|bits| f64::from_bits(bits).into()),
         select(floats).prop_map(Field::from),
         any::<bool>().prop_map(Field::Bool),
-        vec(any::<char>(), 0..12).prop_map(|chars| Field::Text(String::from_iter(chars))),
+        vec(any::<char>(), 0..12).prop_map(|chars| Field::Text(chars.into_iter().collect())),
         any_bytes().prop_map(Field::Bytes),
     ]
 }
@@ -202,7 +202,7 @@ fn run(site: &Site, arguments: &str, input: &[u8]) -> Vec<u8> {
     file.write_all(input)
         .and_then(|()| file.rewind())
         .expect("disk space");
-    let mut command = site.command(&Vec::from_iter(arguments.split(' ')));
+    let mut command = site.command(&arguments.split(' ').collect::<Vec<_>>());
     let output = command.stdin(file).output().expect("the command was built");
     assert!(output.status.success(), "{arguments}: {}", stderr(&output));
     output.stdout

@@ -67,7 +67,9 @@ pub(super) fn threshold(attesters: &[PublicKey], agree: Option<usize>) -> Result
         _ if !(1..=ATTESTERS_MAX).contains(&all) => {
             Err(format!("name 1 to {ATTESTERS_MAX} attesters, not {all}"))
         }
-        _ if BTreeSet::from_iter(attesters).len() < all => Err("an attester is named twice".into()),
+        _ if attesters.iter().collect::<BTreeSet<_>>().len() < all => {
+            Err("an attester is named twice".into())
+        }
         agree if agree > all => Err(format!(
             "{agree} attesters cannot agree if only {all} are named"
         )),

@@ -112,7 +112,9 @@ impl New<'_> {
         let mut read = self.queue.entries().options.access.read.clone();
         if let Some(read) = &mut read {
             let attesters = self.task.roster.attesters.iter();
-            let missing = Vec::from_iter(attesters.filter(|attester| !read.contains(attester)));
+            let missing: Vec<_> = attesters
+                .filter(|attester| !read.contains(attester))
+                .collect();
             read.extend(missing);
         }
         let take = Some(vec![self.queue.me()]);
@@ -140,7 +142,7 @@ impl Candidate for New<'_> {
         let access = self.access();
         let mut task = self.task.clone();
         let upload = self.queue.upload(&mut task.input, INPUT_BYTES_MAX, &access);
-        let mut uploads = Vec::from_iter(upload.await?);
+        let mut uploads: Vec<_> = upload.await?.into_iter().collect();
         uploads.extend(self.queue.upload_files(self.files, &access.read).await?);
         let draft = entry::draft(self.queue, task, access);
         large::write_task(self.queue.entries(), draft, uploads).await

@@ -208,7 +208,7 @@ impl Checked {
             (
                 roster.input,
                 roster.agree,
-                BTreeSet::from_iter(roster.attesters.clone()),
+                roster.attesters.iter().copied().collect::<BTreeSet<_>>(),
             )
         };
         terms(&self.roster) == terms(&other.roster)

@@ -286,10 +286,13 @@ impl Tally {
 pub(super) fn leader<'a>(
     answers: impl Iterator<Item = &'a Answer>,
 ) -> (Option<Fingerprint>, usize) {
-    let outputs = Vec::from_iter(answers.filter_map(Answer::output));
+    let outputs: Vec<_> = answers.filter_map(Answer::output).collect();
     let count = |output: &Fingerprint| outputs.iter().filter(|other| *other == output).count();
     let most = outputs.iter().map(count).max().unwrap_or(0);
-    let leading = Vec::from_iter(outputs.iter().filter(|output| count(output) == most));
+    let leading: Vec<_> = outputs
+        .iter()
+        .filter(|output| count(output) == most)
+        .collect();
     let is_unique = leading.len() == most;
     (
         leading.first().filter(|_| is_unique).map(|output| **output),

@@ -204,11 +204,10 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
     let task = &stored.task;
     let history = &task.history;
     let submitter = queue.name_of(stored.submitter());
-    let serving = Vec::from_iter(
-        workers
-            .iter()
-            .filter(|worker| worker.serves(task.terms.group.as_ref())),
-    );
+    let serving: Vec<_> = workers
+        .iter()
+        .filter(|worker| worker.serves(task.terms.group.as_ref()))
+        .collect();
     let too_large = too_large(stored, &serving);
     Some(match task.status {
         Status::Blocked(_) => Cause::Dependencies {

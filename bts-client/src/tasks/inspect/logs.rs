@@ -146,10 +146,10 @@ impl Reader {
     /// Any client can write a page. So this lists those of each attester or trusted worker separately, and limits each writer.
     async fn pages(&mut self) -> Result<Vec<(PublicKey, Page)>, Error> {
         let authors = match (&self.runs, &self.queue.trusted) {
-            (Some(runs), _) => Vec::from_iter(
-                runs.iter()
-                    .map(|(attester, run)| (Origin::Author(*attester), Some(run))),
-            ),
+            (Some(runs), _) => runs
+                .iter()
+                .map(|(attester, run)| (Origin::Author(*attester), Some(run)))
+                .collect::<Vec<_>>(),
             (None, Some(trusted)) => trusted
                 .iter()
                 .map(|key| (Origin::Author(*key), None))

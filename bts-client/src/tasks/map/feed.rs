@@ -95,7 +95,7 @@ impl<T> Feed<T> {
         }
         if parts.len() > PARTS_MAX {
             let rest = parts.split_off(PARTS_MAX - 1);
-            let rest = Vec::from_iter(rest.iter().map(Part::bytes));
+            let rest: Vec<_> = rest.iter().map(Part::bytes).collect();
             parts.push(Part::new(rest.concat()));
         }
         let input = Input {

@@ -144,8 +144,10 @@ pub(super) fn plan(run: JobRun, inputs: &[String], older: Vec<Older>) -> Planned
 
 /// Returns the plan that only collects the tasks with these ids.
 pub(super) fn collect(ids: &[String], older: Vec<Older>) -> Planned {
-    let mut by_id =
-        BTreeMap::from_iter(older.into_iter().map(|task| (task.queued.id.clone(), task)));
+    let mut by_id: BTreeMap<_, _> = older
+        .into_iter()
+        .map(|task| (task.queued.id.clone(), task))
+        .collect();
     let mut planned = Planned::default();
     let summary = &mut planned.summary;
     for id in ids {
@@ -318,7 +320,9 @@ impl fmt::Display for JobPlan {
             (self.skipped, "without a result"),
         ];
         let parts = parts.iter().filter(|(count, _)| *count > 0);
-        let parts = Vec::from_iter(parts.map(|(count, what)| format!("{count} {what}")));
+        let parts: Vec<_> = parts
+            .map(|(count, what)| format!("{count} {what}"))
+            .collect();
         f.write_str(&parts.join(", "))?;
         if self.removed > 0 {
             write!(f, "; removes {}", counted(self.removed, "earlier task"))?;
@@ -404,7 +408,7 @@ mod tests {
     fn plan_for(run: JobRun, inputs: &str, older: &[Older]) -> Planned {
         plan(
             run,
-            &Vec::from_iter(inputs.chars().map(String::from)),
+            &inputs.chars().map(String::from).collect::<Vec<_>>(),
             older.to_vec(),
         )
     }

@@ -378,7 +378,7 @@ fn hash_of_recipe(packed: &Task) -> String {
     };
     let files = manifest.and_then(|parcel| parcel.manifest).map(|list| {
         let sent = list.files.into_iter();
-        let sent = Vec::from_iter(sent.map(|(name, file)| (name, file.version())));
+        let sent: Vec<_> = sent.map(|(name, file)| (name, file.version())).collect();
         (sent, list.returns)
     });
     let recipe = packed.terms.recipe.as_ref();

@@ -248,8 +248,11 @@ impl Survey {
                 )
             }));
         };
-        let older = Vec::from_iter(listed.iter().map(|task| task.older.clone()));
-        let by_id = BTreeMap::from_iter(listed.iter().map(|task| (&task.older.queued.id, task)));
+        let older: Vec<_> = listed.iter().map(|task| task.older.clone()).collect();
+        let by_id: BTreeMap<_, _> = listed
+            .iter()
+            .map(|task| (&task.older.queued.id, task))
+            .collect();
         let queue = &tasks.queue.without_timeout();
         let read = async |index: usize| match by_id.get(&ids[index]) {
             Some(task) => task.read(queue).await,
@@ -317,8 +320,8 @@ impl Survey {
         ids: &[String],
     ) -> Result<(), Error> {
         let queue = &self.tasks.queue.without_timeout();
-        let known = BTreeSet::from_iter(listed.iter().map(|task| &task.older.queued.id));
-        let unlisted = Vec::from_iter(ids.iter().filter(|id| !known.contains(id)));
+        let known: BTreeSet<_> = listed.iter().map(|task| &task.older.queued.id).collect();
+        let unlisted: Vec<_> = ids.iter().filter(|id| !known.contains(id)).collect();
         let find = |index: usize| queue.find(self.submitter, unlisted[index]);
         let found = stream::iter(0..unlisted.len())
             .map(find)

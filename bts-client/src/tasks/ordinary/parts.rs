@@ -154,7 +154,7 @@ impl Parts {
             *known = Arc::downgrade(&stored);
             Some(stored)
         };
-        let stored = Vec::from_iter(parts.iter().map(find));
+        let stored: Vec<_> = parts.iter().map(find).collect();
         if new_bytes > 0 {
             lock(&self.latest).clone_from(&stored);
         }

@@ -102,7 +102,7 @@ async fn write_as(
 ) -> Result<VersionId, Error> {
     let access = &queue.entries().options.access;
     let input = queue.upload(&mut task.input, INPUT_BYTES_MAX, access);
-    let mut uploads = Vec::from_iter(input.await?);
+    let mut uploads: Vec<_> = input.await?.into_iter().collect();
     uploads.extend(queue.upload_files(files, &access.read).await?);
     let dependencies = queue.upload(&mut task.dependencies, DEPENDENCIES_BYTES_MAX, access);
     uploads.extend(dependencies.await?);

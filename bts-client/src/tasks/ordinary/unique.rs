@@ -87,7 +87,7 @@ async fn settle(entries: &Entries, new: &impl Candidate, own: &VersionId) -> Res
             let hash = found.hash;
             async move { entries.compare_and_swap(&id, hash, None).await }
         };
-        let removals = stream::iter(Vec::from_iter(others.map(remove)));
+        let removals = stream::iter(others.map(remove).collect::<Vec<_>>());
         let _: Vec<_> = removals.buffer_unordered(CONCURRENT).try_collect().await?;
         let task = match new.find_existing().await? {
             Some(_) => None,

@@ -71,7 +71,7 @@ mod tests {
         #[test]
         fn batch_arrives_unchanged(items in vec(prop::result::maybe_ok(any_field(), ".*"), 0..9)) {
             let failure = |error: String| Failure::new(FailureKind::RetryAfter(7), error);
-            let items = Vec::from_iter(items.into_iter().map(|item| item.map_err(failure)));
+            let items: Vec<_> = items.into_iter().map(|item| item.map_err(failure)).collect();
             prop_assert_eq!(unpack(&pack(items.clone())), Some(items));
         }
 

@@ -135,14 +135,14 @@ mod tests {
     proptest! {
         #[test]
         fn reader_accounts_for_every_byte(lengths in vec(0..150_000usize, 1..6)) {
-            let written = Vec::from_iter(0..251u8).repeat(3000);
+            let written = (0..251u8).collect::<Vec<_>>().repeat(3000);
             let part = |offset: u64, length: usize| &written[offset as usize..][..length];
             let mut log = Log::default();
             let mut read = 0;
             let mut offset = 0;
             for length in lengths {
                 log.append(part(log.length, length));
-                let entries = std::collections::BTreeSet::from_iter(log.pages.keys().map(|number| entry_of(*number)));
+                let entries: std::collections::BTreeSet<_> = log.pages.keys().map(|number| entry_of(*number)).collect();
                 prop_assert!(entries.len() == log.pages.len() && entries.len() <= PAGES_MAX);
                 for (omitted, bytes) in read_on(&log.pages, &mut read, false) {
                     prop_assert!(omitted == 0 || offset >= 32 << 10);

@@ -55,7 +55,10 @@ impl TryFrom<String> for FileName {
 
     /// Drops `.` and empty parts. The error says why the name is not allowed.
     fn try_from(name: String) -> Result<Self, String> {
-        let parts = Vec::from_iter(name.split('/').filter(|part| !matches!(*part, "" | ".")));
+        let parts: Vec<_> = name
+            .split('/')
+            .filter(|part| !matches!(*part, "" | "."))
+            .collect();
         let is_plain = |part: &&str| {
             let mut components = Path::new(part).components();
             matches!(

@@ -185,7 +185,7 @@ mod tests {
             ("a a/b", false),
         ];
         for (names, is_allowed) in cases {
-            let files = BTreeMap::from_iter(names.split(' ').map(|name| (name, file)));
+            let files: BTreeMap<_, _> = names.split(' ').map(|name| (name, file)).collect();
             let manifest = codec::encode(&(PublicKey([1; 32]), files, vec![("out/*", 0u32)]));
             let field = batch::pack([Ok(7.into()), Ok(Field::Bytes(manifest))]);
             assert_eq!(

@@ -58,7 +58,7 @@ impl Layout<Field> {
             let (indexes, []) = bytes.as_chunks() else {
                 return None;
             };
-            let indexes = Vec::from_iter(indexes.iter().copied().map(u16::from_le_bytes));
+            let indexes: Vec<_> = indexes.iter().copied().map(u16::from_le_bytes).collect();
             let exists = |index: &u16| usize::from(*index) < parts.len();
             (indexes.len() <= PARTS_MAX && indexes.iter().all(exists)).then_some(indexes)
         };
@@ -74,7 +74,10 @@ mod tests {
     #[test]
     fn parts_are_stored_once_in_a_frozen_format() {
         let Layout { parts, inputs } = Layout::of([&b"aba"[..], b"b"]);
-        let parts = Vec::from_iter(parts.into_iter().map(|byte| Field::Bytes(vec![byte])));
+        let parts: Vec<_> = parts
+            .into_iter()
+            .map(|byte| Field::Bytes(vec![byte]))
+            .collect();
         let layout = Layout { parts, inputs };
         let stored = b"\x11\x0c\x11\x06\0\0\x01\0\0\0\x11\x02\x01\0\x11\x01a\x11\x01b";
         assert_eq!(layout.clone().pack(), Field::Bytes(stored.into()));

@@ -148,7 +148,9 @@ fn status_of(task: &TaskInfo) -> Vec<u8> {
     all["error"] = error.cloned().into();
     all["input"] = task.input.as_ref().map(field_value).into();
     let names = "id input state reason exit_code error worker duration attempts pushed".split(' ');
-    let lines = Vec::from_iter(names.map(|name| format!("  \"{name}\": {}", all[name])));
+    let lines: Vec<_> = names
+        .map(|name| format!("  \"{name}\": {}", all[name]))
+        .collect();
     format!("{{\n{}\n}}\n", lines.join(",\n")).into()
 }
 
@@ -160,7 +162,10 @@ fn exit_code_in(error: &str) -> Option<i32> {
 
 /// Names the author of each part only if there are several, as for a checked task.
 pub(crate) fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
-    let mut unnamed = BTreeSet::from_iter(parts.iter().map(|part| (part.worker, part.attempt)));
+    let mut unnamed: BTreeSet<_> = parts
+        .iter()
+        .map(|part| (part.worker, part.attempt))
+        .collect();
     if unnamed.len() == 1 {
         unnamed.clear();
     }
@@ -185,7 +190,12 @@ fn escape(input: &[u8]) -> String {
     } else {
         "/%#"
     };
-    let encode = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("%{byte:02X}")));
+    let encode = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .map(|byte| format!("%{byte:02X}"))
+            .collect::<String>()
+    };
     let mut name = String::new();
     for chunk in input[..input.len().min(2 * NAME_BYTES_MAX)].utf8_chunks() {
         for character in chunk.valid().chars() {

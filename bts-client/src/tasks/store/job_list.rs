@@ -78,7 +78,7 @@ pub(crate) async fn write(
     };
     let mut ids = Field::Text(ids.iter().flat_map(|id| [*id, "\n"]).collect());
     let upload = queue.upload(&mut ids, INPUT_BYTES_MAX, &options.access);
-    let uploads = Vec::from_iter(upload.await?);
+    let uploads: Vec<_> = upload.await?.into_iter().collect();
     let list = options.apply(Tuple(vec![
         JOB_LIST.into(),
         queue.name.as_str().into(),

@@ -123,7 +123,7 @@ pub(crate) async fn count(
     let values_of = move |found: &FoundVersion| {
         verify(found)?;
         let value = |position: &u8| found.tuple.0[usize::from(*position)].clone();
-        Ok(Vec::from_iter(by.iter().map(value)))
+        Ok(by.iter().map(value).collect::<Vec<_>>())
     };
     let mut listed = pin!(list(entries, template, values_of));
     let mut groups = BTreeMap::<_, u64>::new();

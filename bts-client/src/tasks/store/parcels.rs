@@ -132,7 +132,7 @@ impl Queue {
         files: &[Scanned],
         readers: &Option<Vec<PublicKey>>,
     ) -> Result<Vec<Upload>, Error> {
-        let mut sources = Vec::from_iter(files.iter().map(|file| Arc::clone(&file.source)));
+        let mut sources: Vec<_> = files.iter().map(|file| Arc::clone(&file.source)).collect();
         sources.retain(|source| source.root().length > 0);
         let upload = |source| async move {
             let upload = large::upload_source(self.entries(), &source, readers.clone());

@@ -46,7 +46,7 @@ impl PendingInput {
         match self {
             Self::Whole(field) => field,
             Self::Parts(parts) => {
-                let parts = Vec::from_iter(parts.iter().map(|part| bytes_of(part)));
+                let parts: Vec<_> = parts.iter().map(|part| bytes_of(part)).collect();
                 Value::plain(parts.concat()).store()
             }
         }
@@ -130,7 +130,7 @@ fn size_of(layout: &Layout<Field>) -> u64 {
         let referenced = referenced_bytes(std::slice::from_ref(part));
         referenced.max(bytes_of(part).len() as u64)
     };
-    let lengths = Vec::from_iter(layout.parts.iter().map(length_of));
+    let lengths: Vec<_> = layout.parts.iter().map(length_of).collect();
     let joined = |list: &Vec<u16>| {
         let lengths = list.iter().map(|index| lengths[usize::from(*index)]);
         lengths.fold(0, u64::saturating_add)

@@ -120,7 +120,7 @@ impl Workspaces {
         let created = queue.entries().shared.blocking(create).await?;
         let workspace =
             created.map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
-        let names = Vec::from_iter(workspace.manifest.files.keys().cloned());
+        let names: Vec<_> = workspace.manifest.files.keys().cloned().collect();
         let add = |name| self.add(queue, &workspace, name);
         stream::iter(names)
             .map(Ok)
@@ -339,7 +339,7 @@ impl Workspace {
             Some(scanned)
         };
         let mut remains = Remains::default();
-        for name in BTreeSet::from_iter(names) {
+        for name in names.collect::<BTreeSet<_>>() {
             let has_room = remains.files.len() < FILES_MAX;
             if has_room && let Some(file) = copy(&name) {
                 remains.files.insert(name, file);

@@ -15,7 +15,9 @@ async fn large_part_is_stored_once_and_ends_with_its_tasks() {
     let large = vec![7; 17_000];
     let inputs = [b"a".to_vec(), b"bts-large-value:".to_vec()]
         .map(|middle| vec![large.clone(), middle, large.clone()]);
-    let many = Vec::from_iter((0..2000u16).map(|number| number.to_le_bytes().to_vec()));
+    let many: Vec<_> = (0..2000u16)
+        .map(|number| number.to_le_bytes().to_vec())
+        .collect();
     let inputs = [inputs.as_slice(), &[many]].concat();
     for parts in inputs.clone() {
         feed.send_parts(parts.into_iter().map(Part::new).collect(), Batching::Alone);

@@ -182,7 +182,7 @@ async fn more_names_than_a_count_may_have_stop_no_job_and_no_listing() -> Tested
     let mut job = tasks.map_job("night", ["a".to_owned()]).await?;
     let queues = alice.queues().await?;
     let totals = queues.iter().map(|queue| (queue.total(), queue.jobs.len()));
-    assert_eq!(Vec::from_iter(totals), [(1, 1)]);
+    assert_eq!(totals.collect::<Vec<_>>(), [(1, 1)]);
     let claim = tasks.worker().claim().await?;
     claim.finish(Outcome::Done("b".into())).await?;
     assert_eq!(job.next().await.transpose()?, Some("b".into()));

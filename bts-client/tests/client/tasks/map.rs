@@ -66,8 +66,8 @@ async fn map_gives_each_input_its_own_id_and_outcome() {
     let runs = runs.lock().expect("no panic");
     assert_eq!(runs.len(), 3000 + 2 * 6);
     // Each input has one id, and no other input has it.
-    assert_eq!(BTreeSet::from_iter(runs.iter()).len(), 3000);
-    let ids = BTreeSet::from_iter(runs.iter().map(|(_, id)| id));
+    assert_eq!(runs.iter().collect::<BTreeSet<_>>().len(), 3000);
+    let ids: BTreeSet<_> = runs.iter().map(|(_, id)| id).collect();
     assert_eq!(ids.len(), 3000);
 }
 

@@ -202,7 +202,7 @@ async fn queues_are_listed_and_a_mistyped_name_gets_a_hint() {
     let rows = queues
         .iter()
         .map(|queue| (&*queue.name, queue.count(TaskState::Waiting), queue.workers));
-    assert_eq!(Vec::from_iter(rows), [("hashes", 3, 0), ("idle", 0, 1)]);
+    assert_eq!(rows.collect::<Vec<_>>(), [("hashes", 3, 0), ("idle", 0, 1)]);
     let error = space.tasks::<u8, u8>("hahses").task("a").wait().await;
     assert!(
         error

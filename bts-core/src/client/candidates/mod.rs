@@ -194,7 +194,7 @@ impl Candidates {
                 Some((choice, position))
             }
         });
-        let mut chosen = Vec::from_iter(unpreceded.take(count));
+        let mut chosen: Vec<_> = unpreceded.take(count).collect();
         chosen.sort_by_key(|(_, position)| *position);
         chosen.into_iter().map(|(found, _)| found).collect()
     }

@@ -120,7 +120,7 @@ fn agreed(size: ClusterSize, name: &SpaceName, usages: &[&SpaceUsage]) -> SpaceU
     let agreed = |numbers: Vec<u64>| reached_by(size.weak_quorum(), numbers).unwrap_or(0);
     let mut clients = BTreeMap::<PublicKey, Vec<u64>>::new();
     // A faulty replica may name a client twice.
-    let distinct = |usage: &&SpaceUsage| BTreeMap::from_iter(usage.clients.iter().copied());
+    let distinct = |usage: &&SpaceUsage| usage.clients.iter().copied().collect::<BTreeMap<_, _>>();
     for (key, bytes) in usages.iter().flat_map(distinct) {
         clients.entry(key).or_default().push(bytes);
     }

@@ -110,7 +110,12 @@ impl BackupMerge {
         let name = |replica: &ReplicaId| (*replica, self.snapshots.of(*replica).1);
         let named: Vec<_> = choice.iter().map(name).collect();
         let snapshots = Snapshot::read_all(&self.ending, &named, files)?;
-        let merged = merge(&self.ending, &Vec::from_iter(&snapshots), &[], files)?;
+        let merged = merge(
+            &self.ending,
+            &snapshots.iter().collect::<Vec<_>>(),
+            &[],
+            files,
+        )?;
         drop(snapshots);
         Ok(merged.begin_generation(&self.ending, &[], files))
     }

@@ -366,7 +366,7 @@ fn copy_archive(
         files.write(file, &bytes);
         Some(bytes)
     };
-    let chunks = BTreeSet::from_iter(Manifest::parse(&copy(archive)?).all());
+    let chunks: BTreeSet<_> = Manifest::parse(&copy(archive)?).all().collect();
     chunks
         .into_iter()
         .try_for_each(|chunk| copy(chunk).map(drop))

@@ -192,7 +192,7 @@ impl Snapshots {
                     }
                     _ => None,
                 });
-        let sorted = BTreeSet::from_iter(costs);
+        let sorted: BTreeSet<_> = costs.collect();
         sorted.into_iter().map(|(_, replica)| replica).collect()
     }
 

@@ -290,7 +290,7 @@ fn named_winners(
             })?;
             lacking.insert(takes);
         }
-        let named_by = ReplicaSet::from_iter(replicas);
+        let named_by: ReplicaSet = replicas.into_iter().collect();
         winners.extend(decoded[&chunk].iter().map(|take| (take.clone(), named_by)));
     }
     winners.sort_by(|(one, _), (other, _)| compare_forms(one, other));

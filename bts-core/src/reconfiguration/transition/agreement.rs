@@ -212,7 +212,8 @@ impl Agreement {
             && promise.prepared().map(|prepared| prepared.statement().hash)
                 == value.as_ref().map(StopOutcome::hash)
         {
-            self.instance.add_promise(promise, Vec::from_iter(value));
+            self.instance
+                .add_promise(promise, value.into_iter().collect::<Vec<_>>());
         }
     }
 

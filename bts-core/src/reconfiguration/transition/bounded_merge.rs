@@ -84,7 +84,12 @@ impl<'a> BoundedMerge<'a> {
         decoded: &mut DecodedWinners,
     ) -> Result<Genesis, MergeError> {
         let snapshots = Snapshot::read_again(self.ending, named, self, decoded)?;
-        let merged = merge(self.ending, &Vec::from_iter(&snapshots), drops, self)?;
+        let merged = merge(
+            self.ending,
+            &snapshots.iter().collect::<Vec<_>>(),
+            drops,
+            self,
+        )?;
         drop(snapshots);
         let genesis = merged.begin_generation(self.ending, drops, self);
         if length_of(Manifest::read(genesis.state, self.files)?.all()) > self.bytes_max {

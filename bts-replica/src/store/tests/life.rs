@@ -219,8 +219,9 @@ fn store_compresses_records_but_counts_their_plain_length() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut store = open(dir.path()).expect("a new store");
     for first in (1..=200).step_by(10) {
-        let records =
-            Vec::from_iter((first..first + 10).map(|number| (Lsn(number), record(7, 1000))));
+        let records: Vec<_> = (first..first + 10)
+            .map(|number| (Lsn(number), record(7, 1000)))
+            .collect();
         let batch = WriteBatch {
             records,
             ..WriteBatch::default()

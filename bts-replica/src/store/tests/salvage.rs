@@ -95,13 +95,13 @@ fn damage_costs_a_rescue_only_its_frame() {
     let names = store.names();
     store.close().expect("closed");
     let log = StoppedLog::find(dir.path()).expect("there is one");
-    let all = Vec::from_iter((1..=RECORDS).map(|number| record(number, 8)));
+    let all: Vec<_> = (1..=RECORDS).map(|number| record(number, 8)).collect();
     assert!(matches!(log.check(), (Some(_), None)));
-    assert_eq!(Vec::from_iter(log.records()), all);
+    assert_eq!(log.records().collect::<Vec<_>>(), all);
     for name in names {
         for at in [20, 40, 200, 1000] {
             flip(dir.path(), &name, at);
-            let found = Vec::from_iter(log.records());
+            let found: Vec<_> = log.records().collect();
             assert!(log.check().1.is_some(), "{name} at {at}");
             assert!(
                 found.iter().all(|record| all.contains(record)),

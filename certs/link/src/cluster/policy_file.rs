@@ -242,7 +242,7 @@ pub(crate) fn render_policy(policy: &Policy) -> String {
             .map(|der| format!("'''\n{}'''", to_pem(der)));
         text.push_str(&format!(
             "# Each replica and client needs a certificate from one of these authorities.\nauthorities = [{}]\n",
-            Vec::from_iter(literal).join(", ")
+            literal.collect::<Vec<_>>().join(", ")
         ));
     }
     if !policy.names.is_empty() {

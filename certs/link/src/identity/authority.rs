@@ -107,8 +107,10 @@ fn verify_chain(
         return Err(Error::BadDer);
     }
     let roots = policy.authorities.iter();
-    let roots = Vec::from_iter(roots.map(|der| CertificateDer::from(der.as_slice())));
-    let anchors = Vec::from_iter(roots.iter().flat_map(anchor_from_trusted_cert));
+    let roots: Vec<_> = roots
+        .map(|der| CertificateDer::from(der.as_slice()))
+        .collect();
+    let anchors: Vec<_> = roots.iter().flat_map(anchor_from_trusted_cert).collect();
     let usage = match role {
         Role::Replica => KeyUsage::server_auth(),
         Role::Client => KeyUsage::client_auth(),
@@ -129,7 +131,7 @@ fn explain(
     let parsed = chain
         .iter()
         .map_while(|der| parse_x509_certificate(der).ok());
-    let chain = Vec::from_iter(parsed.map(|(_, certificate)| certificate));
+    let chain: Vec<_> = parsed.map(|(_, certificate)| certificate).collect();
     let own = format!("the certificate of {}", subject.name);
     let title = |index: usize| match index {
         0 => own.clone(),
@@ -184,7 +186,11 @@ fn explain(
 
 /// Explains why the last certificate of a chain leads to no authority.
 fn explain_issuer(title: &str, last: &X509Certificate<'_>, policy: &Policy) -> String {
-    let required = Vec::from_iter(policy.authorities.iter().map(|der| subject_of(der)));
+    let required: Vec<_> = policy
+        .authorities
+        .iter()
+        .map(|der| subject_of(der))
+        .collect();
     let required = required.join(" or ");
     if last.issuer() == last.subject() {
         format!(

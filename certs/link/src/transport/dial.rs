@@ -322,7 +322,7 @@ fn summary(mut errors: Vec<(Route, LinkError)>) -> LinkError {
         LinkError::Socket(error) => format!("by {route}: {error}"),
         other => format!("by {route}: {other}"),
     });
-    LinkError::Unreachable(Vec::from_iter(reasons).join(", "))
+    LinkError::Unreachable(reasons.collect::<Vec<_>>().join(", "))
 }
 
 /// Orders addresses so that the families alternate, beginning with that of the first address (RFC 8305, section 4).

@@ -236,7 +236,7 @@ mod tests {
     fn limiter_neighbour_gets_a_slot_although_every_address_has_one() {
         let limiter = HandshakeLimiter::default();
         let attempt = |host| accept(&limiter, v6(1, host));
-        let attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(attempt));
+        let attackers: Vec<_> = (0..HANDSHAKES_MAX).map(attempt).collect();
         let _neighbour = attempt(999);
         assert!(is_taken_over(&attackers[0]));
     }
@@ -244,7 +244,9 @@ mod tests {
     #[test]
     fn limiter_member_takes_over_a_stalled_handshake_of_its_own_address() {
         let limiter = HandshakeLimiter::default();
-        let attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(|_| accept(&limiter, v4(0))));
+        let attackers: Vec<_> = (0..HANDSHAKES_MAX)
+            .map(|_| accept(&limiter, v4(0)))
+            .collect();
         assert!(is_ignored(&limiter, v4(0)));
         let member = limiter.admit(v4(0), true, *NOW + STALLED_AFTER);
         assert!(matches!(member, Admission::Accept(_)));

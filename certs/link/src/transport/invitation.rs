@@ -142,7 +142,7 @@ impl FromStr for Invitation {
         };
         let hash = BASE32_DNSSEC.decode(hash.as_bytes()).unwrap_or_default();
         let hash = hash.try_into().map_err(|_| InvitationError::Damaged)?;
-        let addresses = Vec::from_iter(addresses.split(',').map(String::from));
+        let addresses: Vec<_> = addresses.split(',').map(String::from).collect();
         if addresses
             .iter()
             .all(|address| check_address(address).is_ok())

@@ -27,7 +27,7 @@ pub(crate) async fn deliver(
     // These ids sort by time.
     let id = Uuid::now_v7().to_string();
     space.out(("message", &id, bytes)).await?;
-    let users = BTreeSet::from_iter(recipients);
+    let users: BTreeSet<_> = recipients.iter().collect();
     try_join_all(users.iter().map(|user| space.out(("mailbox", user, &id)))).await?;
     // After a timeout, an `out` may still take effect. That is harmless for the tuples above, which are not visible yet. But after
     // a timeout of this `out`, the sender's next attempt could deliver a second copy. So this `out` has no deadline.

@@ -75,7 +75,7 @@ async fn mail(arguments: Arguments) -> Result {
         users::set(&space, &"alice:secret".parse()?).await?;
         users::set(&space, &"bob:secret".parse()?).await?;
     }
-    let names = Vec::from_iter(users::names(&space).await?);
+    let names: Vec<_> = users::names(&space).await?.into_iter().collect();
     println!("users of {}: {}", arguments.domain, names.join(", "));
     println!("SMTP on {}", smtp.local_addr()?);
     println!("POP3 on {}", pop3.local_addr()?);

@@ -25,7 +25,14 @@ pub(crate) async fn send(
     // The watch starts before the first count, so no arrival goes unnoticed.
     let mut arrivals = space.watch(present()).await?;
     // A receiver can appear twice in the list, for example after a restart. The set removes duplicates.
-    while BTreeSet::from_iter(space.rd_all(present()).await?).len() < receivers {
+    while space
+        .rd_all(present())
+        .await?
+        .into_iter()
+        .collect::<BTreeSet<_>>()
+        .len()
+        < receivers
+    {
         arrivals.next().await.transpose()?;
     }
     drop(arrivals);

@@ -283,7 +283,7 @@ impl Successors {
 
     /// Returns a replica that proposes in none of these ballots.
     fn bystander(&self, ballots: std::ops::RangeInclusive<u8>) -> ReplicaId {
-        let proposers = Vec::from_iter(ballots.map(|ballot| self.proposer(ballot)));
+        let proposers: Vec<_> = ballots.map(|ballot| self.proposer(ballot)).collect();
         let found = self
             .ending
             .replicas()

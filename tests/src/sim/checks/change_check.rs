@@ -284,7 +284,13 @@ impl World {
         let named: Option<Vec<_>> = transition.successor.snapshots.iter().map(name).collect();
         let verifier = Verifier::new(Arc::clone(ending));
         let snapshots = Snapshot::read_all(&verifier, &named?, &files).ok()?;
-        let merged = Merged::of(&verifier, &Vec::from_iter(&snapshots), &[], &files).ok()?;
+        let merged = Merged::of(
+            &verifier,
+            &snapshots.iter().collect::<Vec<_>>(),
+            &[],
+            &files,
+        )
+        .ok()?;
         Some(numbered(merged.unforgotten(ending).records))
     }
 

@@ -187,7 +187,7 @@ impl Saved {
         let minutes = self.configuration.generation().number + 10;
         let now = Span::from_millis(EPOCH_MS + minutes * MINUTE_MS);
         let lost = self.files.iter().filter(|(_, blocks)| blocks.is_none());
-        let omitted = Vec::from_iter(lost.map(|(file, _)| Selection::File(file.name())));
+        let omitted: Vec<_> = lost.map(|(file, _)| Selection::File(file.name())).collect();
         let archive = MemoryFiles::default();
         let genesis = restore(&self.configuration, now, &omitted, &self.archive, &archive);
         let genesis = genesis.expect("a complete backup");
@@ -220,7 +220,7 @@ impl World {
     fn add_restored_replica(&mut self, id: ReplicaId, archive: &MemoryFiles) {
         self.add_replica_machine(id.0, Box::new(ScriptedReplica::mute().0), true);
         let records = archive.initial_records(&self.configuration);
-        let records = Vec::from_iter((1..).map(Lsn).zip(records));
+        let records: Vec<_> = (1..).map(Lsn).zip(records).collect();
         self.note_contents(id, &records);
         self.observer.on_records(self.moment, id, &records);
         let node = self.node(id);

@@ -128,7 +128,7 @@ impl World {
         };
         let entries = replica.anchor_entries();
         let anchors = entries.flat_map(|entry| replica.anchors_in(&entry).anchors);
-        let named = BTreeSet::from_iter(anchors.map(|anchor| anchor.file.name()));
+        let named: BTreeSet<_> = anchors.map(|anchor| anchor.file.name()).collect();
         self.disk_of(id)
             .list()
             .keys()

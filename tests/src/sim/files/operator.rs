@@ -91,7 +91,7 @@ async fn repair(stage: &Stage, rng: &mut Rng) {
 async fn replace(stage: &Stage, rng: &mut Rng) {
     let ending = stage.configuration();
     let old = stage.world().members(&ending);
-    let mut spares = Vec::from_iter(stage.world().replicas.keys().copied());
+    let mut spares: Vec<_> = stage.world().replicas.keys().copied().collect();
     spares.retain(|id| !old.contains(id) && !stage.ledger().retired.contains(id));
     let mut new = old.clone();
     rng.shuffle(&mut new);
@@ -154,7 +154,7 @@ async fn lose_file(stage: &Stage, rng: &mut Rng) -> Option<Digest> {
     let Kept { name, .. } = pick_copied_file(stage, rng).await?;
     stage.say(|| format!("all copies of {name} are destroyed"));
     stage.ledger().destroyed.insert(name);
-    let all = Vec::from_iter(stage.world().replicas.keys().copied());
+    let all: Vec<_> = stage.world().replicas.keys().copied().collect();
     for id in all {
         stage.world().remove_file(id, name);
     }
@@ -179,7 +179,7 @@ async fn drop_lost_file(stage: &Stage, name: Digest) {
 /// Waits until each replica has all files, and returns one of them.
 async fn pick_copied_file(stage: &Stage, rng: &mut Rng) -> Option<Kept> {
     await_all_copies(stage).await;
-    let needed = Vec::from_iter(stage.ledger().needed().cloned());
+    let needed: Vec<_> = stage.ledger().needed().cloned().collect();
     rng.pick(&needed).cloned()
 }
 
@@ -193,7 +193,10 @@ async fn apply(stage: &Stage, change: &ConfigurationChange) {
     let mut erased = stage.world().members(&ending);
     erased.retain(|id| stage.world().replicas[id].lost);
     let key_of = |id: &ReplicaId| stage.world().setup.replica_key(id.0).verifying_key();
-    let repaired = Vec::from_iter(erased.iter().map(|id| PublicKey(key_of(id).to_bytes())));
+    let repaired: Vec<_> = erased
+        .iter()
+        .map(|id| PublicKey(key_of(id).to_bytes()))
+        .collect();
     stage
         .world()
         .plan_approvals(APPROVERS, change, &erased, &mut rng);

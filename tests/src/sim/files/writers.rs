@@ -107,7 +107,7 @@ pub(super) async fn remove(stage: &Stage, client: usize, entry: &VersionId) {
 }
 
 pub(super) async fn remove_all(stage: &Stage) {
-    let entries = Vec::from_iter(stage.ledger().kept.keys().cloned());
+    let entries: Vec<_> = stage.ledger().kept.keys().cloned().collect();
     for entry in entries {
         let is_author = |client: &usize| stage.key_of(*client) == *entry.origin();
         let author = (0..=HOSTILE).find(is_author).expect("a client of the run");
@@ -120,7 +120,7 @@ pub(super) async fn read(stage: &Stage) {
     let mut rng = stage.rng();
     while !stage.ledger().is_ending {
         stage.pause(rng.below(1_000_000)).await;
-        let needed = Vec::from_iter(stage.ledger().needed().cloned());
+        let needed: Vec<_> = stage.ledger().needed().cloned().collect();
         if let Some(kept) = rng.pick(&needed) {
             check_not_missing(stage, &kept.file).await;
         }
@@ -186,7 +186,9 @@ impl Content {
         let blocks = (0..).zip(parts);
         Self {
             root: links.root(),
-            blocks: Vec::from_iter(blocks.map(|(index, bytes)| links.block(index, bytes))),
+            blocks: blocks
+                .map(|(index, bytes)| links.block(index, bytes))
+                .collect(),
             is_secret: rng.chance(300),
         }
     }
@@ -263,7 +265,7 @@ impl Upload {
     ) -> StorageCertificate {
         let verifier = Verifier::new(Arc::clone(configuration));
         let members = stage.world().members(configuration);
-        let mut turns = Vec::from_iter(configuration.replicas().zip(members));
+        let mut turns: Vec<_> = configuration.replicas().zip(members).collect();
         stage.rng().shuffle(&mut turns);
         let mut certificate = StorageCertificate::default();
         // The hostile client may have filled its own zone.

@@ -44,7 +44,7 @@ impl World {
             };
             hosts.insert(*id, host);
         }
-        let ids = Vec::from_iter(hosts.keys().copied());
+        let ids: Vec<_> = hosts.keys().copied().collect();
         self.replicators = Some(Replicators {
             setup,
             hosts,

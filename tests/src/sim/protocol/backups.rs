@@ -124,7 +124,7 @@ impl World {
     /// Lets the snapshots arrive in a random order, until they suffice.
     pub(crate) fn merge_backup(&self, backup: &Backup, rng: &mut Rng) -> Option<Genesis> {
         let mut merge = BackupMerge::new(&backup.next);
-        let mut snapshots = Vec::from_iter(&backup.snapshots);
+        let mut snapshots: Vec<_> = backup.snapshots.iter().collect();
         rng.shuffle(&mut snapshots);
         snapshots.into_iter().find_map(|(id, snapshot)| {
             let signer = signer(&backup.next.for_backup(), self.setup.replica_key(id.0));

@@ -30,12 +30,14 @@ impl World {
             .filter(|(_, node)| node.correct && !node.lost);
         let per_mille = rng.one_of([400, 950]);
         let chosen = intact.filter(|_| rng.chance(per_mille));
-        let disks = Vec::from_iter(chosen.map(|(id, _)| {
-            (
-                id.to_string(),
-                self.open_for_rescue(&self.copy_data_dir(*id)),
-            )
-        }));
+        let disks: Vec<_> = chosen
+            .map(|(id, _)| {
+                (
+                    id.to_string(),
+                    self.open_for_rescue(&self.copy_data_dir(*id)),
+                )
+            })
+            .collect();
         if let Err(why) = self.rescue_from(&disks) {
             self.violation(format!("a rescue from {} disks {why}", disks.len()));
         }
@@ -53,10 +55,13 @@ impl World {
 
     fn rescue_from(&mut self, disks: &[(String, MemoryDirectory)]) -> Result<(), String> {
         let files = MemoryFiles::default();
-        let directories = Vec::from_iter(disks.iter().map(|(name, directory)| SourcedDirectory {
-            source: Some(name),
-            directory,
-        }));
+        let directories: Vec<_> = disks
+            .iter()
+            .map(|(name, directory)| SourcedDirectory {
+                source: Some(name),
+                directory,
+            })
+            .collect();
         let rescued = rescue(&self.own_cluster_file(), &directories, &files)
             .map_err(|why| format!("fails: {why}"))?;
         let is_wrong = |finding: &&Finding| {
@@ -85,7 +90,11 @@ impl World {
         };
         let saved = Arc::new(self.configuration.after_checkpoint(Some(genesis)));
         let records = files.initial_records(&saved);
-        let present = BTreeSet::from_iter(records.iter().filter_map(entry_in).map(|(_, id)| id));
+        let present: BTreeSet<_> = records
+            .iter()
+            .filter_map(entry_in)
+            .map(|(_, id)| id)
+            .collect();
         let Some(doubts) = doubts else {
             self.observer.coverage.mark("rescued from enough disks");
             let logged = self.logs_of(store).concat();
@@ -98,7 +107,7 @@ impl World {
             .iter()
             .map(|(_, disk)| disk)
             .filter(|disk| disk.log.as_ref().is_some_and(|log| log.generation == store));
-        let logged = Vec::from_iter(current.flat_map(|disk| disk.records.clone()));
+        let logged: Vec<_> = current.flat_map(|disk| disk.records.clone()).collect();
         if doubts.disputed == 0 {
             check_taken(&logged, &present)?;
         }

@@ -142,7 +142,7 @@ impl Workers {
             }
         }
         let chosen = chosen.lock().expect("not poisoned").clone();
-        let distinct = BTreeSet::from_iter(&chosen).len();
+        let distinct = chosen.iter().collect::<BTreeSet<_>>().len();
         let per_swap = |count: usize| count as f64 / swaps as f64;
         let costs = Costs {
             lost: per_swap(chosen.len() - distinct),

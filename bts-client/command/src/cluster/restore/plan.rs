@@ -96,10 +96,16 @@ impl Sources {
 
     /// Returns a table of the statements in which the sources and the plan differ, or no lines if they agree.
     pub(super) fn differences(&self, plan: Option<&ConfigurationChange>) -> Vec<String> {
-        let mut columns = Vec::from_iter(["BACKUP", "FILE", "CLIENT"].into_iter().zip(self.all()));
+        let mut columns: Vec<_> = ["BACKUP", "FILE", "CLIENT"]
+            .into_iter()
+            .zip(self.all())
+            .collect();
         columns.extend(plan.map(|plan| ("RESTORED", plan)));
-        let sets = Vec::from_iter(columns.iter().map(|(_, source)| statements(source)));
-        let mut disputed = BTreeSet::from_iter(sets.iter().flatten());
+        let sets: Vec<_> = columns
+            .iter()
+            .map(|(_, source)| statements(source))
+            .collect();
+        let mut disputed: BTreeSet<_> = sets.iter().flatten().collect();
         disputed.retain(|statement| !sets.iter().all(|set| set.contains(*statement)));
         if disputed.is_empty() {
             return Vec::new();
@@ -107,9 +113,9 @@ impl Sources {
         let row = |statement: &String| {
             let cell = |set: &BTreeSet<String>| if set.contains(statement) { "yes" } else { "no" };
             let cells = sets.iter().map(cell).chain([statement.as_str()]);
-            Vec::from_iter(cells.map(String::from))
+            cells.map(String::from).collect::<Vec<_>>()
         };
-        let titles = Vec::from_iter(columns.iter().map(|(title, _)| *title));
+        let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
         table(&titles, disputed.into_iter().map(row))
     }
 
@@ -128,7 +134,7 @@ impl Sources {
     fn have_same_replicas(&self) -> bool {
         let voters = |source: &ConfigurationChange| {
             let keys = source.replicas.iter().map(|replica| replica.key);
-            (BTreeSet::from_iter(keys), source.faults)
+            (keys.collect::<BTreeSet<_>>(), source.faults)
         };
         self.all()
             .all(|source| voters(source) == voters(&self.file))
@@ -325,7 +331,7 @@ mod tests {
         fn restore_grants_exactly_the_common_rights(one in any_policy(), other in any_policy()) {
             let common = intersect(&one, &other).expect("the same operator");
             let pairs = granted(&one).into_iter().zip(granted(&other));
-            let expected = Vec::from_iter(pairs.map(|(one, other)| one && other));
+            let expected: Vec<_> = pairs.map(|(one, other)| one && other).collect();
             prop_assert_eq!(granted(&common), expected);
         }
     }
@@ -360,7 +366,7 @@ mod tests {
             ..source(0, &[0, 1, 2]).policy
         };
         let common = intersect(&named(1), &named(2)).expect("the same operator");
-        assert_eq!(Vec::from_iter(common.names.keys()), ["ann"]);
+        assert_eq!(common.names.keys().collect::<Vec<_>>(), ["ann"]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) async fn run(
             "problems": problems,
             "pause": client.pause().map(pause_as_json),
             "last_pause": last_pause(client, &replicas).map(pause_as_json),
-            "replicas": Value::from_iter(replicas.iter().map(json)),
+            "replicas": replicas.iter().map(json).collect::<Value>(),
         });
         output.line(&status.to_string())?;
     } else {
@@ -80,7 +80,7 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
             .is_some_and(|report| Duration::from_millis(report.clock_ms).abs_diff(now) > tolerance)
     };
     let describe_pause = |pause| format!("the cluster has been pausing {pause}: clients wait");
-    let mut lines = Vec::from_iter(client.pause().map(describe_pause));
+    let mut lines: Vec<_> = client.pause().map(describe_pause).into_iter().collect();
     lines.extend(reported_problems(replicas));
     lines.extend(broken_links(replicas));
     if replicas.iter().filter(is_wrong).count()
@@ -94,7 +94,9 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
 
 /// Returns the `(f+1)`-th longest of the pauses that the replicas report as their last.
 pub(crate) fn last_pause(client: &Client, replicas: &[ReplicaStatus]) -> Option<Pause> {
-    let mut pauses = Vec::from_iter(reports(replicas).filter_map(|(_, report)| report.last_pause));
+    let mut pauses: Vec<_> = reports(replicas)
+        .filter_map(|(_, report)| report.last_pause)
+        .collect();
     pauses.sort_by_key(|pause| Reverse(pause.duration_ms));
     let faults = client.cluster().configuration().size().faults();
     pauses.get(faults).copied()
@@ -112,7 +114,7 @@ fn broken_links(replicas: &[ReplicaStatus]) -> impl Iterator<Item = String> {
             .filter(|(other, _)| *other != index)
             .map(|(other, _)| &replicas[other]);
         let missing = others.filter(|other| !report.peers.contains(&other.replica));
-        let missing = Vec::from_iter(missing.map(|other| other.name.as_str()));
+        let missing: Vec<_> = missing.map(|other| other.name.as_str()).collect();
         let replica = &replicas[index].name;
         (!missing.is_empty()).then(|| {
             format!(
@@ -266,7 +268,7 @@ fn files(replicas: &[ReplicaStatus]) -> Vec<String> {
         }
     }
     let line = |(text, group): (_, Vec<String>)| format!("{}: {text}", group.join(", "));
-    let mut lines = Vec::from_iter(groups.into_iter().map(line));
+    let mut lines: Vec<_> = groups.into_iter().map(line).collect();
     lines.sort();
     lines
 }
@@ -275,7 +277,7 @@ fn files(replicas: &[ReplicaStatus]) -> Vec<String> {
 fn tunneled_links(replica: &ReplicaStatus, all: &[ReplicaStatus]) -> Option<String> {
     let tunneled = &replica.report.as_ref()?.tcp_peers;
     let peers = all.iter().filter(|peer| tunneled.contains(&peer.replica));
-    let peers = Vec::from_iter(peers.map(|peer| peer.name.as_str()));
+    let peers: Vec<_> = peers.map(|peer| peer.name.as_str()).collect();
     (!peers.is_empty()).then(|| format!("{} reaches {} by TCP", replica.name, peers.join(", ")))
 }
 
@@ -406,13 +408,13 @@ fn report_as_json(report: &StatusReport) -> Value {
         "waiters": report.waiters,
         "sessions": report.sessions,
         "peers": peers,
-        "tcp_peers": Value::from_iter(report.tcp_peers.iter().map(|peer| peer.0)),
+        "tcp_peers": report.tcp_peers.iter().map(|peer| peer.0).collect::<Value>(),
         "refused": report.refused,
         "forged": by_key(&report.forged),
         "equivocations": by_key(&report.equivocations),
         "signatures_checked": report.signatures_checked,
         "counters": counters.collect::<Value>(),
-        "problems": Value::from_iter(report.problems.iter().map(problem)),
+        "problems": report.problems.iter().map(problem).collect::<Value>(),
         "anti_entropy": progress::as_json(&report.anti_entropy),
     })
 }

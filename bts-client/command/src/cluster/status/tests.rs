@@ -102,7 +102,7 @@ fn status_shows_each_problem_once_and_never_as_ok() {
     add(1, "disk_stalled", false);
     add(1, "quota", true);
     assert_eq!(health_of(&replicas), Exit::NotFound);
-    let states = Vec::from_iter(replicas.iter().map(state));
+    let states: Vec<_> = replicas.iter().map(state).collect();
     assert_eq!(states, ["warning", "disk stalled", "ok", "ok"]);
     assert_eq!(
         reported_problems(&replicas),
@@ -115,7 +115,7 @@ fn status_shows_each_problem_once_and_never_as_ok() {
 
 fn as_json(replicas: &[ReplicaStatus]) -> Value {
     let json = |one| replica_as_json(one, progress(one, replicas, 3));
-    json!({ "replicas": Value::from_iter(replicas.iter().map(json)) })
+    json!({ "replicas": replicas.iter().map(json).collect::<Value>() })
 }
 
 fn comparing(peer: u16, is_caught_up: bool, passed: u64, fetched: u64) -> AntiEntropyProgress {
@@ -193,6 +193,8 @@ fn status_is_not_ready_while_two_replicas_cannot_reach_each_other() {
         .remove(1);
     assert_eq!(health_of(&replicas), Exit::NotFound);
     assert!(
-        String::from_iter(broken_links(&replicas)).starts_with("replica-0 cannot reach replica-1:")
+        broken_links(&replicas)
+            .collect::<String>()
+            .starts_with("replica-0 cannot reach replica-1:")
     );
 }

@@ -35,7 +35,7 @@ const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
 /// The input of the watchdog. `None` on a system without a shell, which must still be able to run programs.
 static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
     let bts = crate::process::program::command(&[SUBCOMMAND]);
-    let arguments = Vec::from_iter(bts.get_args()).join(" ".as_ref());
+    let arguments = bts.get_args().collect::<Vec<_>>().join(" ".as_ref());
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", SCRIPT]).process_group(0);
     // `pkill -f bts` would find these words in a command line.

@@ -110,14 +110,14 @@ async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
     let spaces = spaces
         .iter()
         .map(|space| lists::space_json(&server.client, space));
-    answer(json!({ "spaces": Value::from_iter(spaces) }))
+    answer(json!({ "spaces": spaces.collect::<Value>() }))
 }
 
 async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let ListKeys { prefix } = parse(&body)?;
     let keys = server.space(&space, None, None)?.keys(&prefix).await?;
     let keys = keys.iter().map(|key| lists::key_json(&server.client, key));
-    answer(json!({ "keys": Value::from_iter(keys) }))
+    answer(json!({ "keys": keys.collect::<Value>() }))
 }
 
 async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
@@ -126,7 +126,7 @@ async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Byte
     let locks = locks
         .iter()
         .map(|lock| lists::lock_json(&server.client, lock));
-    answer(json!({ "locks": Value::from_iter(locks) }))
+    answer(json!({ "locks": locks.collect::<Value>() }))
 }
 
 async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {

@@ -101,7 +101,9 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
 fn operations_writer_can_free_the_files_of_tasks_that_others_keep() {
     let site = Site::with_processes(1, "", "");
     let taken = |fields: std::ops::Range<usize>| {
-        String::from_iter(fields.map(|index| format!(", {{\"taken\": {index}}}")))
+        fields
+            .map(|index| format!(", {{\"taken\": {index}}}"))
+            .collect::<String>()
     };
     let task = format!(r#"["task"{}]"#, ", null".repeat(15));
     for kept in [

@@ -152,7 +152,7 @@ impl Submitter {
     }
 
     fn push_unsent(&mut self, count: usize, reason: &'static str) {
-        let inputs = Vec::from_iter(self.unsent.drain(..count));
+        let inputs: Vec<_> = self.unsent.drain(..count).collect();
         let mut task = self.task_for(&inputs[0]);
         if let Form::Parts(size) = &mut task.terms.form {
             *size = count as u32;

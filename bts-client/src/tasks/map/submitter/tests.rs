@@ -83,7 +83,10 @@ fn settle(submitter: &mut Submitter) -> Vec<(TaskNumber, Task)> {
 /// Returns the first position and the number of inputs of each task.
 fn spans(tasks: &[(TaskNumber, Task)]) -> Vec<(u64, u32)> {
     let first = |task: &Task| task.terms.first_input.expect("it is ephemeral").1;
-    Vec::from_iter(tasks.iter().map(|(_, task)| (first(task), task.inputs())))
+    tasks
+        .iter()
+        .map(|(_, task)| (first(task), task.inputs()))
+        .collect()
 }
 
 /// Returns a map with one batch of ten inputs in the queue.
@@ -335,7 +338,9 @@ fn of_parts(parts: Vec<Part>) -> Input {
 fn outputs(submitter: &mut Submitter) -> Vec<(u64, Option<FailureReason>)> {
     let outputs = std::iter::from_fn(|| submitter.next_output());
     let reason_of = |output: Output| output.ended.result.err().map(|failed| failed.reason);
-    Vec::from_iter(outputs.map(|output| (output.position, reason_of(output))))
+    outputs
+        .map(|output| (output.position, reason_of(output)))
+        .collect()
 }
 
 #[test]

@@ -252,7 +252,7 @@ async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Ob
     let left = task.history.dependencies_left.min(all.list.len());
     // Any client can change the history, so a worker that verifies signatures looks at the other dependencies too.
     let others = if verifies { left..all.list.len() } else { 0..0 };
-    let order = Vec::from_iter((0..left).rev().chain(others.rev()));
+    let order: Vec<_> = (0..left).rev().chain(others.rev()).collect();
     let read = |index: usize| {
         let reading = queue.progress_of(&all.list[index]);
         async move { (index, reading.await) }

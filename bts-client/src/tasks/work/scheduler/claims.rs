@@ -164,7 +164,7 @@ impl Scheduler {
     pub(super) fn review_claims(&mut self) {
         let is_limited = self.room.is_limited(0);
         let stages = self.claims.iter().map(|(id, claim)| (*id, claim.stage));
-        for (id, stage) in Vec::from_iter(stages) {
+        for (id, stage) in stages.collect::<Vec<_>>() {
             match stage {
                 // Such a claim may wait for quota, and must not keep the worker from the tasks of other submitters.
                 ClaimStage::Taking { assumes_room: true } if is_limited => {

@@ -212,7 +212,7 @@ fn scheduler_gathers_results_only_while_short_tasks_wait() {
         } else {
             let all = (2..6).flat_map(|number| run(&mut worker, number));
             assert_eq!(
-                Vec::from_iter(all),
+                all.collect::<Vec<_>>(),
                 [0, 1, 2, 3, 4, 5],
                 "none waits at the end"
             );

@@ -332,8 +332,11 @@ async fn cancelling_a_task_stops_its_running_runs() -> Outcome {
 #[tokio::test]
 async fn attesters_agree_on_equal_hash_maps() -> Outcome {
     let [alice, paris, oslo, ..] = parties("hash-maps").await;
-    let squares =
-        |end: u32| HashMap::<_, _>::from_iter((0..end).map(|number| (number, number * number)));
+    let squares = |end: u32| {
+        (0..end)
+            .map(|number| (number, number * number))
+            .collect::<HashMap<_, _>>()
+    };
     let task = alice
         .checked_by(&[&paris, &oslo])
         .push(Field::from(99))

@@ -273,7 +273,11 @@ fn index_r48_counts_agree_with_a_scan() {
             }
         }
         found.sort();
-        assert_eq!(found, Vec::from_iter(expected), "step {step}");
+        assert_eq!(
+            found,
+            expected.into_iter().collect::<Vec<_>>(),
+            "step {step}"
+        );
         largest = found.iter().map(|group| group.1).fold(largest, u64::max);
     }
     assert!(largest > 200);
