@@ -56,7 +56,8 @@ impl<V, R> Queues<V, R> {
     /// with the given state. `time_out` gets the state of the combiner, and returns when the call has no time left.
     pub(crate) async fn write<F: Future<Output = Error>>(
         &self,
-        (id, options): (VersionId, WriteOptions),
+        id: VersionId,
+        options: WriteOptions,
         value: V,
         start: impl FnOnce(CallState, Queue<V, R>) -> Result<(), Forked>,
         time_out: impl FnOnce(CallState) -> F,

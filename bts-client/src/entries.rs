@@ -306,7 +306,8 @@ impl Entries {
     /// Stays in the wait queue until the replicas offer a matching version of one of these keys: `id`, and those with the next indexes.
     pub(crate) async fn turn(
         &self,
-        (id, keys): (VersionId, u64),
+        id: VersionId,
+        keys: u64,
         template: Template,
         since_us: u64,
     ) -> Result<KeyVersion, Error> {

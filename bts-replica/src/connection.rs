@@ -105,8 +105,8 @@ async fn serve_client(
     let decode = |frame: &[u8]| {
         codec::decode_client(frame).map(|request| Arrival::Client(client, id, request, None))
     };
-    let who = (client.key, &*identity.to_string());
-    read(shared, &mut reader, &lane, who, decode).await;
+    let who = identity.to_string();
+    read(shared, &mut reader, &lane, client.key, &who, decode).await;
     lane.send_now(Arrival::ClientClosed(client, id));
 }
 
@@ -139,8 +139,16 @@ async fn serve_peer(
     }
     let decode =
         |frame: &[u8]| codec::decode_peer(frame).map(|message| Arrival::Peer(peer, message, None));
-    let who = (PublicKey(identity.key), &*format!("peer {}", identity.name));
-    read(shared, &mut reader, &lane, who, decode).await;
+    let who = format!("peer {}", identity.name);
+    read(
+        shared,
+        &mut reader,
+        &lane,
+        PublicKey(identity.key),
+        &who,
+        decode,
+    )
+    .await;
 }
 
 /// Asks the driver whether a peer still has its whole write-ahead log. Returns `None` if the replica stops.
@@ -167,7 +175,8 @@ async fn read(
     shared: &Shared,
     reader: &mut FrameReader,
     lane: &Lane<Arrival>,
-    (key, who): (PublicKey, &str),
+    key: PublicKey,
+    who: &str,
     decode: impl Fn(&[u8]) -> Result<Arrival, DecodeError>,
 ) {
     let close_as_faulty = |reader: &FrameReader, why: &str| {

@@ -310,7 +310,7 @@ impl Endpoint {
             current.replica_of(&key).is_some() || current.policy().operators.contains(&key)
         };
         let ask = |request| self.ask(&handle, key, request);
-        self.throttle.serve(link, (key, is_trusted), ask).await;
+        self.throttle.serve(link, key, is_trusted, ask).await;
     }
 
     /// Passes a request to the reconfigurer, but does not wait for it once the generation has ended. The reconfigurer then fills

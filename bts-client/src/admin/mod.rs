@@ -426,12 +426,13 @@ impl Operator {
             self.check_is_operator()?;
             let repaired = self.replicas_named(names)?;
             let cluster = self.cluster.clone();
-            let all_answer: (usize, Expected) = (repaired.len(), |_| true);
             let polled = self.poll(
-                (&cluster, &repaired),
+                &cluster,
+                &repaired,
                 None,
                 self.connect_timeout,
-                all_answer,
+                repaired.len(),
+                |_| true,
             );
             let replies = match polled.await? {
                 Polled::Enough(replies) => replies,
@@ -558,11 +559,18 @@ impl Operator {
     async fn approvals_of(&mut self, operator: PublicKey) -> Result<Vec<SignedChange>, AdminError> {
         loop {
             let cluster = self.cluster.clone();
-            let to = (&cluster, &self.replicas()[..]);
             let request = ChangeRequest::Approval(cluster.configuration().id(), operator);
             let is_approval: Expected = |reply| matches!(reply, ChangeReply::Approval(_));
-            let enough = (cluster.configuration().size().all_but_f(), is_approval);
-            let polled = self.poll_generation(to, request, self.connect_timeout, enough);
+            let replicas = self.replicas();
+            let needed = cluster.configuration().size().all_but_f();
+            let polled = self.poll_generation(
+                &cluster,
+                &replicas,
+                request,
+                self.connect_timeout,
+                needed,
+                is_approval,
+            );
             let replies = match polled.await? {
                 Some(Polled::Enough(replies)) => replies,
                 Some(Polled::TimedOut(unanswered)) => return Err(AdminError::NoQuorum(unanswered)),
@@ -589,9 +597,9 @@ impl Operator {
         let cluster = self.cluster.clone();
         let replicas = self.replicas();
         let request = ChangeRequest::Backup(before.id());
-        let never: (usize, Expected) = (1, |_| false);
+        let never: Expected = |_| false;
         let polled =
-            self.poll_generation((&cluster, &replicas), request, self.change_timeout, never);
+            self.poll_generation(&cluster, &replicas, request, self.change_timeout, 1, never);
         if let Some(Polled::TimedOut(unanswered)) = polled.await? {
             return Err(AdminError::NoBackup(unanswered));
         }
@@ -657,9 +665,15 @@ impl Operator {
             let answers = |reply: &ChangeReply| {
                 !matches!(reply, ChangeReply::Refused(_) | ChangeReply::Abstains(_))
             };
-            let to = (&next, replicas.as_slice());
             match self
-                .poll(to, None, self.connect_timeout, (needed, answers))
+                .poll(
+                    &next,
+                    replicas.as_slice(),
+                    None,
+                    self.connect_timeout,
+                    needed,
+                    answers,
+                )
                 .await?
             {
                 Polled::Enough(_) => {}
@@ -701,8 +715,8 @@ impl Operator {
     ) -> Result<Polled, AdminError> {
         let cluster = self.cluster.clone();
         let replicas = self.replicas();
-        let enough = (self.cluster.configuration().size().all_but_f(), is_expected);
-        self.poll((&cluster, &replicas), approved, timeout, enough)
+        let needed = self.cluster.configuration().size().all_but_f();
+        self.poll(&cluster, &replicas, approved, timeout, needed, is_expected)
             .await
     }
 
@@ -710,17 +724,20 @@ impl Operator {
     /// has ended the configuration. Follows checkpoints and backups.
     async fn poll(
         &mut self,
-        to: (&Cluster, &[ReplicaInfo]),
+        cluster: &Cluster,
+        replicas: &[ReplicaInfo],
         approved: Option<&SignedChange>,
         timeout: Duration,
-        enough: (usize, Expected),
+        needed: usize,
+        is_expected: Expected,
     ) -> Result<Polled, AdminError> {
         loop {
             let current = self.cluster.configuration().id();
             let request = approved.map_or(ChangeRequest::Status(current), |approved| {
                 ChangeRequest::Approve(current, Box::new(approved.clone()))
             });
-            let polled = self.poll_generation(to, request, timeout, enough);
+            let polled =
+                self.poll_generation(cluster, replicas, request, timeout, needed, is_expected);
             if let Some(polled) = polled.await? {
                 return Ok(polled);
             }
@@ -730,10 +747,12 @@ impl Operator {
     /// Repeats a request in the current generation. Returns `None` if a checkpoint or a backup has ended it.
     async fn poll_generation(
         &mut self,
-        (cluster, replicas): (&Cluster, &[ReplicaInfo]),
+        cluster: &Cluster,
+        replicas: &[ReplicaInfo],
         request: ChangeRequest,
         timeout: Duration,
-        (needed, is_expected): (usize, Expected),
+        needed: usize,
+        is_expected: Expected,
     ) -> Result<Option<Polled>, AdminError> {
         let (sender, mut received) = mpsc::channel(1);
         let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());

@@ -52,7 +52,8 @@ impl KnownCluster {
 pub fn rescue(
     known: &KnownCluster,
     directories: &[SourcedDirectory<'_>],
-    (path, if_lost): (&Path, IfLost),
+    path: &Path,
+    if_lost: IfLost,
     report: impl FnOnce(&Cluster, &Rescue),
 ) -> Result<Saved, BackupError> {
     let scratch = Scratch::beside(path)?;

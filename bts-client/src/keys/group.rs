@@ -118,10 +118,16 @@ impl KeyGroup {
         let shared = &self.entries.shared;
         // After a fork, the queue may exist without its combiner.
         shared.check_process()?;
-        let name = (self.id(0), self.entries.options.clone());
         let start = |work: CallState, queue| shared.spawn(work.scope(combine(queue))).map(drop);
         let time_out = |work| async move { shared.time_out(self.entries.timeout, &work).await };
-        let written = calls::run(queues.write(name, value, start, time_out)).await;
+        let written = calls::run(queues.write(
+            self.id(0),
+            self.entries.options.clone(),
+            value,
+            start,
+            time_out,
+        ))
+        .await;
         written.map_err(|error| {
             if self.is_contended() {
                 self.after_competing(error)

@@ -49,7 +49,7 @@ impl KeyGroup {
         let template = self.tuple(None).into();
         let offered = self
             .entries
-            .turn((self.id(0), keys), template, place.since_us);
+            .turn(self.id(0), keys, template, place.since_us);
         let free = tokio::select! {
             biased;
             offered = offered => offered,
@@ -102,7 +102,7 @@ impl KeyGroup {
         let wait_queue = self.with_timeout(self.entries.timeout.including_waits());
         let offered = wait_queue
             .entries
-            .turn((self.id(0), 1), self.template(), place.since_us);
+            .turn(self.id(0), 1, self.template(), place.since_us);
         let current = tokio::select! {
             biased;
             offered = offered => offered,

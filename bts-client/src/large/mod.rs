@@ -271,7 +271,7 @@ async fn write_through_placeholder(
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
     let (new, parent) = finish(&id);
-    if Box::pin(swap(entries, (&id, hash), new, uploads, parent)).await? {
+    if Box::pin(swap(entries, &id, hash, new, uploads, parent)).await? {
         Ok(id.next())
     } else {
         Err(Error::UploadStalled)
@@ -282,7 +282,8 @@ async fn write_through_placeholder(
 /// Returns false if another client was faster.
 pub(crate) async fn swap(
     entries: &Entries,
-    (id, hash): (&VersionId, ContentHash),
+    id: &VersionId,
+    hash: ContentHash,
     new: NewTuple,
     uploads: Vec<Upload>,
     parent: VersionId,

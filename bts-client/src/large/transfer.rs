@@ -391,7 +391,8 @@ async fn receive(
 pub(crate) async fn save(
     entries: &Entries,
     reference: Reference,
-    (mut file, name): (File, &Path),
+    mut file: File,
+    name: &Path,
     mut hash: Option<Sha256>,
 ) -> Result<(File, Option<Sha256>), Unread> {
     let mut reader = Reader::start(entries, reference)?;

@@ -108,7 +108,7 @@ impl<M: Mode> Space<M> {
         to_take: bool,
     ) -> Result<Option<FoundVersion>, Error> {
         let began = Instant::now();
-        let first_readable = || self.first_readable(template, to_take, (began, wait));
+        let first_readable = || self.first_readable(template, to_take, began, wait);
         match self.decode_or_skip(found, template).await {
             Ok(None) => {}
             Err(mismatch @ Error::BadValue { .. }) => {
@@ -145,7 +145,8 @@ impl<M: Mode> Space<M> {
         &self,
         template: &Template,
         to_take: bool,
-        (began, wait): (Instant, bool),
+        began: Instant,
+        wait: bool,
     ) -> Result<Option<FoundVersion>, Error> {
         let mut all = pin!(self.entries.list(self.encode_template(template)?));
         while let Some(found) = all.try_next().await? {
@@ -312,7 +313,8 @@ impl<M: Mode> Space<M> {
     async fn resolve(
         &self,
         tuple: &mut Tuple,
-        (id, signer): (&VersionId, PublicKey),
+        id: &VersionId,
+        signer: PublicKey,
         kept: Option<usize>,
     ) -> Result<(), Unusable<Defect>> {
         if has_foreign_reference(tuple, id, signer) {
@@ -396,7 +398,7 @@ impl<M: Mode> Space<M> {
         let mut tuple = stored.clone();
         let kept = self.streamed.filter(|_| !self.encoding.is_sealed());
         #[cfg_attr(not(feature = "seal"), expect(unused_mut))]
-        let mut resolved = Box::pin(self.resolve(&mut tuple, (id, signer), kept)).await;
+        let mut resolved = Box::pin(self.resolve(&mut tuple, id, signer, kept)).await;
         #[cfg(feature = "seal")]
         if let (Encoding::Sealed(keyring), Ok(())) = (&self.encoding, &resolved) {
             if keyring.lacks_key_of(&tuple) {
@@ -406,7 +408,7 @@ impl<M: Mode> Space<M> {
                 Ok(opened) => opened,
                 Err(reason) => return Ok(Decoded::Unreadable(Defect::Invalid(reason))),
             };
-            resolved = Box::pin(self.resolve(&mut tuple, (id, signer), self.streamed)).await;
+            resolved = Box::pin(self.resolve(&mut tuple, id, signer, self.streamed)).await;
         }
         if let Err(unusable) = resolved {
             let defect = unusable.into_defect()?;

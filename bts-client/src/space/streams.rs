@@ -233,7 +233,7 @@ impl<M: Mode> Space<M> {
     pub(super) async fn spool(&self, reference: Reference) -> Result<Option<Arc<Bytes>>, Error> {
         let name = Path::new(SPOOL);
         let file = tempfile::tempfile().map_err(Error::file("create", name))?;
-        match transfer::save(&self.entries, reference, (file, name), None).await {
+        match transfer::save(&self.entries, reference, file, name, None).await {
             Ok((file, _)) => Ok(Some(Arc::new(Bytes::open(file, name)))),
             Err(Unread::Absent) => Ok(None),
             Err(Unread::Failed(error)) => Err(error),

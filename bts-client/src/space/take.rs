@@ -221,7 +221,8 @@ impl<M: Mode> Space<M> {
         let (new, uploads) = self.encode(new, None).await?;
         large::swap(
             &self.entries,
-            (&old.id, old.hash),
+            &old.id,
+            old.hash,
             new,
             uploads,
             old.id.next(),

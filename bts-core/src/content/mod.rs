@@ -187,7 +187,8 @@ impl TakeRequest {
 
     /// Returns an expiry request.
     pub(crate) fn expiry(
-        (author, generation): (PublicKey, u64),
+        author: PublicKey,
+        generation: u64,
         id: VersionId,
         content: ContentHash,
         replacement: Option<NewTuple>,
@@ -397,7 +398,8 @@ impl Verifier {
         let deleted = key::deleted_tuple(&id, tuple).map(NewTuple::from);
         let replacement = deleted.or_else(|| patch::apply(tuple, content.attributes.as_ref()?));
         let take = TakeRequest::expiry(
-            (content.author(), self.configuration().initial_generation()),
+            content.author(),
+            self.configuration().initial_generation(),
             id,
             content.hash,
             replacement,
@@ -420,7 +422,8 @@ impl Verifier {
             return Err(Malformed::BadExpiry.into());
         }
         let expected = TakeRequest::expiry(
-            (take.client, take.generation),
+            take.client,
+            take.generation,
             take.id,
             take.content,
             take.replacement,

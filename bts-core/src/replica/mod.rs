@@ -407,7 +407,7 @@ impl Replica {
             }
             ClientBody::Take(take) => self.on_take(from, request, take),
             ClientBody::Fetch { id, hash } => {
-                reads::on_fetch(ctx, from, request, (id, hash));
+                reads::on_fetch(ctx, from, request, id, hash);
             }
             ClientBody::RemovalHint { id } => repair::on_removal_hint(ctx, from, &id),
             ClientBody::Cancel { waiter } => self.readers.on_cancel(ctx, (from, waiter)),
@@ -583,8 +583,7 @@ impl Replica {
         id: &VersionId,
         content: Content,
     ) {
-        let Some(held) = writes::admit_write_back(&mut self.ctx, (from, request), id, content)
-        else {
+        let Some(held) = writes::admit_write_back(&mut self.ctx, from, request, id, content) else {
             return;
         };
         if self.ctx.state().lacks(id, &held.hash)
@@ -592,7 +591,7 @@ impl Replica {
         {
             return self.ctx.refuse(from, request, refused);
         }
-        writes::answer_write_back(&mut self.ctx, (from, request), &held);
+        writes::answer_write_back(&mut self.ctx, from, request, &held);
     }
 
     fn on_take(&mut self, from: ClientId, request: RequestId, message: TakeMessage) {
@@ -609,7 +608,7 @@ impl Replica {
             take.id.clone(),
             content.map(|content| content.to_wire()),
         );
-        if self.instances.on_take(ctx, (from, request), take, content) {
+        if self.instances.on_take(ctx, from, request, take, content) {
             self.readers.on_first_vote(ctx, &id, from);
         }
     }

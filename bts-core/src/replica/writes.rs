@@ -41,7 +41,8 @@ pub(super) fn admit_out(
 /// Verifies the content of a write-back (R-4.2b). Returns `None` after a refusal.
 pub(super) fn admit_write_back(
     ctx: &mut Context,
-    (from, request): (ClientId, RequestId),
+    from: ClientId,
+    request: RequestId,
     id: &VersionId,
     content: Content,
 ) -> Option<HeldContent> {
@@ -60,7 +61,8 @@ pub(super) fn admit_write_back(
 /// Answers a write-back. If the version is contested, or the replica still holds an earlier one, the reply waits for the decision.
 pub(super) fn answer_write_back(
     ctx: &mut Context,
-    (from, request): (ClientId, RequestId),
+    from: ClientId,
+    request: RequestId,
     held: &HeldContent,
 ) {
     if ctx

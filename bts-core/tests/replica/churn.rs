@@ -71,7 +71,7 @@ fn churn_r99_leaves_nothing_behind() {
                 world.records(i)
             }
         };
-        let mut state = merge_dropping(&world, (merging, &[]), log).expect("one is faulty");
+        let mut state = merge_dropping(&world, merging, &[], log).expect("one is faulty");
         assert_eq!(state.written, [], "all tuples were taken");
         let next = state.forget(&world.keys.verifier, &[]);
         let initial = state.initial_state(&world.keys.configuration, next);

@@ -28,7 +28,7 @@ impl World {
     }
 
     fn begin_next(&mut self, plan: Plan, drops: &[Selection]) -> Client {
-        let merged = merge_dropping(self, (&[0, 1, 2], drops), |i| self.records(i));
+        let merged = merge_dropping(self, &[0, 1, 2], drops, |i| self.records(i));
         let mut state = merged.expect("nobody lies");
         let generation = state.forget(&self.keys.verifier, drops);
         let initial = state.initial_state(&self.keys.configuration, generation);

@@ -34,7 +34,8 @@ pub(crate) fn merge_stored(
 /// Merges the snapshots of these replicas. `records` returns the log of each, which need not be its own.
 pub(crate) fn merge_dropping(
     world: &World,
-    (replicas, drops): (&[u16], &[Selection]),
+    replicas: &[u16],
+    drops: &[Selection],
     records: impl Fn(u16) -> Vec<Record>,
 ) -> Result<Merged, MergeError> {
     let files = MemoryFiles::default();
@@ -57,7 +58,7 @@ pub(crate) fn merged(
     records: impl Fn(u16) -> Vec<Record>,
 ) -> Result<Merged, MergeError> {
     let replicas: Vec<_> = ALL.into_iter().filter(|i| !lost.contains(i)).collect();
-    merge_dropping(world, (&replicas, &[]), records)
+    merge_dropping(world, &replicas, &[], records)
 }
 
 /// Merges the true logs of all replicas that are not lost.
@@ -241,7 +242,7 @@ fn merge_c7_single_removal_report_needs_further_snapshots() {
 #[test]
 fn merge_needs_snapshots_of_enough_different_replicas() {
     let (world, _, _) = World::with_entry(&ALL);
-    let refused = |of: &[u16]| merge_dropping(&world, (of, &[]), |i| world.records(i)).err();
+    let refused = |of: &[u16]| merge_dropping(&world, of, &[], |i| world.records(i)).err();
     assert_eq!(refused(&[3, 0, 1]), None);
     for too_few in [&[0, 1][..], &[0, 1, 1], &[0, 1, 2, 2]] {
         assert_eq!(refused(too_few), Some(MergeError::TooFew));

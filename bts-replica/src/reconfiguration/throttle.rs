@@ -34,7 +34,8 @@ impl Throttle {
     pub(crate) async fn serve<F: Future<Output = Option<ChangeReply>>>(
         &self,
         mut link: Link,
-        (key, is_trusted): (PublicKey, impl Fn() -> bool),
+        key: PublicKey,
+        is_trusted: impl Fn() -> bool,
         ask: impl Fn(ChangeRequest) -> F,
     ) {
         let own = self.lock_of(key).await;

@@ -221,8 +221,7 @@ impl Output {
         let file = self.file;
         let binding = Binding { salt, file };
         self.frames += 1;
-        let number = (self.frames, self.hash);
-        self.hash = frame::finish(&mut pending, 0, &binding, self.end, number);
+        self.hash = frame::finish(&mut pending, 0, &binding, self.end, self.frames, self.hash);
         let written = self.blob.write(self.end, &pending);
         written.map_err(wal_dir.error(file, "write"))?;
         self.end += pending.len() as u64;

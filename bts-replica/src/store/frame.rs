@@ -86,7 +86,8 @@ pub(super) fn finish(
     start: usize,
     binding: &Binding,
     at: u64,
-    (number, previous): (u64, FrameHash),
+    number: u64,
+    previous: FrameHash,
 ) -> FrameHash {
     let (_, frame) = buffer.split_at_mut(start);
     let (head, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
@@ -316,7 +317,7 @@ mod tests {
         bytes.resize(FILE_HEADER_BYTES + FRAME_HEADER_BYTES, 0);
         bytes.extend(b"what it says");
         let at = FILE_HEADER_BYTES as u64;
-        let hash = finish(&mut bytes, FILE_HEADER_BYTES, &own, at, (7, 3));
+        let hash = finish(&mut bytes, FILE_HEADER_BYTES, &own, at, 7, 3);
         let read = |bytes: &[u8], binding| {
             let sim = Sim::of([("file".to_owned(), bytes.to_vec())]);
             let blob = sim.open("file", OpenMode::Read);

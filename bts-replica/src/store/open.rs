@@ -325,7 +325,7 @@ pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
     compression::pack(&[], &mut frame);
     frame.extend(codec::encode(&changes));
     let binding = Binding { salt, file };
-    frame::finish(&mut frame, 0, &binding, FILE_HEADER_BYTES as u64, (1, 0));
+    frame::finish(&mut frame, 0, &binding, FILE_HEADER_BYTES as u64, 1, 0);
     let mut bytes = frame::header(&salt).to_vec();
     bytes.extend(frame);
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);

@@ -192,8 +192,7 @@ impl Connection {
             ..LinkLimits::default()
         };
         let dialer = ReplicaDialer::bind(&self.local, limits)?.for_files();
-        let to = (&self.replica, &self.cluster);
-        let mut link = connect_as(HelloRole::Files, &dialer, to).await?;
+        let mut link = connect_as(HelloRole::Files, &dialer, &self.replica, &self.cluster).await?;
         self.state.window.store(WINDOW_FIRST, Ordering::Relaxed);
         let served = self.serve(&mut link, first).await;
         dialer.close("no further files are to be transferred");

@@ -70,8 +70,13 @@ impl Poller {
         let mut link = match self.link.take() {
             Some(link) => link,
             None => {
-                let to = (&self.replica, &self.cluster);
-                connect_as(HelloRole::Reconfiguration, &self.dialer, to).await?
+                connect_as(
+                    HelloRole::Reconfiguration,
+                    &self.dialer,
+                    &self.replica,
+                    &self.cluster,
+                )
+                .await?
             }
         };
         link.writer.try_send(codec::encode(request))?;
@@ -93,7 +98,8 @@ impl Poller {
 pub(crate) async fn connect_as(
     role: HelloRole,
     dialer: &ReplicaDialer,
-    (replica, cluster): (&ReplicaInfo, &Cluster),
+    replica: &ReplicaInfo,
+    cluster: &Cluster,
 ) -> Result<Link, PollError> {
     let peer = timeout(CONNECT_TIMEOUT, dialer.connect(replica, cluster)).await;
     let link = peer.map_err(|_| PollError::NoReply)??.link;

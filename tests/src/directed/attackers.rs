@@ -133,7 +133,8 @@ pub fn promise(
     c: &Cluster,
     item: &Item,
     ballot: u32,
-    (first, prepared): (Option<&SignedBytes>, Option<QuorumCertificate>),
+    first: Option<&SignedBytes>,
+    prepared: Option<QuorumCertificate>,
     takes: &[&SignedBytes],
 ) -> SignedBytes {
     let hash = |take: &SignedBytes| take_hash_of(&c.world.configuration, take);

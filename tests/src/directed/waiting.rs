@@ -80,7 +80,7 @@ fn b1_ballot_of_one() {
         });
         for round in 0..20 {
             let ballot = ahead.saturating_add(round);
-            let promise = promise(&c, &item, ballot, (None, None), &[&rival]);
+            let promise = promise(&c, &item, ballot, None, None, &[&rival]);
             send_promise(&mut c, promise, &[&rival], &[0, 1, 2]);
             c.run_ms(SOON_MS / 20);
         }

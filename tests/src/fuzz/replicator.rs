@@ -133,7 +133,7 @@ impl Harness {
         match rng.below(14) {
             0 | 1 => self.change_anchors(file, rng),
             2..=7 if self.open.contains_key(&connection) => self.end_disk_op(rng),
-            2..=5 => self.request(connection, (file, &blocks), rng),
+            2..=5 => self.request(connection, file, &blocks, rng),
             6 => {
                 let (index, block) = draw_block(&blocks, rng);
                 self.open.insert(connection, None);
@@ -166,12 +166,7 @@ impl Harness {
         self.handle(Input::Changed(anchors, timeliness));
     }
 
-    fn request(
-        &mut self,
-        connection: Connection,
-        (file, blocks): (FileRef, &[Block]),
-        rng: &mut Rng,
-    ) {
+    fn request(&mut self, connection: Connection, file: FileRef, blocks: &[Block], rng: &mut Rng) {
         let generation = self.configuration.generation().number;
         let (sender, request) = match rng.below(9) {
             0..=3 => {

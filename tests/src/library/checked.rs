@@ -76,7 +76,7 @@ async fn run_one(program: &Program) -> Result<(), Error> {
         }
         pushed => pushed?,
     };
-    let deadlines = (earliest, lab.now() + time);
+    let latest = lab.now() + time;
     lab.ledger().inputs[number].submission = Submission::Pushed(id);
     sleep(lab.up_to(15)).await;
     if rng.chance(500) {
@@ -94,7 +94,7 @@ async fn run_one(program: &Program) -> Result<(), Error> {
             lab.ledger()
                 .violate(format!("a checked result has a receipt: input {number}"));
         }
-        result => check_end(lab, number, result.as_ref().ok(), deadlines),
+        result => check_end(lab, number, result.as_ref().ok(), earliest, latest),
     }
     if task.ended().await?.result.ok() != ended.result.ok() {
         lab.ledger()
@@ -114,7 +114,8 @@ fn check_end(
     lab: &Lab,
     number: usize,
     result: Option<&String>,
-    (earliest, latest): (Duration, Duration),
+    earliest: Duration,
+    latest: Duration,
 ) {
     let mut ledger = lab.ledger();
     ledger.note_progress();

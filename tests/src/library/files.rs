@@ -60,7 +60,7 @@ pub(super) async fn submit(lab: Arc<Lab>) {
             .keep_results(Duration::from_secs(3600))
             .attempts(20)
             .with_files(files);
-        let run = |number| run_one(lab, &queue, (&directory, &model), format!("scan-{number}"));
+        let run = |number| run_one(lab, &queue, &directory, &model, format!("scan-{number}"));
         for ended in join_all((0..lab.plan.with_files).map(run)).await {
             match ended.as_ref().map_err(Error::reason) {
                 Ok(()) => {}
@@ -78,7 +78,8 @@ pub(super) async fn submit(lab: Arc<Lab>) {
 async fn run_one(
     lab: &Lab,
     queue: &Queue,
-    (directory, model): (&Path, &[u8]),
+    directory: &Path,
+    model: &[u8],
     name: String,
 ) -> Result<(), Error> {
     sleep(lab.up_to(40)).await;

@@ -195,7 +195,14 @@ impl World {
             LogOrigin::Prepared(Preparation::FirstStart)
         };
         let log = self.log_state(&origin, &disk, 0);
-        let host = Host::start(key, &self.first, Default::default(), (origin, log));
+        let host = Host::start(
+            key,
+            &self.first,
+            BTreeMap::new(),
+            Default::default(),
+            origin,
+            log,
+        );
         let host = host.expect("the directory fits");
         let timing = self.timing();
         let mut paused = Paused::at_start(&host, &timing, 0, self.now_us);

@@ -59,8 +59,13 @@ impl Rescue {
             }
             lines.iter().for_each(|line| output.message(line));
         };
-        let to = (self.file.as_path(), self.lost_files.choice());
-        match backup::rescue(&known, &directories, to, report) {
+        match backup::rescue(
+            &known,
+            &directories,
+            &self.file,
+            self.lost_files.choice(),
+            report,
+        ) {
             Err(error @ BackupError::FilesLost(_)) => {
                 let advice = "name further directories, or add --without-lost-files";
                 Err(Failure::new(Exit::Failed, format!("{error}\n{advice}")))

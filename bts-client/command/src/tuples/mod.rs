@@ -33,13 +33,13 @@ pub(crate) async fn run<M: Mode>(
         }
         TupleCommand::Rd(read) | TupleCommand::In(read) if is_streamed(read, output) => {
             let is_take = matches!(command, TupleCommand::In(_));
-            stream_field(space, read, (is_take, true), output).await
+            stream_field(space, read, is_take, true, output).await
         }
         TupleCommand::Rdp { read, .. } | TupleCommand::Inp { read, .. }
             if is_streamed(read, output) =>
         {
             let is_take = matches!(command, TupleCommand::Inp { .. });
-            stream_field(space, read, (is_take, false), output).await
+            stream_field(space, read, is_take, false, output).await
         }
         TupleCommand::Rd(read) => printer.found(read, &[space.rd(query(read)?).await?]),
         TupleCommand::Rdp { read, all: false } => {
@@ -120,7 +120,8 @@ fn is_streamed(read: &Read, output: &Output) -> bool {
 async fn stream_field<M: Mode>(
     space: &Space<M>,
     read: &Read,
-    (is_take, wait): (bool, bool),
+    is_take: bool,
+    wait: bool,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let position = read.field.unwrap_or_default();

@@ -529,7 +529,7 @@ async fn fail_if_unsaved(
         return Ok(());
     };
     let (entry, terms, input) = finished.push();
-    let input = if_usable(queue.input_of(entry, (terms.form, input)).await)?;
+    let input = if_usable(queue.input_of(entry, terms.form, input).await)?;
     let returns = input.and_then(|input| Some(input.manifest?.returns));
     let why = match returns.as_deref() {
         Some([]) => return Ok(()),

@@ -197,7 +197,8 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
         _ => return Ok(None),
     };
     let id = &queue.qualify(*entry.origin(), id);
-    let input = match queue.input_of(entry, input).await {
+    let (form, input) = input;
+    let input = match queue.input_of(entry, form, input).await {
         Ok(parcel) => Ok(parcel.value),
         Err(unusable) => Err(unusable.into_defect()?),
     };

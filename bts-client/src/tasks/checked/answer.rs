@@ -178,7 +178,8 @@ pub(super) fn write(
 pub(super) async fn read_output(
     queue: &Queue,
     run: &Stored,
-    (form, wanted): (Form, Fingerprint),
+    form: Form,
+    wanted: Fingerprint,
 ) -> Result<Parcel, Unusable> {
     let open = |stored: Field| {
         let Field::Bytes(bytes) = stored else {

@@ -79,7 +79,7 @@ impl Lists {
         // An answer must not fail because of the options of the process that sees it first.
         let mut queue = queue.clone();
         queue.space = queue.space.with_size_limit(u64::MAX);
-        let input = queue.input_of(&entry.version, (task.terms.form, &task.input));
+        let input = queue.input_of(&entry.version, task.terms.form, &task.input);
         self.input = if_usable(input.await)?.map(|parcel| parcel.inventory());
         Ok(())
     }

@@ -274,9 +274,7 @@ impl Tally {
             return Err(Unusable::Defect("it has delivered none".into()));
         };
         match queue.current(run).await? {
-            Some(run) => {
-                answer::read_output(queue, &run, (self.entry.task.terms.form, signed)).await
-            }
+            Some(run) => answer::read_output(queue, &run, self.entry.task.terms.form, signed).await,
             None => Err(Unusable::Defect("its attester has removed it".into())),
         }
     }
@@ -311,7 +309,7 @@ pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
     let by = [Position::Id as u8, Position::State as u8];
     let verify = |found: &FoundVersion| queue.verify(found).map(drop);
     let mut finished = HashMap::<_, u64>::new();
-    for (fields, number) in junk::count(queue.entries(), (runs, &by), verify).await? {
+    for (fields, number) in junk::count(queue.entries(), runs, &by, verify).await? {
         if let [Field::Text(id), Field::Text(state)] = &fields[..]
             && let Some(state) =
                 TaskState::named(state).filter(|state| *state >= TaskState::Running)

@@ -123,7 +123,7 @@ impl Census {
         let count = async |template, by: &[u8], verify: Verify| match on_overflow {
             OnOverflow::Fail => Ok::<_, Error>(entries.count(template, by.into()).await?.groups),
             OnOverflow::List => {
-                junk::count(entries, (template, by), |found| verify(space, found)).await
+                junk::count(entries, template, by, |found| verify(space, found)).await
             }
         };
         let tasks = tuple::template([(Position::Kind, TASK.into())]);

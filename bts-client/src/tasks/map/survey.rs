@@ -371,7 +371,7 @@ impl EarlierTask {
 
     /// Returns its input with its files, or its id if these cannot be read.
     async fn read(&self, queue: &Queue) -> Result<(Field, Option<Manifest>), Error> {
-        let parcel = queue.input_of(&self.entry, (self.form, &self.input)).await;
+        let parcel = queue.input_of(&self.entry, self.form, &self.input).await;
         Ok(match if_usable(parcel)? {
             Some(parcel) => (parcel.value, parcel.manifest),
             None => (self.older.queued.id.as_str().into(), None),

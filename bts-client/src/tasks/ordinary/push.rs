@@ -79,7 +79,7 @@ pub(crate) async fn compare(
     if (older.terms.form == Form::Files) != (queue.files.form() == Form::Files) {
         return different("only one of the two tasks has files");
     }
-    let input = queue.input_of(&stored.version, (older.terms.form, &older.input));
+    let input = queue.input_of(&stored.version, older.terms.form, &older.input);
     match input.await {
         Ok(input) if is_same_value(&input.value, &new.input) => {}
         Ok(_) => return different("the task has another input"),

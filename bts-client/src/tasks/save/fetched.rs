@@ -81,7 +81,7 @@ pub(crate) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
         }
         _ => {}
     }
-    let parcel = queue.input_of(entry, (terms.form, input)).await;
+    let parcel = queue.input_of(entry, terms.form, input).await;
     let parcel = parcel.map_err(|unusable| unusable.into_error(&invalid))?;
     let mut fetched = Fetched {
         id: task.id().into(),

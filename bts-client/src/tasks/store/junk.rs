@@ -112,7 +112,8 @@ pub(crate) async fn find<T: Send>(
 /// they may send, or can send in time. Then the client lists the matches, and counts those that pass `verify`.
 pub(crate) async fn count(
     entries: &Entries,
-    (template, by): (Template, &[u8]),
+    template: Template,
+    by: &[u8],
     verify: impl Fn(&FoundVersion) -> Result<(), Junk> + Send,
 ) -> Result<Groups, Error> {
     match entries.count(template.clone(), by.into()).await {

@@ -37,7 +37,8 @@ impl Queue {
     pub(crate) async fn input_of(
         &self,
         entry: &VersionId,
-        (form, input): (Form, &Field),
+        form: Form,
+        input: &Field,
     ) -> Result<Parcel, Unusable> {
         let field = self.download_submitted(entry, input).await?;
         let parcel = Parcel::open(form, field).map_err(Unusable::Defect)?;
@@ -164,7 +165,7 @@ impl Queue {
             return Ok(None);
         }
         let task = &older.task;
-        let stored = self.input_of(&older.version, (task.terms.form, &task.input));
+        let stored = self.input_of(&older.version, task.terms.form, &task.input);
         let stored = if_usable(stored.await)?;
         let Some(manifest) = stored.and_then(|parcel| parcel.manifest) else {
             return Ok(None);

@@ -65,7 +65,8 @@ impl Queue {
         if !wants_any {
             return Ok(Vec::new());
         }
-        let Parcel { value, manifest } = self.input_of(entry, input).await?;
+        let (form, input) = input;
+        let Parcel { value, manifest } = self.input_of(entry, form, input).await?;
         let wanted = files.wanted_of(&value, manifest.as_ref())?;
         if let Saving::Within(_) | Saving::Again(_) = files.saving {
             return Ok(wanted);
@@ -138,9 +139,13 @@ impl Queue {
             .await?;
         for (name, packed) in &manifest.files {
             let path = directory.join(name.as_path());
-            let place = (directory.to_owned(), name.as_path().to_owned());
-            self.fetch_into((name, manifest, packed), place, &path)
-                .await?;
+            self.fetch_into(
+                (name, manifest, packed),
+                directory.to_owned(),
+                name.as_path().to_owned(),
+                &path,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -149,17 +154,19 @@ impl Queue {
     pub(crate) async fn fetch(
         &self,
         (name, manifest, file): ParcelFile<'_>,
-        to: (File, &Path),
+        to: File,
+        path: &Path,
     ) -> Result<File, Unusable> {
         let reference = manifest.reference(file);
-        let why = match transfer::save(self.entries(), reference, to, Some(Sha256::new())).await {
-            Ok((local, Some(hash))) if hash.clone().finalize()[..] == file.sha256 => {
-                return Ok(local);
-            }
-            Ok(_) => format!("the file {name} does not match its hash"),
-            Err(Unread::Absent) => format!("the replicas lack the file {name}"),
-            Err(Unread::Failed(error)) => return Err(Unusable::Failed(error)),
-        };
+        let why =
+            match transfer::save(self.entries(), reference, to, path, Some(Sha256::new())).await {
+                Ok((local, Some(hash))) if hash.clone().finalize()[..] == file.sha256 => {
+                    return Ok(local);
+                }
+                Ok(_) => format!("the file {name} does not match its hash"),
+                Err(Unread::Absent) => format!("the replicas lack the file {name}"),
+                Err(Unread::Failed(error)) => return Err(Unusable::Failed(error)),
+            };
         Err(Unusable::Defect(why))
     }
 
@@ -194,12 +201,17 @@ impl Queue {
         for Lacking {
             name,
             packed,
-            place,
+            place: (directory, within),
         } in lacking
         {
             let manifest = manifest.expect("it has named the file");
-            self.fetch_into((&name, manifest, &packed), place, name.as_path())
-                .await?;
+            self.fetch_into(
+                (&name, manifest, &packed),
+                directory,
+                within,
+                name.as_path(),
+            )
+            .await?;
         }
         let committed = self.on_disk(|_| Ok(staged.commit())).await?;
         Ok(committed.map_err(Failed::from))
@@ -209,7 +221,8 @@ impl Queue {
     async fn fetch_into(
         &self,
         item: ParcelFile<'_>,
-        (directory, name): (PathBuf, PathBuf),
+        directory: PathBuf,
+        name: PathBuf,
         path: &Path,
     ) -> Result<(), Unusable> {
         let packed = *item.2;
@@ -225,7 +238,7 @@ impl Queue {
         let Some(file) = client.blocking(create).await?.map_err(&failed)? else {
             return Ok(());
         };
-        let file = self.fetch(item, (file, path)).await?;
+        let file = self.fetch(item, file, path).await?;
         let finish = move || write_attributes(&file, &packed).and_then(|()| file.sync_all());
         Ok(client.blocking(finish).await?.map_err(&failed)?)
     }

@@ -216,7 +216,7 @@ async fn submitters(worker: &Context) -> Result<Vec<PublicKey>, Error> {
     let queue = worker.queue();
     let by_submitter = [Position::Submitter as u8];
     let verify = |found: &FoundVersion| queue.verify(found).map(drop);
-    let waiting = junk::count(queue.entries(), (claimable(worker), &by_submitter), verify).await?;
+    let waiting = junk::count(queue.entries(), claimable(worker), &by_submitter, verify).await?;
     let keys = waiting
         .iter()
         .filter_map(|(values, _)| key_in(values.first()?));

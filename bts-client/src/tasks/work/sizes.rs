@@ -42,9 +42,9 @@ pub(super) fn fits(worker: &Context, found: &FoundVersion) -> bool {
 pub(super) async fn find_fitting(worker: &Context, template: &Template) -> Result<Fitting, Error> {
     let queue = worker.queue();
     let total = worker.settings.total();
-    let by_class = (template.clone(), &[Position::Class as u8][..]);
     let verify = |found: &FoundVersion| queue.verify(found).map(drop);
-    let counted = junk::count(queue.entries(), by_class, verify).await?;
+    let by_class = [Position::Class as u8];
+    let counted = junk::count(queue.entries(), template.clone(), &by_class, verify).await?;
     let mut classes = Vec::new();
     let mut do_all_fit = true;
     for class in counted.into_iter().flat_map(|(values, _)| values) {

@@ -141,7 +141,7 @@ impl Workspaces {
         let path = workspace.directory.path.join(name.as_path());
         let failed = Error::file("write", &path);
         let fetch = async |local| {
-            let fetching = queue.fetch((&name, manifest, &packed), (local, &path));
+            let fetching = queue.fetch((&name, manifest, &packed), local, &path);
             let fetched = fetching.await;
             fetched.map_err(|unusable| unusable.into_error(Error::file("fetch", name.as_path())))
         };

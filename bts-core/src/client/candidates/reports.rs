@@ -159,8 +159,15 @@ impl Candidates {
         let view = self.views.entry(report.id.clone()).or_insert_with(new);
         view.reports.insert(from, report.report);
         if let Some(Disclosed(content)) = report.full {
-            let wants = (&self.template, self.is_take);
-            add_content(wants, view, step, from, content, report.hash);
+            add_content(
+                &self.template,
+                self.is_take,
+                view,
+                step,
+                from,
+                content,
+                report.hash,
+            );
         }
     }
 
@@ -231,8 +238,15 @@ impl Candidates {
         let view = self.views.get_mut(id);
         let asked = view.and_then(|view| Some((view.fetch.wanted_by(request)?, view)));
         if let Some((wanted, view)) = asked {
-            let wants = (&self.template, self.is_take);
-            add_content(wants, view, step, from, content, wanted);
+            add_content(
+                &self.template,
+                self.is_take,
+                view,
+                step,
+                from,
+                content,
+                wanted,
+            );
         }
     }
 
@@ -255,7 +269,8 @@ impl VersionView {
 /// If the client has no right to the content, the content counts as not matching. Otherwise the operation would wait forever,
 /// because correct replicas do not reveal the state of such a version.
 fn add_content(
-    (template, is_take): (&Template, bool),
+    template: &Template,
+    is_take: bool,
     view: &mut VersionView,
     step: &mut Step<'_>,
     from: ReplicaId,

@@ -92,7 +92,7 @@ fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64
             let new = swap.replacement.clone();
             let new = new.and_then(|new| if is_deleted { deleted(&new) } else { Some(new) });
             let (moved, content) = (id.at(floor), ContentHash(swap.hash().0));
-            let take = TakeRequest::expiry((swap.client, 0), moved.clone(), content, new);
+            let take = TakeRequest::expiry(swap.client, 0, moved.clone(), content, new);
             state.swapped.insert(moved.next());
             state.recovered.insert(moved, trusting.unsigned(take));
         } else if !has_ended {

@@ -65,9 +65,14 @@ impl MergedState {
                 continue;
             };
             // The deletion is as old as the value, so nothing remains of a key that was written long ago.
-            let (by, content) = ((swap.client, swap.generation), ContentHash(swap.hash().0));
-            let expiry =
-                TakeRequest::expiry(by, id.clone(), content, Some(NewTuple::from(deleted)));
+            let content = ContentHash(swap.hash().0);
+            let expiry = TakeRequest::expiry(
+                swap.client,
+                swap.generation,
+                id.clone(),
+                content,
+                Some(NewTuple::from(deleted)),
+            );
             self.swapped.insert(id.next());
             self.recovered.insert(id, ending.unsigned(expiry));
         }

@@ -252,12 +252,12 @@ impl Reconfigurer {
         self.check_peers(out);
         match input {
             Input::Request(from, request) => {
-                let answer = self.on_request(now, (from, request), files, out);
+                let answer = self.on_request(now, from, request, files, out);
                 self.update_wish(now);
                 return out.actions.push(answer);
             }
             _ if self.dissent.is_some() => return,
-            Input::Reply(from, reply) => self.on_reply(now, (from, reply), files, out),
+            Input::Reply(from, reply) => self.on_reply(now, from, reply, files, out),
             Input::Stopped {
                 snapshot,
                 store_bytes,
@@ -322,7 +322,8 @@ impl Reconfigurer {
     fn on_request(
         &mut self,
         now: Time,
-        (from, request): (PublicKey, ChangeRequest),
+        from: PublicKey,
+        request: ChangeRequest,
         files: &dyn Files,
         out: &mut Outputs,
     ) -> Action {
@@ -344,7 +345,7 @@ impl Reconfigurer {
                 ChangeReply::Approval(self.approvals.of(&operator).cloned().map(Box::new))
             }
             ChangeRequest::Wish(of, wishes) if of == current && is_peer => {
-                self.on_wishes(now, (from, *wishes), files, out)
+                self.on_wishes(now, from, *wishes, files, out)
             }
             ChangeRequest::Wish(of, _) => match self.transitions.next_after(of.generation) {
                 Some(transition) => ChangeReply::Ended(Box::new(transition.clone())),
@@ -448,7 +449,8 @@ impl Reconfigurer {
     fn on_wishes(
         &mut self,
         now: Time,
-        (from, wishes): (PublicKey, Wishes),
+        from: PublicKey,
+        wishes: Wishes,
         files: &dyn Files,
         out: &mut Outputs,
     ) -> ChangeReply {
@@ -632,7 +634,8 @@ impl Reconfigurer {
     fn on_reply(
         &mut self,
         now: Time,
-        (from, reply): (PublicKey, ChangeReply),
+        from: PublicKey,
+        reply: ChangeReply,
         files: &dyn Files,
         out: &mut Outputs,
     ) {

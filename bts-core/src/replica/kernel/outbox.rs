@@ -109,8 +109,8 @@ impl Outbox {
     /// Appends the record of a mutation, and returns its number. A vote is released when its record is durable.
     pub(super) fn log(&mut self, mutation: &Mutation) -> Lsn {
         self.last = Lsn(self.last.0 + 1);
-        if let Some(vote) = mutation.vote() {
-            self.hold_vote(vote);
+        if let Some((kind, statement)) = mutation.vote() {
+            self.hold_vote(kind, statement);
         }
         self.records.push((self.last, mutation.to_record()));
         self.last
@@ -133,7 +133,7 @@ impl Outbox {
         self.ready.push(message);
     }
 
-    pub(super) fn hold_vote(&mut self, (kind, statement): (VoteKind, Statement)) {
+    pub(super) fn hold_vote(&mut self, kind: VoteKind, statement: Statement) {
         self.hold(Unsynced::Vote(kind, statement));
     }
 

@@ -129,8 +129,8 @@ impl Kernel {
 
     /// Queues this replica's votes in an instance again. [`Kernel::take_votes`] returns them.
     pub(crate) fn requeue_votes(&mut self, id: &VersionId) {
-        for vote in self.state.acceptor(id).votes(id) {
-            self.outbox.hold_vote(vote);
+        for (kind, statement) in self.state.acceptor(id).votes(id) {
+            self.outbox.hold_vote(kind, statement);
         }
     }
 

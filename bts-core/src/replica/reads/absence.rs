@@ -101,7 +101,7 @@ impl AbsenceCheck {
         let was_empty = self
             .since
             .is_some_and(|since| journal.was_empty_since(since, space, template, sees))
-            && undecided_swap(ctx, client, (space, template, is_take), now).is_none();
+            && undecided_swap(ctx, client, space, template, is_take, now).is_none();
         self.since = was_empty.then_some(now);
         if was_empty {
             Since::Nothing
@@ -173,7 +173,9 @@ fn all_of(key: PublicKey) -> RangeInclusive<(PublicKey, AbsenceCheckId)> {
 pub(super) fn undecided_swap(
     ctx: &Context,
     client: &ClientId,
-    (space, template, is_take): (&SpaceName, &Template, bool),
+    space: &SpaceName,
+    template: &Template,
+    is_take: bool,
     until: Lsn,
 ) -> Option<VersionId> {
     let policy = ctx.options.configuration.policy();

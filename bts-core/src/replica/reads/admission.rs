@@ -43,7 +43,7 @@ impl Readers {
             return Ok(viewer);
         }
         let kind = WaiterKind::of(read.mode);
-        self.check_waiter_limits(ctx, (*from, request), &read.space, &read.template, kind)
+        self.check_waiter_limits(ctx, *from, request, &read.space, &read.template, kind)
             .map_or(Ok(viewer), Err)
     }
 
@@ -51,7 +51,8 @@ impl Readers {
     pub(super) fn check_waiter_limits(
         &self,
         ctx: &Context,
-        (from, request): (ClientId, RequestId),
+        from: ClientId,
+        request: RequestId,
         space: &SpaceName,
         template: &Template,
         kind: WaiterKind,

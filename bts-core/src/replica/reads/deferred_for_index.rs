@@ -64,7 +64,8 @@ impl DeferredForIndex {
         ctx: &mut Context,
         indexes: &mut Indexes,
         read: WaitingRead,
-        (wanted, template): (Wanted, &Template),
+        wanted: Wanted,
+        template: &Template,
         again: impl FnOnce() -> Deferred,
     ) -> bool {
         let (from, request) = read;

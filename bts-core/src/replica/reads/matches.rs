@@ -55,15 +55,29 @@ impl Readers {
         let is_queued = read.mode == ReadMode::In && read.space.holds_keys();
         if is_queued {
             named.retain(|(preference, _)| *preference == Preference::Free);
-            let sought = (&read.space, &read.template, true);
-            if let Some(id) = undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn()) {
+            if let Some(id) = undecided_swap(
+                ctx,
+                &from,
+                &read.space,
+                &read.template,
+                true,
+                ctx.kernel.last_lsn(),
+            ) {
                 ctx.mark_urgent(&id);
             }
         }
         let full = read.full == ctx.options.id;
         if named.is_empty() && !read.mode.waits() {
-            let sought = (&read.space, &read.template, read.mode.is_take());
-            let swap = || undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn());
+            let swap = || {
+                undecided_swap(
+                    ctx,
+                    &from,
+                    &read.space,
+                    &read.template,
+                    read.mode.is_take(),
+                    ctx.kernel.last_lsn(),
+                )
+            };
             return match contested.or_else(swap) {
                 Some(id) => {
                     let again = Deferred::Client(from, request, ClientBody::Read(read));
@@ -108,7 +122,7 @@ impl Readers {
         listing: PageRequest,
     ) {
         let (space, template, after) = (&listing.space, &listing.template, listing.after);
-        let swap = undecided_swap(ctx, &from, (space, template, false), listing.arrived);
+        let swap = undecided_swap(ctx, &from, space, template, false, listing.arrived);
         if let Some(id) = swap {
             ctx.count(counters::READ_DEFERRED);
             return ctx.defer(&id, Need::Votes, Deferred::List(from, request, listing));
@@ -142,12 +156,13 @@ impl Readers {
     pub(super) fn answer_count(
         &mut self,
         ctx: &mut Context,
-        (from, request): (ClientId, RequestId),
+        from: ClientId,
+        request: RequestId,
         viewer: &Viewer,
         count: CountRequest,
         arrived: Lsn,
     ) {
-        let swap = undecided_swap(ctx, &from, (&count.space, &count.template, false), arrived);
+        let swap = undecided_swap(ctx, &from, &count.space, &count.template, false, arrived);
         let own = || {
             let mut takes = ctx.state().undecided_swaps(&count.space, arrived);
             let own = takes.find(|take| take.client == from.key);
@@ -234,7 +249,7 @@ impl Readers {
         let (mut found, mut free, mut contested) = (Vec::new(), 0, None);
         self.indexes.visit_matches(
             ctx.kernel.state(),
-            (&read.space, &read.template),
+            read,
             viewer,
             order,
             ctx.options.limits.scanned_entries,

@@ -24,12 +24,16 @@ impl Readers {
         if named_version(ctx.state(), &read.template).is_some() {
             return self.answer_read(ctx, from, request, &viewer, read);
         }
-        let wanted = (Wanted::by(&read.space, &read.template), &read.template);
+        let wanted = Wanted::by(&read.space, &read.template);
         let again = || Deferred::Client(from, request, ClientBody::Read(read.clone()));
-        if !self
-            .deferred_for_index
-            .defer(ctx, &mut self.indexes, (from, request), wanted, again)
-        {
+        if !self.deferred_for_index.defer(
+            ctx,
+            &mut self.indexes,
+            (from, request),
+            wanted,
+            &read.template,
+            again,
+        ) {
             self.answer_read(ctx, from, request, &viewer, read);
         }
     }
@@ -47,12 +51,16 @@ impl Readers {
             Ok(viewer) => viewer,
             Err(refused) => return ctx.refuse(from, request, refused),
         };
-        let wanted = (Wanted::by(space, template), template);
+        let wanted = Wanted::by(space, template);
         let again = || Deferred::List(from, request, page.clone());
-        if !self
-            .deferred_for_index
-            .defer(ctx, &mut self.indexes, (from, request), wanted, again)
-        {
+        if !self.deferred_for_index.defer(
+            ctx,
+            &mut self.indexes,
+            (from, request),
+            wanted,
+            template,
+            again,
+        ) {
             self.answer_list(ctx, from, request, &viewer, page);
         }
     }
@@ -76,13 +84,17 @@ impl Readers {
             Ok(viewer) => viewer,
             Err(refused) => return ctx.refuse(from, request, refused),
         };
-        let wanted = (Wanted::by_count(&count), template);
+        let wanted = Wanted::by_count(&count);
         let again = || Deferred::Count(from, request, count.clone(), arrived);
-        if !self
-            .deferred_for_index
-            .defer(ctx, &mut self.indexes, (from, request), wanted, again)
-        {
-            self.answer_count(ctx, (from, request), &viewer, count, arrived);
+        if !self.deferred_for_index.defer(
+            ctx,
+            &mut self.indexes,
+            (from, request),
+            wanted,
+            template,
+            again,
+        ) {
+            self.answer_count(ctx, from, request, &viewer, count, arrived);
         }
     }
 }
@@ -121,7 +133,8 @@ pub(in crate::replica) fn on_fetch(
     ctx: &mut Context,
     from: ClientId,
     request: RequestId,
-    (id, hash): (VersionId, ContentHash),
+    id: VersionId,
+    hash: ContentHash,
 ) {
     if ctx.hides_key(&from, &id) {
         return ctx.refuse_key(from, request, &id);

@@ -23,7 +23,7 @@ impl Readers {
     ) {
         let (space, template, kind) = (&watch.space, &watch.template, WaiterKind::Watch);
         let forbidden = self.admit(ctx, &from, space, template, false).err();
-        let over_limit = || self.check_waiter_limits(ctx, (from, request), space, template, kind);
+        let over_limit = || self.check_waiter_limits(ctx, from, request, space, template, kind);
         if let Some(refused) = forbidden.or_else(over_limit) {
             return ctx.refuse(from, request, refused);
         }

@@ -71,7 +71,8 @@ impl Instances {
     pub(in crate::replica) fn on_take(
         &mut self,
         ctx: &mut Context,
-        (from, request): (ClientId, RequestId),
+        from: ClientId,
+        request: RequestId,
         take: Verified<TakeRequest>,
         content: Option<Content>,
     ) -> bool {

@@ -392,9 +392,15 @@ impl DiskStore {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         changes.written_at_ms = now.as_millis() as u64;
         batch.extend(codec::encode(&changes));
-        let number = (state.batches + 1, state.hash);
         let at = log.tail().end;
-        let hash = frame::finish(&mut batch, FILE_HEADER_BYTES, &log.binding(), at, number);
+        let hash = frame::finish(
+            &mut batch,
+            FILE_HEADER_BYTES,
+            &log.binding(),
+            at,
+            state.batches + 1,
+            state.hash,
+        );
         log.append(&mut batch, state)?;
         state.add_batch(hash, log.tail().end, changes);
         Ok(())

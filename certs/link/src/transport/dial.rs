@@ -111,8 +111,8 @@ impl ReplicaDialer {
         authority::verify(policy, &peer.chain, &identity, Role::Replica)
             .inspect_err(|error| peer.closer.close(&error.to_string()))?;
         let stream = timeout_at(deadline, greet(&peer.closer)).await;
-        let stream = stream.map_err(|_| LinkError::TimedOut)??;
-        let link = Link::new(peer.closer, stream, self.limits);
+        let (send, recv) = stream.map_err(|_| LinkError::TimedOut)??;
+        let link = Link::new(peer.closer, send, recv, self.limits);
         Ok(Authenticated { identity, link })
     }
 

@@ -73,7 +73,8 @@ impl Link {
     /// Creates a link on a stream after the greeting. Starts the task that writes.
     pub(crate) fn new(
         closer: Closer,
-        (send, recv): (SendStream, RecvStream),
+        send: SendStream,
+        recv: RecvStream,
         limits: LinkLimits,
     ) -> Self {
         let frame_bytes_max = limits.frame_bytes_max.min(u32::MAX as usize >> 1);

@@ -307,7 +307,7 @@ impl AcceptLoop {
         closer.connection.set_receive_window(window);
         let written = send.write_all(&Versions::OURS.greeting()).await;
         written.map_err(|_| failed_greeting(&closer))?;
-        let link = Link::new(closer, (send, recv), self.limits);
+        let link = Link::new(closer, send, recv, self.limits);
         Ok(Arrival::Member(Box::new(Authenticated { identity, link })))
     }
 }

@@ -218,7 +218,7 @@ impl Scenario {
         first: Option<&SignedBytes>,
         takes: &[&SignedBytes],
     ) -> SignedBytes {
-        promise(&self.c, item, ballot, (first, None), takes)
+        promise(&self.c, item, ballot, first, None, takes)
     }
 
     /// Returns a promise of the faulty replica with this prepared certificate and without a first vote.
@@ -229,7 +229,7 @@ impl Scenario {
         prepared: QuorumCertificate,
         takes: &[&SignedBytes],
     ) -> SignedBytes {
-        promise(&self.c, item, ballot, (None, Some(prepared)), takes)
+        promise(&self.c, item, ballot, None, Some(prepared), takes)
     }
 
     /// Lets the faulty replica propose a take request to these replicas. Returns the prepare votes, including that of the faulty

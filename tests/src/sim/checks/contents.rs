@@ -89,7 +89,9 @@ impl Contents {
                 }
                 self.store(
                     now_us,
-                    (Kind::Entry, signed, signed.signer),
+                    Kind::Entry,
+                    signed,
+                    signed.signer,
                     id,
                     NewTuple { tuple, attributes },
                 );
@@ -99,7 +101,9 @@ impl Contents {
                 if let Some(new) = take.replacement {
                     self.store(
                         now_us,
-                        (Kind::Take, &decision.take, take.client),
+                        Kind::Take,
+                        &decision.take,
+                        take.client,
                         take.id.next(),
                         new,
                     );
@@ -153,7 +157,9 @@ impl Contents {
     fn store(
         &mut self,
         at_us: u64,
-        (kind, by, author): (Kind, &SignedBytes, PublicKey),
+        kind: Kind,
+        by: &SignedBytes,
+        author: PublicKey,
         id: VersionId,
         new: NewTuple,
     ) {

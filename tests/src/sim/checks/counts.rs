@@ -33,7 +33,7 @@ impl Run {
         let Some((held, _)) = before.as_ref().filter(|_| self.common_contents() == before) else {
             return;
         };
-        let expected = self.count(client, (space, &template, &by), held);
+        let expected = self.count(client, space, &template, &by, held);
         if !expected.groups.is_empty() {
             self.world.observer.coverage.mark("matches counted");
         }
@@ -71,7 +71,9 @@ impl Run {
     fn count(
         &self,
         client: usize,
-        (space, template, by): (&SpaceName, &Template, &[u8]),
+        space: &SpaceName,
+        template: &Template,
+        by: &[u8],
         held: &BTreeSet<ContentHash>,
     ) -> Counts {
         let key = self.world.clients[client].identity.key;

@@ -51,8 +51,8 @@ pub fn run(seed: u64, detail: Detail) -> Report {
 fn run_worlds(seed: u64, detail: Detail) -> Report {
     let mut report = Report::default();
     let plan = Plan::draw(seed);
-    let first = (new_world(&plan), Ledger::default());
-    let mut stage = Stage::new(plan, first, detail);
+    let world = new_world(&plan);
+    let mut stage = Stage::new(plan, world, Ledger::default(), detail);
     loop {
         let saved = drive(&stage, play(&stage));
         let world = stage.world();
@@ -65,8 +65,8 @@ fn run_worlds(seed: u64, detail: Detail) -> Report {
             return report;
         };
         let plan = stage.plan.after_restore();
-        let restored = saved.restore(&plan);
-        stage = Stage::new(plan, restored, detail);
+        let (world, ledger) = saved.restore(&plan);
+        stage = Stage::new(plan, world, ledger, detail);
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) type Asker = (Connection, PublicKey);
 
 impl Stage {
     /// Adds the liars and the clients to a world.
-    pub(super) fn new(plan: Plan, (mut world, ledger): (World, Ledger), detail: Detail) -> Self {
+    pub(super) fn new(plan: Plan, mut world: World, ledger: Ledger, detail: Detail) -> Self {
         if detail == Detail::Messages {
             world.trace.switch_on(true);
         }

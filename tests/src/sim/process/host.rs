@@ -46,8 +46,10 @@ impl Host {
     pub(crate) fn start(
         key: SigningKey,
         first: &Arc<Configuration>,
-        (files, archives): (BTreeMap<FileName, Vec<u8>>, MemoryFiles),
-        (mut origin, log): (LogOrigin, LogState),
+        files: BTreeMap<FileName, Vec<u8>>,
+        archives: MemoryFiles,
+        mut origin: LogOrigin,
+        log: LogState,
     ) -> Result<Self, StartError> {
         let transitions = files.range(..FileName::Status);
         let stored = Stored {

@@ -85,13 +85,13 @@ impl World {
             return Ok(());
         };
         let deleted = node.disk.clean(&mut self.rng);
-        let files = (node.host.files.clone(), node.host.archives.clone());
+        let (files, archives) = (node.host.files.clone(), node.host.archives.clone());
         let key = self.setup.replica_key(id.0);
         let origin = node.host.origin.clone();
         let log = self.log_state(&origin, &self.replicas[&id].disk, 0);
         let now_us = self.now_us();
         let node = self.node(id);
-        node.host = Host::start(key, given, files, (origin, log))?;
+        node.host = Host::start(key, given, files, archives, origin, log)?;
         node.paused = Paused::at_start(&node.host, &node.timing, run, now_us);
         node.alive = true;
         self.check_restart(id);

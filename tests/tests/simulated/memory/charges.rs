@@ -192,9 +192,9 @@ impl Run {
                 break;
             }
             assert!(round < 20, "{hostile:?} cannot be taken");
-            for (number, content) in hostile.into_iter().enumerate() {
-                let entry = self.attack.entries.get(&content.1).cloned();
-                self.honest.take(cluster, content, entry);
+            for (number, (id, hash)) in hostile.into_iter().enumerate() {
+                let entry = self.attack.entries.get(&hash).cloned();
+                self.honest.take(cluster, id, hash, entry);
                 if number % 16 == 0 {
                     cluster.run_for(Span::from_millis(10), check);
                 }

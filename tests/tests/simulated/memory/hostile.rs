@@ -146,7 +146,8 @@ impl Client {
     pub(crate) fn take(
         &mut self,
         cluster: &mut Cluster,
-        (id, hash): (VersionId, ContentHash),
+        id: VersionId,
+        hash: ContentHash,
         entry: Option<SignedBytes>,
     ) {
         let take = self.forge.take(self.counter, id, hash, None);

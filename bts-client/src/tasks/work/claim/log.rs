@@ -89,7 +89,7 @@ async fn publish_pages(held: &Held, entries: &mut Vec<Option<Published>>) -> Res
     let pages = held.execution.logged().pages.clone();
     let publish = async |(number, bytes): (u64, Vec<u8>)| {
         let earlier = entries[log::entry_of(number)].clone();
-        Ok::<_, Error>((number, publish_page(held, (number, bytes), earlier).await?))
+        Ok::<_, Error>((number, publish_page(held, number, bytes, earlier).await?))
     };
     for (number, published) in try_join_all(pages.into_iter().map(publish)).await? {
         entries[log::entry_of(number)] = published;
@@ -99,7 +99,8 @@ async fn publish_pages(held: &Held, entries: &mut Vec<Option<Published>>) -> Res
 
 async fn publish_page(
     held: &Held,
-    (number, bytes): (u64, Vec<u8>),
+    number: u64,
+    bytes: Vec<u8>,
     earlier: Option<Published>,
 ) -> Result<Option<Published>, Error> {
     let page = (number, bytes.len());

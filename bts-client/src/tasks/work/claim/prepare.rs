@@ -86,7 +86,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     if is_early && (was_blocked || queue.trusted.is_some()) {
         return Err(Obstacle::Event(Event::Postpone));
     }
-    let input = queue.input_of(&claimed.version, (task.terms.form, &task.input));
+    let input = queue.input_of(&claimed.version, task.terms.form, &task.input);
     let input = input.await?;
     if !is_in_scope(worker, claimed, &input) {
         return Err(Obstacle::Declined(

@@ -137,11 +137,16 @@ impl Present {
             arity,
             expires,
         } = written;
-        let location = (&**entry.session(), entry.seq());
-        if self.get(entry.id_parts(), location, entry.hash()).is_some() {
+        if self
+            .get(entry.id_parts(), entry.session(), entry.seq(), entry.hash())
+            .is_some()
+        {
             return None;
         }
-        let others = match self.all_of(entry.id_parts(), location).next() {
+        let others = match self
+            .all_of(entry.id_parts(), entry.session(), entry.seq())
+            .next()
+        {
             Some(_) => self.count(&entry.id()),
             None => 0,
         };
@@ -243,7 +248,7 @@ impl Present {
 
     fn shared(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = &Arc<PresentContent>> {
         let (session, seq) = CreatorSession::of(id);
-        self.all_of(id.parts(), (&session, seq))
+        self.all_of(id.parts(), &session, seq)
     }
 
     pub(super) fn version_of(&self, id: &VersionId) -> Option<u64> {
@@ -256,7 +261,8 @@ impl Present {
     fn all_of(
         &self,
         id: IdParts<'_>,
-        (session, seq): (&CreatorSession, Seq),
+        session: &CreatorSession,
+        seq: Seq,
     ) -> impl DoubleEndedIterator<Item = &Arc<PresentContent>> + use<'_> {
         let first = self
             .sessions
@@ -272,14 +278,15 @@ impl Present {
 
     pub(super) fn find(&self, id: &VersionId, hash: &ContentHash) -> Option<&PresentContent> {
         let (session, seq) = CreatorSession::of(id);
-        self.get(id.parts(), (&session, seq), *hash)
+        self.get(id.parts(), &session, seq, *hash)
     }
 
     /// Returns one content of a version, without looking at its other contents.
     fn get(
         &self,
         id: IdParts<'_>,
-        (session, seq): (&CreatorSession, Seq),
+        session: &CreatorSession,
+        seq: Seq,
         hash: ContentHash,
     ) -> Option<&PresentContent> {
         let first = self

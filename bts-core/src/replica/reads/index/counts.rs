@@ -53,8 +53,12 @@ impl Counters {
     ) -> impl Iterator<Item = (u64, u64, &'a Arc<T>)> {
         let mut next = Some(from);
         iter::from_fn(move || {
-            let keys = (with_hash(prefix, next?), with_hash(prefix, u64::MAX));
-            let first = between(positions, keys).next()?;
+            let first = between(
+                positions,
+                with_hash(prefix, next?),
+                with_hash(prefix, u64::MAX),
+            )
+            .next()?;
             let key = first.projection();
             let hash = u128::from_be_bytes(key) as u64;
             next = hash.checked_add(1);
@@ -64,7 +68,7 @@ impl Counters {
 
     fn of<T: Positioned>(&self, positions: &Positions<T>, key: Projection) -> u64 {
         let counted = self.0.get(&key).copied();
-        counted.unwrap_or_else(|| between(positions, (key, key)).count() as u64)
+        counted.unwrap_or_else(|| between(positions, key, key).count() as u64)
     }
 }
 
@@ -76,7 +80,8 @@ pub(super) fn with_hash(mut key: Projection, hash: u64) -> Projection {
 
 fn between<T: Positioned>(
     positions: &Positions<T>,
-    (first, last): (Projection, Projection),
+    first: Projection,
+    last: Projection,
 ) -> impl Iterator<Item = &Indexed<Projection, T>> {
     let (first, last): (&dyn IndexKey, &dyn IndexKey) = (&At(first, FIRST), &At(last, LAST));
     positions.range::<dyn IndexKey, _>((Included(first), Included(last)))

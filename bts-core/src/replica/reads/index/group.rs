@@ -178,7 +178,8 @@ impl<T: Positioned> Group<T> {
     /// `from`, and examines contents that weigh about `limit`. Also returns the hash at which to continue.
     pub(super) fn count(
         &self,
-        (template, by): (&Template, &[u8]),
+        template: &Template,
+        by: &[u8],
         viewer: &Viewer,
         from: u64,
         limit: usize,

@@ -16,7 +16,7 @@ use crate::content::{Attributes, NewTuple};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use crate::limits::CONTENT_OVERHEAD_BYTES;
-use crate::message::CountRequest;
+use crate::message::{CountRequest, ReadRequest};
 use crate::rank::{ReadOrder, tier_of};
 use crate::replica::kernel::DurableState;
 use crate::replica::kernel::PresentContent;
@@ -149,12 +149,13 @@ impl Indexes {
     pub(in crate::replica) fn visit_matches(
         &self,
         state: &DurableState,
-        (space, template): (&SpaceName, &Template),
+        read: &ReadRequest,
         viewer: &Viewer,
         order: ReadOrder,
         limit: usize,
         mut visit: impl FnMut(Match<'_>) -> ControlFlow<()>,
     ) {
+        let (space, template) = (&read.space, &read.template);
         if let Some(id) = named_version(state, template) {
             let is_match = |held: &&PresentContent| is_visible_match(*held, template, viewer);
             if let Some(held) = state
@@ -216,9 +217,8 @@ impl Indexes {
         limit: usize,
     ) -> (Vec<(Tuple, u64)>, Option<u64>) {
         let group = self.group_for(&count.space, &count.template);
-        let grouped = (&count.template, count.by.as_slice());
         group.map_or_else(Default::default, |group| {
-            group.count(grouped, viewer, count.from, limit)
+            group.count(&count.template, &count.by, viewer, count.from, limit)
         })
     }
 

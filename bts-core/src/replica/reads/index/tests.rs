@@ -260,7 +260,7 @@ fn index_r48_counts_agree_with_a_scan() {
         build(&mut group, &Shape::of_count(&template, by), key, 2);
         let (mut found, mut from) = (Vec::new(), Some(0));
         while let Some(hash) = from {
-            let (page, next) = group.count((&template, by), &Viewer { key, is_take }, hash, 3);
+            let (page, next) = group.count(&template, by, &Viewer { key, is_take }, hash, 3);
             assert!(page.len() <= 3);
             found.extend(page);
             from = next;
