@@ -118,15 +118,20 @@ impl Cluster {
 
     /// Starts a replica. Kills it first if it is running.
     pub fn restart(&mut self, replica: u16) {
+        let behavior = self
+            .faulty
+            .get(&ReplicaId(replica))
+            .map(|behavior| behavior.name());
+        let (program, arguments) = match (&behavior, &self.deployment.replica_program) {
+            (Some(behavior), _) => (&self.program, vec!["faulty", "--behavior", behavior]),
+            (None, Some(program)) => (program, Vec::new()),
+            (None, None) => (&self.program, vec!["replica"]),
+        };
         let mut command = match &self.lab {
-            Some(lab) => lab.command(usize::from(replica), &self.program),
-            None => Command::new(&self.program),
+            Some(lab) => lab.command(usize::from(replica), program),
+            None => Command::new(program),
         };
-        command.envs(self.deployment.environment.iter().copied());
-        match self.faulty.get(&ReplicaId(replica)) {
-            Some(behavior) => command.args(["faulty", "--behavior", &behavior.name()]),
-            None => command.arg("replica"),
-        };
+        command.args(arguments);
         self.nodes
             .restart(replica.into(), command)
             .expect("the program was built");

@@ -26,8 +26,8 @@ pub struct Deployment {
     disks: Vec<SmallDisk>,
     directory: TempDir,
     cluster: Cluster,
-    /// Further environment variables of the replicas.
-    pub(super) environment: Vec<(&'static str, &'static str)>,
+    /// The program `bts-replica`. Without it, the program of the tests acts as the correct replicas.
+    pub(crate) replica_program: Option<PathBuf>,
 }
 
 impl Deployment {
@@ -61,15 +61,8 @@ impl Deployment {
             disks: Vec::new(),
             directory,
             cluster,
-            environment: Vec::new(),
+            replica_program: None,
         }
-    }
-
-    /// Sets an environment variable of the replicas.
-    #[must_use]
-    pub(crate) fn with_variable(mut self, name: &'static str, value: &'static str) -> Self {
-        self.environment.push((name, value));
-        self
     }
 
     /// Makes the replicas store their logs, each in [`Deployment::data_of`].

@@ -2,6 +2,7 @@
 //! is removed again, so memory and disk must stop growing.
 
 use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bts_certs::deployment::settings_path;
@@ -27,12 +28,9 @@ const STEP_MAX: Duration = Duration::from_secs(5);
 const CHECKPOINTS: u64 = 30;
 /// Shorter runs end before memory and disk have settled.
 const JUDGED_SECONDS_MIN: u64 = 600;
-/// By how much the mean of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
+/// By how much the peak of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
 const MEMORY_GROWTH_MIB_MAX: f64 = 8.0;
 const DISK_GROWTH_MIB_MAX: f64 = 16.0;
-/// Makes resident memory follow allocated memory. By default, glibc keeps large free blocks in an arena for each thread. These come to
-/// twice what a replica has allocated, and vary by more than the allowed growth.
-const MALLOC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold=65536";
 
 /// Clients do work of all kinds while processes fail, and memory and disk must stay flat.
 #[derive(Debug, clap::Args)]
@@ -40,6 +38,9 @@ pub struct Mixed {
     /// Duration in seconds. Growth counts as a failure only from 600 on.
     #[arg(long, default_value_t = 3600, value_parser = positive::<u64>())]
     seconds: u64,
+    /// The program `bts-replica`. Without it, the replicas run with the allocator of the tests, whose peaks vary more.
+    #[arg(long, value_name = "PATH")]
+    replica: Option<PathBuf>,
 }
 
 pub(super) struct Round {
@@ -106,11 +107,12 @@ impl Scenario for Mixed {
 
     async fn deployment(&mut self) -> Deployment {
         let generation_ms = 1000 * (self.seconds / CHECKPOINTS).max(2);
-        Deployment::new(4, 1, 3)
+        let mut deployment = Deployment::new(4, 1, 3)
             .durable()
-            .with_variable("GLIBC_TUNABLES", MALLOC_TUNABLES)
             .with_limits("store_bytes = 268435456")
-            .with_settings("timing", &format!("generation_ms = {generation_ms}"))
+            .with_settings("timing", &format!("generation_ms = {generation_ms}"));
+        deployment.replica_program = self.replica.clone();
+        deployment
     }
 
     async fn prepare(&self, cluster: &mut Cluster) -> Result<Round> {
@@ -159,10 +161,10 @@ impl Scenario for Mixed {
 
     async fn check(&mut self, round: Round, _: &mut Cluster) -> Result<String> {
         let samples = round.samples.take();
-        let memory = means(&samples, |sample| sample.memory);
-        let disk = means(&samples, |sample| sample.disk);
+        let memory = peaks(&samples, |sample| sample.memory);
+        let disk = peaks(&samples, |sample| sample.disk);
         let figures = format!(
-            "{} chores, {} faults and repairs, {} checkpoints; means of the second and the last third in MiB: memory {memory:.1?}, \
+            "{} chores, {} faults and repairs, {} checkpoints; peaks of the second and the last third in MiB: memory {memory:.1?}, \
              disk {disk:.1?}",
             round.chores_done.get(),
             samples.len(),
@@ -261,22 +263,22 @@ fn expect(is_right: bool) -> Result {
 }
 
 fn are_flat(samples: &[Sample]) -> bool {
-    let is_flat = |means: [(f64, f64); 4], most| means.iter().all(|mean| mean.1 - mean.0 <= most);
+    let is_flat = |peaks: [(f64, f64); 4], most| peaks.iter().all(|peak| peak.1 - peak.0 <= most);
     is_flat(
-        means(samples, |sample| sample.memory),
+        peaks(samples, |sample| sample.memory),
         MEMORY_GROWTH_MIB_MAX,
-    ) && is_flat(means(samples, |sample| sample.disk), DISK_GROWTH_MIB_MAX)
+    ) && is_flat(peaks(samples, |sample| sample.disk), DISK_GROWTH_MIB_MAX)
 }
 
-/// Returns the means of each size in the second third of the samples, and in the last third. Peaks would depend on whether a sample
-/// happens to meet a short allocation.
-fn means(samples: &[Sample], sizes: impl Fn(&Sample) -> [f64; 4]) -> [(f64, f64); 4] {
+/// Returns the peaks of each size in the second third of the samples, and in the last third.
+fn peaks(samples: &[Sample], sizes: impl Fn(&Sample) -> [f64; 4]) -> [(f64, f64); 4] {
     let (second, last) = samples[samples.len() / 3..].split_at(samples.len() / 3);
-    let mean = |part: &[Sample], index: usize| {
-        let sum: f64 = part.iter().map(|sample| sizes(sample)[index]).sum();
-        sum / part.len() as f64
+    let peak = |part: &[Sample], index: usize| {
+        part.iter()
+            .map(|sample| sizes(sample)[index])
+            .fold(0.0, f64::max)
     };
-    [0, 1, 2, 3].map(|index| (mean(second, index), mean(last, index)))
+    [0, 1, 2, 3].map(|index| (peak(second, index), peak(last, index)))
 }
 
 #[cfg(test)]
@@ -300,11 +302,5 @@ mod tests {
         assert!(are_flat(&samples(warms_up, is_compacted)));
         assert!(!are_flat(&samples(leaks, is_compacted)));
         assert!(!are_flat(&samples(warms_up, leaks)));
-    }
-
-    #[test]
-    fn short_spike_is_no_growth() {
-        let spikes = |index| 9.0 * f64::from((250.0..252.0).contains(&index));
-        assert!(are_flat(&samples(spikes, |_| 20.0)));
     }
 }
