@@ -13,7 +13,7 @@ from sklearn.datasets import make_classification
 from sklearn.ensemble import RandomForestClassifier
 from sklearn.model_selection import GridSearchCV
 
-import bts.joblib  # registers the backend
+import bts.joblib  # noqa: F401 (registers the backend)
 
 queue, *workers = sys.argv[1:]
 X, y = make_classification(n_samples=10_000, n_features=50, random_state=0)

@@ -8,7 +8,7 @@ from ._values import Field, Pattern
 __all__ = [
     "Call", "Client", "Death", "Feed", "Guard", "Handle", "Keys", "Lease", "Log", "Job", "Map", "Part", "Queue", "Runtime", "Space", "SealingKey", "Stream", "TaskSet", "Vacancy",
     "Wakeups", "Worker", "command", "connect", "default_settings", "pack_declined", "pack_failure", "pack_log", "pack_outdated", "pack_report",
-    "pack_result", "processors", "start", "unpack_request", "verify",
+    "pack_result", "processors", "unpack_request", "verify",
 ]  # fmt: skip
 
 _Files = tuple[list[str], list[str], str]
