@@ -59,7 +59,7 @@ fn documents_members_are_introduced() {
 fn documents_test_command_is_the_one_of_ci() {
     for path in ["README.md", "CONTRIBUTING.md", ".ci/run"] {
         assert!(
-            tree::read(path).text.contains("cargo test --workspace"),
+            tree::read(path).text.contains("cargo xtask test"),
             "{path} does not name the test command"
         );
     }
