@@ -10,7 +10,12 @@ pub mod workers;
 
 pub use command::{Lab, Result, Target, exit_code, run};
 
-/// Compiles the examples of the README.
+/// Compiles the example of the README.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
+
+/// Compiles the example of the book's tour.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/tour.md")]
+struct Tour;
