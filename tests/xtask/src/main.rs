@@ -85,12 +85,10 @@ fn tests<'a>(name: &str, summary: &str, filters: impl Iterator<Item = &'a str>) 
 /// Returns `None` for the files that only other scripts use.
 fn script(path: &Path) -> Option<Task> {
     let text = fs::read_to_string(path).ok()?;
-    let mut command = Command::new("bash");
-    command.arg(path);
     Some(Task {
         name: path.file_name()?.to_str()?.into(),
         summary: summary_of(&text)?.into(),
-        command,
+        command: Command::new(path),
     })
 }
 
@@ -99,10 +97,8 @@ fn summary_of(script: &str) -> Option<&str> {
     if script.contains("` starts this script.") {
         return None;
     }
-    let line = script
-        .strip_prefix("#!/usr/bin/env bash\n# ")?
-        .lines()
-        .next()?;
+    let second = script.strip_prefix("#!")?.lines().nth(1)?;
+    let line = second.strip_prefix("# ")?;
     let ends = [": ", ". "].into_iter().filter_map(|end| line.find(end));
     Some(line[..ends.min().unwrap_or(line.len())].trim_end_matches('.'))
 }
