@@ -104,6 +104,7 @@ pub(crate) enum Command {
     /// A checked task has a log for each attester, which only its submitter can read. `bts tasks ls QUEUE` shows the ids of running tasks.
     /// With --json, each line is {"worker", "attempt", "omitted", "text"}.
     Logs {
+        /// The name of the queue.
         queue: String,
         id: String,
         /// Continue until the task has finished
@@ -115,6 +116,7 @@ pub(crate) enum Command {
     /// The results stay in the queue. A task or result that is not UTF-8 is printed as {"bytes": "00ff"}. Failed tasks do not
     /// change the exit code.
     Results {
+        /// The name of the queue.
         queue: String,
         /// Also print the tasks that finish later
         #[arg(long, short)]
@@ -139,6 +141,7 @@ pub(crate) enum Command {
     /// Each attester gets a directory with stdout, stderr and files/. The exit code is 1 if a signed answer cannot be read. With --json,
     /// each line is {"attester", "stance", "directory", "error"}.
     Answers {
+        /// The name of the queue.
         queue: String,
         id: String,
         /// A new or empty directory
@@ -147,12 +150,14 @@ pub(crate) enum Command {
     },
     /// Cancel tasks, and stop their programs
     Cancel {
+        /// The name of the queue.
         queue: String,
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
     /// Return failed tasks to the queue, with all their attempts
     Retry {
+        /// The name of the queue.
         queue: String,
         /// Ids of failed or cancelled tasks [default: all that have failed, and no cancelled one]
         #[arg(value_name = "ID")]
@@ -160,6 +165,7 @@ pub(crate) enum Command {
     },
     /// Remove finished tasks with their results, or a whole job. Their ids are then free again
     Rm {
+        /// The name of the queue.
         queue: String,
         #[arg(required_unless_present = "job", value_name = "ID")]
         ids: Vec<String>,
@@ -173,6 +179,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct MapOptions {
+    /// The name of the queue.
     pub(super) queue: String,
     /// Keep the tasks and their results under this name. A later run with this name repeats only the inputs that are new, have
     /// failed, or have other files or another program. `wait --job` collects the results on any host
@@ -222,6 +229,7 @@ pub(crate) struct MapOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct WaitOptions {
+    /// The name of the queue.
     pub(super) queue: String,
     #[arg(required_unless_present = "job", value_name = "ID")]
     pub(super) ids: Vec<String>,
@@ -247,6 +255,7 @@ pub(crate) struct WaitOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct DebugOptions {
+    /// The name of the queue.
     pub(super) queue: String,
     /// The id of your task, or the input of one that has failed
     pub(super) id: String,
@@ -262,6 +271,7 @@ pub(crate) struct DebugOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct WorkOptions {
+    /// The name of the queue.
     pub(super) queue: String,
     /// Number of tasks to run at the same time. A task with --cores counts as several [default: the number of processors]
     #[arg(long, short = 'j', value_name = "NUMBER")]
@@ -309,6 +319,7 @@ pub(crate) struct WorkOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct PushOptions {
+    /// The name of the queue.
     pub(super) queue: String,
     /// The id of the task; the input must be one line. While this client has a task with this id, even a finished one, the push
     /// adds nothing

@@ -73,7 +73,7 @@ class Planner:
         wanted = self._executor.executor_settings.send
         sources = Sources(self._workflow, self._workdir, wanted.split(",") if wanted else [], self._run.directory)
         listing = self._run.save("sources.txt", "".join(f"{os.path.relpath(it, self._workdir)}\n" for it in sorted(sources.files)))
-        self._executor.logger.info(f"bts: each job gets the {len(sources.files)} files that {listing} lists")
+        self._executor.logger.info(f"bts: each job gets the files that {listing} lists")
         if left_out := sorted(os.path.relpath(it, self._workdir) for it in sources.left_out):
             self._executor.logger.warning(
                 f"bts: these large files reach only the jobs whose parameters or commands name them: {', '.join(left_out[:10])}. "
