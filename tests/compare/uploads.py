@@ -1,6 +1,6 @@
 """Measures uploads for docs/performance.md, with the programs of several directories in turns. Needs root and iproute2.
 
-Unless a case says "loopback", each host has 100 Mbit/s and 40 ms to each other one, and a client holds a lock during the upload.
+Unless a case says "loopback", each host has 100 Mbit/s and 40 ms to each other one, and a client holds a lock and a claim during the upload.
 """
 
 import argparse
@@ -58,7 +58,12 @@ def wide(programs, size, count=4, down=0, fault=None, place=0):
         for replica in replicas[:down]:
             replica.kill()
         holder = processes.start(*bts, "lock", "held", "--", "sh", "-c", "echo; sleep 9999", stdout=subprocess.PIPE)
+        runs = processes.directory / "runs"
+        processes.start(*bts, "tasks", "work", "queue", "--grace", "0", "--", "sh", "-c", f"echo run >> {runs}; sleep 9999")
+        processes.output("sh", "-c", 'echo task | "$@"', "sh", *bts, "tasks", "push", "queue")
         holder.stdout.readline()
+        while not runs.exists():
+            time.sleep(0.05)
         file = random_file(processes.directory / "file", size)
         began = time.monotonic()
         writer = processes.start(*bts, "out", "--file", file, '("file")')
@@ -69,6 +74,7 @@ def wide(programs, size, count=4, down=0, fault=None, place=0):
         assert writer.wait() == 0, "the upload has failed"
         seconds = time.monotonic() - began
         assert holder.poll() is None, "the lock is lost"
+        assert runs.read_text() == "run\n", "the claim is lost"
         return {"seconds": seconds, "copies": sent_by(network, count) / size, "MiB": peak_memory(replicas[down:])}
 
 
