@@ -1,4 +1,5 @@
-//! Finds out which mail clients are installed. Tests that need a missing one are ignored, except in CI.
+//! Finds out which mail clients are installed. Tests that need a missing one are ignored, except in
+//! CI.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Finds out whether the tests can have namespaces of their own. Tests that need them are ignored otherwise, except in CI.
+//! Finds out whether the tests can have namespaces of their own. Tests that need them are ignored
+//! otherwise, except in CI.
 
 use std::process::Command;
 

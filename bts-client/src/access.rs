@@ -9,12 +9,14 @@ use bts_core::tuple::Tuple;
 
 use crate::clock::since_1970;
 
-/// The clients that may read and take a tuple. `None` allows all clients. Clients also need the rights for the space.
+/// The clients that may read and take a tuple. `None` allows all clients. Clients also need the
+/// rights for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     /// The clients that may read the tuple. A [`Key`](crate::keys::Key) cannot have this list.
     pub read: Option<Vec<PublicKey>>,
-    /// The clients that may take or swap the tuple. For a key, the clients that may change its value.
+    /// The clients that may take or swap the tuple. For a key, the clients that may change its
+    /// value.
     pub take: Option<Vec<PublicKey>>,
 }
 

@@ -1,7 +1,9 @@
-//! The deadline and the possible effect of a *call*: one use of a public method, which may take many operations, its *steps*.
+//! The deadline and the possible effect of a *call*: one use of a public method, which may take
+//! many operations, its *steps*.
 //!
-//! All steps of a call share one [`CallState`]. It is local to the future of the call, so the handles that a call returns and the
-//! tasks that it spawns do not inherit it. An operation outside any call is a call by itself.
+//! All steps of a call share one [`CallState`]. It is local to the future of the call, so the
+//! handles that a call returns and the tasks that it spawns do not inherit it. An operation outside
+//! any call is a call by itself.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,8 +18,9 @@ tokio::task_local! {
     static CURRENT: Option<CallState>;
 }
 
-/// Makes all calls within a future one call. Their timeouts count from now, and after one of them has written, the errors of the
-/// others report [`Effect::Possible`]. Within another call, they become steps of that call, and share its start.
+/// Makes all calls within a future one call. Their timeouts count from now, and after one of them
+/// has written, the errors of the others report [`Effect::Possible`]. Within another call, they
+/// become steps of that call, and share its start.
 ///
 /// # Cancel safety
 ///
@@ -38,12 +41,14 @@ pub(crate) fn run<T>(
     })
 }
 
-/// Restarts the timeout of the current call, because it has finished one part of a transfer, a listing or a batch.
+/// Restarts the timeout of the current call, because it has finished one part of a transfer, a
+/// listing or a batch.
 pub(crate) fn note_progress() {
     lock(&CallState::current().0).since = uptime();
 }
 
-/// Returns a function that notes progress after every `count` items. So a few items do not prolong the later steps of their call.
+/// Returns a function that notes progress after every `count` items. So a few items do not prolong
+/// the later steps of their call.
 pub(crate) fn progress_every<T>(count: usize) -> impl FnMut(&T) {
     let mut done = 0;
     move |_| {
@@ -54,7 +59,8 @@ pub(crate) fn progress_every<T>(count: usize) -> impl FnMut(&T) {
     }
 }
 
-/// Runs a function whose time does not count, such as one of the program. It may block, and make calls of its own.
+/// Runs a function whose time does not count, such as one of the program. It may block, and make
+/// calls of its own.
 pub(crate) fn outside<T>(function: impl FnOnce() -> T) -> T {
     let began = uptime();
     let result = CURRENT.sync_scope(None, function);

@@ -38,7 +38,8 @@ use crate::transitions::Follower;
 
 /// How long the client waits before it first repeats an unanswered request.
 const RESEND_DELAY: Span = Span::from_millis(250);
-/// With at least this many open requests, the client first sends an `rdp` to a quorum instead of to all replicas (R-4.2e).
+/// With at least this many open requests, the client first sends an `rdp` to a quorum instead of to
+/// all replicas (R-4.2e).
 const THRIFTY_FROM: usize = 4;
 /// How long a closing client waits for the release of dropped leases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,17 +47,20 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of matching entries that a read asks each replica to name. Prefetching can ask for more.
 const CANDIDATES: u8 = 4;
-/// Number of random low bits in a session number, so that clients that start at the same time get different numbers.
+/// Number of random low bits in a session number, so that clients that start at the same time get
+/// different numbers.
 const SESSION_RANDOM_BITS: u32 = 12;
 
-/// A client of a cluster. Cheap to clone: all clones share one set of connections. Many tasks and threads can use a client at the
-/// same time. Any async runtime works, and may end before the client. Only workers, maps and operators need tokio.
+/// A client of a cluster. Cheap to clone: all clones share one set of connections. Many tasks and
+/// threads can use a client at the same time. Any async runtime works, and may end before the
+/// client. Only workers, maps and operators need tokio.
 ///
-/// Call [`close`](Self::close) before the program ends. If the program only drops all clones and all [`Space`]s, the client
-/// closes in the background, and the process may end before the client has finished its work.
+/// Call [`close`](Self::close) before the program ends. If the program only drops all clones and
+/// all [`Space`]s, the client closes in the background, and the process may end before the client
+/// has finished its work.
 ///
-/// Use a client only in the process that created it. After a fork, its operations fail in the new process with [`Error::Forked`].
-/// Create another client there.
+/// Use a client only in the process that created it. After a fork, its operations fail in the new
+/// process with [`Error::Forked`]. Create another client there.
 ///
 /// [`Space`]: crate::Space
 #[derive(Clone, Debug)]
@@ -73,25 +77,30 @@ pub(crate) struct Shared {
     /// The runtime of the driver.
     runtime: runtime::Handle,
     pub(crate) shutdown: Shutdown,
-    /// Lets `close` wait for taken tuples. Each tuple holds a token until the caller gets it, or until it is back in the space.
+    /// Lets `close` wait for taken tuples. Each tuple holds a token until the caller gets it, or
+    /// until it is back in the space.
     pub(crate) undelivered: TaskTracker,
-    /// The amounts that wait to be added to counters, and the contents that wait to be appended to logs.
+    /// The amounts that wait to be added to counters, and the contents that wait to be appended to
+    /// logs.
     pub(crate) additions: Queues<i64, i64>,
     pub(crate) appends: Queues<NewTuple, u64>,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: Memo<SpaceName, bool>,
     /// The least place that the next task of this client may have in its queue.
     pub(crate) next_place: AtomicU64,
-    /// What this client could not read, each with its size limit and the state of its keyring at that time.
+    /// What this client could not read, each with its size limit and the state of its keyring at
+    /// that time.
     pub(crate) unreadable: Memo<(Suspect, Limit, Option<[u8; 32]>), ()>,
     /// For each space and topic of a warning, the greatest number that the user has been told.
     pub(crate) warned: Memo<(SpaceName, &'static str), u64>,
-    /// The hashes of the signatures of tasks that this client has made or verified, each with what it signs.
+    /// The hashes of the signatures of tasks that this client has made or verified, each with what
+    /// it signs.
     pub(crate) signatures: Arc<Memo<[u8; 32], ()>>,
     pub(crate) transfers: Transfers,
 }
 
-/// The size limit of a reader, and the position of a field that it reads as a stream, whatever its size.
+/// The size limit of a reader, and the position of a field that it reads as a stream, whatever its
+/// size.
 type Limit = (u64, Option<usize>);
 
 /// An unreadable content, or a large value to which such a content of this signer refers.
@@ -122,17 +131,18 @@ pub struct ReplicaStatus {
 }
 
 impl Client {
-    /// Starts a client, and waits until a quorum of the replicas has accepted it. The client connects to the other replicas in
-    /// the background.
+    /// Starts a client, and waits until a quorum of the replicas has accepted it. The client
+    /// connects to the other replicas in the background.
     ///
-    /// If the cluster pauses for a change or a checkpoint, the client logs a warning and waits for the end. Only
-    /// [`Config::with_timeout`] limits this wait.
+    /// If the cluster pauses for a change or a checkpoint, the client logs a warning and waits for
+    /// the end. Only [`Config::with_timeout`] limits this wait.
     ///
     /// # Errors
     ///
-    /// - [`Error::NoQuorum`] after the connect timeout of the settings, which is 10 seconds by default.
-    /// - [`Error::NotAdmitted`] if so many replicas refuse the client that no quorum is left. Both errors contain the reason for each
-    ///   replica.
+    /// - [`Error::NoQuorum`] after the connect timeout of the settings, which is 10 seconds by
+    ///   default.
+    /// - [`Error::NotAdmitted`] if so many replicas refuse the client that no quorum is left. Both
+    ///   errors contain the reason for each replica.
     /// - [`Error::Start`] as for [`start`](Self::start).
     ///
     /// # Cancel safety
@@ -153,8 +163,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error::NoQuorum`] after the time `within`, or [`Error::NotAdmitted`] as for [`connect`](Self::connect). The client keeps
-    /// trying in both cases.
+    /// [`Error::NoQuorum`] after the time `within`, or [`Error::NotAdmitted`] as for
+    /// [`connect`](Self::connect). The client keeps trying in both cases.
     ///
     /// # Cancel safety
     ///
@@ -181,13 +191,13 @@ impl Client {
         self.shared.connections.pause()
     }
 
-    /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.
-    /// Use this to examine a cluster that may be broken.
+    /// Starts a client without waiting for any replica. The operations wait for the connections
+    /// instead, within their timeouts. Use this to examine a cluster that may be broken.
     ///
     /// # Errors
     ///
-    /// [`Error::Start`] if the operating system refuses a thread or a socket, or if TLS cannot be set up. [`Error::Config`] if the
-    /// environment variable `BTS_FORWARD` is malformed.
+    /// [`Error::Start`] if the operating system refuses a thread or a socket, or if TLS cannot be
+    /// set up. [`Error::Config`] if the environment variable `BTS_FORWARD` is malformed.
     pub fn start(config: Config) -> Result<Self, Error> {
         if host::simulated().is_some() {
             let (client, driving) = Self::start_here(config)?;
@@ -206,7 +216,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Creates a client, and the future that drives it. Call this within the runtime that will run the future.
+    /// Creates a client, and the future that drives it. Call this within the runtime that will run
+    /// the future.
     fn start_here(
         config: Config,
     ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), Error> {
@@ -270,18 +281,20 @@ impl Client {
         &self.shared.config
     }
 
-    /// Returns the public key in this client's certificate. Others see it as the author of this client's tuples.
+    /// Returns the public key in this client's certificate. Others see it as the author of this
+    /// client's tuples.
     pub fn public_key(&self) -> PublicKey {
         self.shared.public_key()
     }
 
-    /// Returns the text of the current cluster file. It is newer than that of the settings if operators have changed the cluster since.
+    /// Returns the text of the current cluster file. It is newer than that of the settings if
+    /// operators have changed the cluster since.
     pub fn cluster_file(&self) -> String {
         self.cluster().to_toml()
     }
 
-    /// Returns the current configuration of the cluster. It is newer than the cluster file if operators have changed the cluster
-    /// since.
+    /// Returns the current configuration of the cluster. It is newer than the cluster file if
+    /// operators have changed the cluster since.
     #[doc(hidden)]
     pub fn cluster(&self) -> Arc<Cluster> {
         self.shared.cluster()
@@ -292,8 +305,9 @@ impl Client {
         self.shared.name_of(key)
     }
 
-    /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file. A public key takes
-    /// precedence, because a client can choose a name that looks like the public key of another client.
+    /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file.
+    /// A public key takes precedence, because a client can choose a name that looks like the public
+    /// key of another client.
     pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
         self.shared.public_key_of(text)
     }
@@ -313,8 +327,9 @@ impl Client {
             .load(Ordering::Relaxed)
     }
 
-    /// Asks all replicas for their status reports. Returns when all reachable replicas have answered, or after the timeout
-    /// `within`. The result has an element for each replica, also for those that did not answer.
+    /// Asks all replicas for their status reports. Returns when all reachable replicas have
+    /// answered, or after the timeout `within`. The result has an element for each replica, also
+    /// for those that did not answer.
     ///
     /// # Cancel safety
     ///
@@ -354,9 +369,11 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or
     /// [`Error::ClosedDuringOperation`], and new ones fail.
     ///
-    /// The client first puts back the tuples of cancelled takes, releases dropped leases, and returns the tasks of its workers.
-    /// Other leases expire after their TTL. If the client has sent a take or a swap, it then tells the replicas that it knows the outcomes,
-    /// so that they can delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
+    /// The client first puts back the tuples of cancelled takes, releases dropped leases, and
+    /// returns the tasks of its workers. Other leases expire after their TTL. If the client has
+    /// sent a take or a swap, it then tells the replicas that it knows the outcomes, so that they
+    /// can delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8
+    /// seconds.
     ///
     /// # Cancel safety
     ///
@@ -364,7 +381,8 @@ impl Client {
     pub async fn close(&self) {
         let shared = Arc::clone(&self.shared);
         let closing = self.shared.spawn(async move {
-            // Tuples go back before the leases end, because the upload of a large tuple needs a lease.
+            // Tuples go back before the leases end, because the upload of a large tuple needs a
+            // lease.
             shared.undelivered.close();
             let _ = tokio::time::timeout(PUT_BACK_TIMEOUT, shared.undelivered.wait()).await;
             // Leases that are not released in time expire.
@@ -441,7 +459,8 @@ impl Shared {
         Ok(self.runtime.spawn(host::inherit(task)))
     }
 
-    /// Runs a function that may wait for the disk on another thread. The timeout of the call begins again afterwards.
+    /// Runs a function that may wait for the disk on another thread. The timeout of the call begins
+    /// again afterwards.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         function: impl FnOnce() -> T + Send + 'static,
@@ -483,7 +502,8 @@ impl Shared {
         })
     }
 
-    /// Waits until the current call has used up its timeout, and returns the error. The call depends on `work` in the background.
+    /// Waits until the current call has used up its timeout, and returns the error. The call
+    /// depends on `work` in the background.
     pub(crate) async fn time_out(&self, timeout: Timeout, work: &CallState) -> Error {
         let Some(after) = timeout.duration() else {
             return std::future::pending().await;
@@ -560,8 +580,8 @@ fn refusal_error(refused: &Refused) -> Error {
     }
 }
 
-/// Returns the number of a new session: the time in microseconds, and random low bits. So later sessions of a client key have
-/// greater numbers, unless clocks disagree or go back.
+/// Returns the number of a new session: the time in microseconds, and random low bits. So later
+/// sessions of a client key have greater numbers, unless clocks disagree or go back.
 fn new_session() -> Session {
     let random = host::random::<u64>() % (1 << SESSION_RANDOM_BITS);
     Session(now_us().wrapping_shl(SESSION_RANDOM_BITS) | random)

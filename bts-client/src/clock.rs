@@ -1,5 +1,5 @@
-//! The clock of the client. The clock also runs while the computer is suspended: the leases of a suspended client
-//! expire, and the client must notice how long it was suspended.
+//! The clock of the client. The clock also runs while the computer is suspended: the leases of a
+//! suspended client expire, and the client must notice how long it was suspended.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -27,7 +27,8 @@ pub(crate) fn uptime() -> Duration {
     host::simulated().map_or_else(system_uptime, |host| host.uptime())
 }
 
-/// Returns how much time passes at least on this clock, while this much does on that of a replica. Clocks may drift by a tenth.
+/// Returns how much time passes at least on this clock, while this much does on that of a replica.
+/// Clocks may drift by a tenth.
 pub(crate) fn at_least(at_replica: Duration) -> Duration {
     at_replica - at_replica / 10
 }

@@ -1,6 +1,6 @@
-//! Queues the writes of one client to one counter or log, so that they do not compete. A single task, the *combiner*, executes
-//! them, several at a time (flat combining, Hendler et al., SPAA 2010). The combiner has no timeout: each caller
-//! stops waiting at its own deadline.
+//! Queues the writes of one client to one counter or log, so that they do not compete. A single
+//! task, the *combiner*, executes them, several at a time (flat combining, Hendler et al., SPAA
+//! 2010). The combiner has no timeout: each caller stops waiting at its own deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,8 @@ use crate::calls::CallState;
 use crate::error::{Error, Forked};
 use crate::mutex::lock;
 
-/// The queues of all combiners that run, by the key that they write. A write has a value `V`, and a result `R`.
+/// The queues of all combiners that run, by the key that they write. A write has a value `V`, and a
+/// result `R`.
 #[derive(Debug)]
 pub(crate) struct Queues<V, R>(Arc<Mutex<Senders<V, R>>>);
 
@@ -52,8 +53,9 @@ impl<V, R> Default for Queues<V, R> {
 }
 
 impl<V, R> Queues<V, R> {
-    /// Queues a write of the current call, and returns its result. If no combiner runs, calls `start`, which must start one
-    /// with the given state. `time_out` gets the state of the combiner, and returns when the call has no time left.
+    /// Queues a write of the current call, and returns its result. If no combiner runs, calls
+    /// `start`, which must start one with the given state. `time_out` gets the state of the
+    /// combiner, and returns when the call has no time left.
     pub(crate) async fn write<F: Future<Output = Error>>(
         &self,
         id: VersionId,
@@ -118,9 +120,11 @@ impl<V, R> Queues<V, R> {
 }
 
 impl<V, R> Write<V, R> {
-    /// Counts an attempt as an effect of the call. Returns false if the call has ended, so that nothing may be sent.
+    /// Counts an attempt as an effect of the call. Returns false if the call has ended, so that
+    /// nothing may be sent.
     ///
-    /// A call closes its channel before it reads its effect. So it either sees this attempt, or prevents it.
+    /// A call closes its channel before it reads its effect. So it either sees this attempt, or
+    /// prevents it.
     pub(crate) fn begin_attempt(&self) -> bool {
         self.call.count_write();
         !self.answer.is_closed()

@@ -21,8 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// The operation fails after this time. An operation that waits for a match fails only if no quorum was reachable for this
-    /// time. A pause of the cluster does not count.
+    /// The operation fails after this time. An operation that waits for a match fails only if no
+    /// quorum was reachable for this time. A pause of the cluster does not count.
     ExceptWaiting(Duration),
     /// Like `ExceptWaiting`, but the wait for a match counts.
     ExceptPauses(Duration),
@@ -62,7 +62,8 @@ impl Timeout {
 /// connect_ms = 10000          # limit for connecting to a quorum of the replicas
 /// ```
 ///
-/// The client remembers changes of the cluster beside its certificate, here in `alice.transitions`, if it may write there.
+/// The client remembers changes of the cluster beside its certificate, here in `alice.transitions`,
+/// if it may write there.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) cluster: Cluster,
@@ -74,11 +75,11 @@ pub struct Config {
 }
 
 impl Config {
-    /// Creates settings from the contents of the files, for example from a store of secrets. `cluster` is TOML, and the others are
-    /// PEM. The timeouts have their defaults.
+    /// Creates settings from the contents of the files, for example from a store of secrets.
+    /// `cluster` is TOML, and the others are PEM. The timeouts have their defaults.
     ///
-    /// Such a client touches no file. So each start asks the replicas for the changes since `cluster`, and a renewed certificate needs
-    /// a new client.
+    /// Such a client touches no file. So each start asks the replicas for the changes since
+    /// `cluster`, and a renewed certificate needs a new client.
     ///
     /// # Errors
     ///
@@ -113,9 +114,9 @@ impl Config {
         })
     }
 
-    /// Returns the path of the settings that a program should use unless it is told otherwise: the value of `BTS_CONFIG`, or else
-    /// `client.toml` in the current directory if it exists, or else the file that `bts join` makes, usually
-    /// `~/.config/bts/client.toml`.
+    /// Returns the path of the settings that a program should use unless it is told otherwise: the
+    /// value of `BTS_CONFIG`, or else `client.toml` in the current directory if it exists, or else
+    /// the file that `bts join` makes, usually `~/.config/bts/client.toml`.
     pub fn default_path() -> PathBuf {
         let set = env::var_os("BTS_CONFIG").filter(|path| !path.is_empty());
         let here = || Some(PathBuf::from("client.toml")).filter(|path| path.exists());
@@ -158,14 +159,15 @@ impl Config {
         Ok(config)
     }
 
-    /// Returns the file from which the private key was read, so that a worker can check that its programs cannot read it.
+    /// Returns the file from which the private key was read, so that a worker can check that its
+    /// programs cannot read it.
     #[doc(hidden)]
     pub fn key_file(&self) -> Option<&Path> {
         self.key_file.as_deref()
     }
 
-    /// Sets a timeout for every operation, as [`Space::with_timeout`] does. `None` removes this timeout, as
-    /// [`Space::without_timeout`] does.
+    /// Sets a timeout for every operation, as [`Space::with_timeout`] does. `None` removes this
+    /// timeout, as [`Space::without_timeout`] does.
     ///
     /// [`Space::with_timeout`]: crate::Space::with_timeout
     /// [`Space::without_timeout`]: crate::Space::without_timeout
@@ -182,7 +184,8 @@ impl Config {
         self
     }
 
-    /// Returns the contents of the cluster file, or a newer configuration that the client has remembered.
+    /// Returns the contents of the cluster file, or a newer configuration that the client has
+    /// remembered.
     #[doc(hidden)]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
@@ -194,7 +197,8 @@ impl Config {
         self.identity.identity()
     }
 
-    /// Returns a warning if the certificate in the client's file is near its end. Clients use a renewed file by themselves.
+    /// Returns a warning if the certificate in the client's file is near its end. Clients use a
+    /// renewed file by themselves.
     #[doc(hidden)]
     pub fn expiry_warning(&self) -> Option<String> {
         self.identity.expiry_warning()?;

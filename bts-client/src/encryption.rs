@@ -1,4 +1,5 @@
-//! Encryption for one client, with HPKE (RFC 9180). The client's Ed25519 key is converted to an X25519 key, as libsodium and age do.
+//! Encryption for one client, with HPKE (RFC 9180). The client's Ed25519 key is converted to an
+//! X25519 key, as libsodium and age do.
 
 use bts_core::ids::PublicKey;
 use chacha20poly1305::{AeadInOut, KeyInit};
@@ -12,7 +13,8 @@ const ENCAPSULATED_BYTES: usize = 32;
 /// The encapsulated key of HPKE, the key for the contents, and a tag.
 const ENCRYPTED_KEY_BYTES: usize = ENCAPSULATED_BYTES + 32 + 16;
 
-/// Returns the encapsulated key, followed by the encrypted bytes. Returns `None` if the public key is invalid.
+/// Returns the encapsulated key, followed by the encrypted bytes. Returns `None` if the public key
+/// is invalid.
 pub(crate) fn encrypt_for(client: &PublicKey, info: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
     let client = VerifyingKey::from_bytes(&client.0).ok()?.to_montgomery();
     let client = <X25519 as Kem>::PublicKey::from_bytes(client.as_bytes()).ok()?;
@@ -29,7 +31,8 @@ pub(crate) fn encrypt_for(client: &PublicKey, info: &[u8], plain: &[u8]) -> Opti
     Some([&encapsulated.to_bytes()[..], &encrypted].concat())
 }
 
-/// Returns `None` unless the bytes were encrypted for this key, with the same `info`. Anybody may have done so.
+/// Returns `None` unless the bytes were encrypted for this key, with the same `info`. Anybody may
+/// have done so.
 pub(crate) fn decrypt_with(key: &SigningKey, info: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
     let (encapsulated, encrypted) = bytes.split_at_checked(ENCAPSULATED_BYTES)?;
     let encapsulated = <X25519 as Kem>::EncappedKey::from_bytes(encapsulated).ok()?;
@@ -38,7 +41,8 @@ pub(crate) fn decrypt_with(key: &SigningKey, info: &[u8], bytes: &[u8]) -> Optio
     open(&OpModeR::Base, &own, &encapsulated, info, encrypted, &[]).ok()
 }
 
-/// Works like [`encrypt_for`], without copying the bytes. HPKE encrypts only a random key, which follows the ciphertext.
+/// Works like [`encrypt_for`], without copying the bytes. HPKE encrypts only a random key, which
+/// follows the ciphertext.
 pub(crate) fn encrypt_large_for(
     client: &PublicKey,
     info: &[u8],

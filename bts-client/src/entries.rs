@@ -1,4 +1,5 @@
-//! The entries of a space, as replicas store them. The methods run the operations of the state machine.
+//! The entries of a space, as replicas store them. The methods run the operations of the state
+//! machine.
 //!
 //! Leases, large values, keys and [`Space`](crate::Space) are built on this layer.
 
@@ -101,7 +102,8 @@ impl Entries {
         }
     }
 
-    /// Returns the name of the key by which this client key marks a space as sealed. No other client can write it.
+    /// Returns the name of the key by which this client key marks a space as sealed. No other
+    /// client can write it.
     pub(crate) fn seal_marker(&self) -> String {
         key::owned(&self.shared.public_key(), "sealed")
     }
@@ -134,7 +136,8 @@ impl Entries {
             .sealed)
     }
 
-    /// Fails if the handle would write plain data into a sealed space. Only the first check of a plain space costs a round trip.
+    /// Fails if the handle would write plain data into a sealed space. Only the first check of a
+    /// plain space costs a round trip.
     pub(crate) async fn check_not_sealed(&self) -> Result<(), Error> {
         if !self.is_plain {
             return Ok(());
@@ -156,8 +159,9 @@ impl Entries {
 
     /// Fails unless the client should sign a write into this space now.
     ///
-    /// A faulty replica can keep a refused request until operators grant the right. So the client signs nothing that the policy
-    /// forbids. Nor does it sign in a generation that may be long over. In both cases, a read first updates the configuration.
+    /// A faulty replica can keep a refused request until operators grant the right. So the client
+    /// signs nothing that the policy forbids. Nor does it sign in a generation that may be long
+    /// over. In both cases, a read first updates the configuration.
     pub(crate) async fn check_write(&self, space: &SpaceName, rights: Rights) -> Result<(), Error> {
         self.shared.check_process()?;
         let connections = &self.shared.connections;
@@ -280,7 +284,8 @@ impl Entries {
         takers.is_none_or(|takers| takers.contains(&self.shared.public_key()))
     }
 
-    /// Lets the replicas count the matches, in groups with equal fields at the positions `by`.
+    /// Lets the replicas count the matches, in groups with equal fields at the positions `by`
+    ///
     pub(crate) async fn count(&self, template: Template, by: Vec<u8>) -> Result<Counts, Error> {
         let space = self.name.clone();
         let op = Op::Count {
@@ -303,7 +308,8 @@ impl Entries {
         }
     }
 
-    /// Stays in the wait queue until the replicas offer a matching version of one of these keys: `id`, and those with the next indexes.
+    /// Stays in the wait queue until the replicas offer a matching version of one of these keys:
+    /// `id`, and those with the next indexes.
     pub(crate) async fn turn(
         &self,
         id: VersionId,
@@ -323,7 +329,8 @@ impl Entries {
         }
     }
 
-    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if another client was faster.
+    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if
+    /// another client was faster.
     pub(crate) async fn compare_and_swap(
         &self,
         id: &VersionId,
@@ -347,8 +354,8 @@ impl Entries {
         }
     }
 
-    /// Lists the matching entries, except for [placeholders](placeholder). Misses none that matches throughout and keeps its rank,
-    /// however often it is swapped.
+    /// Lists the matching entries, except for [placeholders](placeholder). Misses none that matches
+    /// throughout and keeps its rank, however often it is swapped.
     pub(crate) fn list(
         &self,
         template: Template,
@@ -372,7 +379,8 @@ impl Entries {
             .try_filter(move |found| ready(found.tuple != placeholder))
     }
 
-    /// Returns the part of a listing that begins at the cursor `after`. Also returns the cursor of the next part, if there is one.
+    /// Returns the part of a listing that begins at the cursor `after`. Also returns the cursor of
+    /// the next part, if there is one.
     async fn list_part(
         &self,
         template: Template,
@@ -417,7 +425,8 @@ impl Entries {
         Ok((found, end))
     }
 
-    /// Reads the current version of the entry to which `id` belongs, if it has this number of fields. No other entry can hide it.
+    /// Reads the current version of the entry to which `id` belongs, if it has this number of
+    /// fields. No other entry can hide it.
     pub(crate) async fn find_entry(
         &self,
         id: &VersionId,
@@ -428,8 +437,9 @@ impl Entries {
         self.find(any.with_origin(entry), false).await
     }
 
-    /// Runs a write that must not be interrupted, and waits for it until the timeout. `write` gets a handle without a timeout.
-    /// If the call ends first, the result is dropped, which must undo the write.
+    /// Runs a write that must not be interrupted, and waits for it until the timeout. `write` gets
+    /// a handle without a timeout. If the call ends first, the result is dropped, which must undo
+    /// the write.
     pub(crate) async fn write_in_background<T, F>(
         &self,
         write: impl FnOnce(Self) -> F,
@@ -454,8 +464,9 @@ impl Entries {
         result
     }
 
-    /// Undoes one write of a call that has failed with `error`. Returns the result of `undo`, or `None` if it has failed or
-    /// continues in the background. Waits only if the replicas have answered the call.
+    /// Undoes one write of a call that has failed with `error`. Returns the result of `undo`, or
+    /// `None` if it has failed or continues in the background. Waits only if the replicas have
+    /// answered the call.
     pub(crate) async fn undo<T: Send + 'static>(
         &self,
         error: &Error,
@@ -477,15 +488,16 @@ impl Entries {
         Some(undone)
     }
 
-    /// Notes that the call has waited for other clients until now. Only an explicit timeout counts this time.
+    /// Notes that the call has waited for other clients until now. Only an explicit timeout counts
+    /// this time.
     pub(crate) fn note_wait(&self) {
         if let Timeout::ExceptWaiting(_) = self.timeout {
             calls::note_progress();
         }
     }
 
-    /// Returns whether this number exceeds all that the client has reported about a topic in this space, and notes it. So a program
-    /// that polls does not repeat its warnings.
+    /// Returns whether this number exceeds all that the client has reported about a topic in this
+    /// space, and notes it. So a program that polls does not repeat its warnings.
     pub(crate) fn is_news(&self, topic: &'static str, number: u64) -> bool {
         let client = &self.shared;
         let key = (self.name.clone(), topic);
@@ -496,8 +508,8 @@ impl Entries {
         is_news
     }
 
-    /// Returns the call that counts the writes of this handle. The current call does not count anchors, because they disappear
-    /// without their tuple.
+    /// Returns the call that counts the writes of this handle. The current call does not count
+    /// anchors, because they disappear without their tuple.
     fn accountable_call(&self) -> CallState {
         if self.name.holds_files() {
             CallState::begin()
@@ -520,7 +532,8 @@ impl Entries {
         let result = self.run(op).await;
         let effect = match &result {
             Ok(Outcome::None | Outcome::Declined(_)) => Effect::None,
-            // A faulty replica may keep the signed request, and so does the parent of a forked process.
+            // A faulty replica may keep the signed request, and so does the parent of a forked
+            // process.
             Ok(_) | Err(Error::Refused { .. } | Error::Forked(_)) => Effect::Possible,
             Err(error) => error.effect(),
         };
@@ -540,8 +553,8 @@ impl Entries {
     }
 }
 
-/// Returns the temporary tuple that the client later swaps for a large one. Only the writer may read this tuple. It
-/// has the maximum number of fields, so ordinary templates do not match it.
+/// Returns the temporary tuple that the client later swaps for a large one. Only the writer may
+/// read this tuple. It has the maximum number of fields, so ordinary templates do not match it.
 pub(crate) fn placeholder() -> Tuple {
     let mut fields = vec!["bts-placeholder".into()];
     fields.resize(FIELDS_MAX, false.into());

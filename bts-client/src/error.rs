@@ -13,67 +13,80 @@ use thiserror::Error;
 use crate::failed::Failed;
 use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 
-/// Why a call failed. Match on its [`kind`](Self::kind), and check its [`effect`](Self::effect) before you repeat the call.
+/// Why a call failed. Match on its [`kind`](Self::kind), and check its [`effect`](Self::effect)
+/// before you repeat the call.
 ///
 /// # Errors of every call
 ///
-/// Each call that contacts the replicas can fail with these errors. The documentation of a method lists only further ones.
+/// Each call that contacts the replicas can fail with these errors. The documentation of a method
+/// lists only further ones.
 ///
-/// - [`NoQuorum`](Self::NoQuorum) or [`Timeout`](Self::Timeout) after the timeout. The default of 30 seconds does not limit a wait for
-///   a match or for other clients. [`Space::with_timeout`](crate::Space::with_timeout) limits the whole call.
-/// - [`Refused`](Self::Refused) if the client lacks a right, and [`Excluded`](Self::Excluded) if the operators have removed its key.
+/// - [`NoQuorum`](Self::NoQuorum) or [`Timeout`](Self::Timeout) after the timeout. The default of
+///   30 seconds does not limit a wait for a match or for other clients.
+///   [`Space::with_timeout`](crate::Space::with_timeout) limits the whole call.
+/// - [`Refused`](Self::Refused) if the client lacks a right, and [`Excluded`](Self::Excluded) if
+///   the operators have removed its key.
 /// - [`Malformed`](Self::Malformed) if a tuple or a template breaks a rule of the protocol.
-/// - [`Closed`](Self::Closed) or [`ClosedDuringOperation`](Self::ClosedDuringOperation) after [`Client::close`](crate::Client::close),
-///   and [`Error::Forked`] in a forked process. Create another client.
+/// - [`Closed`](Self::Closed) or [`ClosedDuringOperation`](Self::ClosedDuringOperation) after
+///   [`Client::close`](crate::Client::close), and [`Error::Forked`] in a forked process. Create
+///   another client.
 ///
 /// # Reads
 ///
-/// A read fails with the [errors of every call](#errors-of-every-call). It is always safe to repeat.
+/// A read fails with the [errors of every call](#errors-of-every-call). It is always safe to
+/// repeat.
 ///
 /// # Matches
 ///
-/// A search for one matching tuple fails like a [read](#reads), or with one of these errors. The tuple stays in the space.
+/// A search for one matching tuple fails like a [read](#reads), or with one of these errors. The
+/// tuple stays in the space.
 ///
 /// - [`WrongType`](Self::WrongType) if the match does not have the type of the query.
-/// - [`BadValue`](Self::BadValue) if the template names the value of a large or hidden field, and the candidates differ only in that
-///   field. Use a wildcard there.
+/// - [`BadValue`](Self::BadValue) if the template names the value of a large or hidden field, and
+///   the candidates differ only in that field. Use a wildcard there.
 /// - [`Contended`](Self::Contended) if skipping unreadable tuples uses up the timeout.
 /// - [`SealingKey`](Self::SealingKey) if this client is no longer a member of the sealed space.
 ///
 /// # Writes
 ///
-/// A write is a call that adds, changes or removes data. It fails with the [errors of every call](#errors-of-every-call), or with one
-/// of these:
+/// A write is a call that adds, changes or removes data. It fails with the [errors of every
+/// call](#errors-of-every-call), or with one of these:
 ///
 /// - [`Sealed`](Self::Sealed) if it would write plain data to a sealed space.
-/// - [`NoRoomForFile`](Self::NoRoomForFile) or [`UploadStalled`](Self::UploadStalled) if a large value cannot be uploaded.
-/// - [`Forgotten`](Self::Forgotten) if the client was cut off for so long that the outcome is unknown.
+/// - [`NoRoomForFile`](Self::NoRoomForFile) or [`UploadStalled`](Self::UploadStalled) if a large
+///   value cannot be uploaded.
+/// - [`Forgotten`](Self::Forgotten) if the client was cut off for so long that the outcome is
+///   unknown.
 ///
-/// A failed write may still take effect. If [`effect`](Self::effect) returns [`Effect::None`], the call is safe to repeat. After
-/// [`Effect::Possible`], repeat the call only if doing it twice is harmless. Once a call has sent a write, it may wrap its error in
+/// A failed write may still take effect. If [`effect`](Self::effect) returns [`Effect::None`], the
+/// call is safe to repeat. After [`Effect::Possible`], repeat the call only if doing it twice is
+/// harmless. Once a call has sent a write, it may wrap its error in
 /// [`Incomplete`](Self::Incomplete). So match on [`reason`](Self::reason) or [`kind`](Self::kind).
 ///
 /// # Keys and locks
 ///
-/// A change of a key fails like a [write](#writes). It also fails with [`Permanent`](Self::Permanent) or
-/// [`WriteProtected`](Self::WriteProtected) if this client may not change the key, and with [`Contended`](Self::Contended) if other
-/// clients keep changing the key until the timeout.
+/// A change of a key fails like a [write](#writes). It also fails with
+/// [`Permanent`](Self::Permanent) or [`WriteProtected`](Self::WriteProtected) if this client may
+/// not change the key, and with [`Contended`](Self::Contended) if other clients keep changing the
+/// key until the timeout.
 ///
-/// A wait for other clients, such as the holder of a lock, fails like a write too. If the replicas answer, but the other clients do
-/// not finish within the timeout, the error is [`WaitedTooLong`](Self::WaitedTooLong). If a failed call still wins a lease, the client
-/// releases the lease.
+/// A wait for other clients, such as the holder of a lock, fails like a write too. If the replicas
+/// answer, but the other clients do not finish within the timeout, the error is
+/// [`WaitedTooLong`](Self::WaitedTooLong). If a failed call still wins a lease, the client releases
+/// the lease.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The settings, the cluster file, a certificate or the private key cannot be used. The text names the file or the variable.
+    /// The settings, the cluster file, a certificate or the private key cannot be used. The text
+    /// names the file or the variable.
     #[error("{0}")]
     Config(String),
     /// The operating system refused a thread or a socket, or TLS could not be set up.
     #[error("cannot start the client: {0}")]
     Start(String),
-    /// So many replicas refuse the client, or have the wrong identity, that no quorum is left. The client's certificate may be
-    /// invalid, or its cluster file may describe another cluster.
+    /// So many replicas refuse the client, or have the wrong identity, that no quorum is left. The
+    /// client's certificate may be invalid, or its cluster file may describe another cluster.
     #[error("refused by too many replicas: {0}")]
     NotAdmitted(ReplicaAnswers),
     /// A name or an id is not allowed, or a task or a result cannot be stored.
@@ -85,8 +98,9 @@ pub enum Error {
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// The call did not finish in time: nothing matched, the replicas had not decided yet, earlier steps had used most of the time,
-    /// or the client had reached a quota or another limit. In the last case, [`ReplicaAnswers::refused`] names the limit.
+    /// The call did not finish in time: nothing matched, the replicas had not decided yet, earlier
+    /// steps had used most of the time, or the client had reached a quota or another limit. In the
+    /// last case, [`ReplicaAnswers::refused`] names the limit.
     #[error("not done within {after:?}; in the last step, {answers}; {effect}")]
     Timeout {
         after: Duration,
@@ -96,17 +110,20 @@ pub enum Error {
     /// The client lacks a right that the operation needs. The operation had no effect.
     #[error("permission denied: {reason}")]
     Refused { reason: String },
-    /// The operators have removed the client key from the cluster. Operations that had begun may have taken effect.
+    /// The operators have removed the client key from the cluster. Operations that had begun may
+    /// have taken effect.
     #[error(
         "the operators have excluded this client key from the cluster; operations that had begun may have taken effect"
     )]
     Excluded,
-    /// The client was cut off for so long that the replicas may have forgotten the operation. It may have taken effect.
+    /// The client was cut off for so long that the replicas may have forgotten the operation. It
+    /// may have taken effect.
     #[error(
         "this client was cut off for so long that the replicas no longer know the outcome; the operation may have taken effect"
     )]
     Forgotten,
-    /// The operators have dropped the values of a log from the requested index up to and including `last`.
+    /// The operators have dropped the values of a log from the requested index up to and including
+    /// `last`.
     #[error("the operators have dropped these records, up to index {last}: use another name")]
     Dropped { last: u64 },
     /// The tuple or template breaks a rule of the protocol. The operation had no effect.
@@ -115,27 +132,29 @@ pub enum Error {
     /// The value cannot be converted to a tuple. The operation had no effect.
     #[error("not a tuple: {0}")]
     NotATuple(#[from] ToTupleError),
-    /// A matching tuple does not have the type that the program expects. The tuple stays in the space, even after a take or a
-    /// swap.
+    /// A matching tuple does not have the type that the program expects. The tuple stays in the
+    /// space, even after a take or a swap.
     #[error("the matching tuple does not have the expected type: {source}")]
     WrongType {
         tuple: Tuple,
         /// Why the tuple cannot be converted.
         source: FromTupleError,
     },
-    /// A tuple in a stream lacks the file of a large value, exceeds the size limit, or was not sealed by a member of the sealed space.
-    /// The stream continues. Other operations skip such tuples, and log a warning. [`Space::purge`](crate::Space::purge) removes
-    /// them, except those that exceed the size limit. [`Space::rd_all`](crate::Space::rd_all) fails with this error if its large
-    /// tuples together exceed the limit.
+    /// A tuple in a stream lacks the file of a large value, exceeds the size limit, or was not
+    /// sealed by a member of the sealed space. The stream continues. Other operations skip such
+    /// tuples, and log a warning. [`Space::purge`](crate::Space::purge) removes them, except those
+    /// that exceed the size limit. [`Space::rd_all`](crate::Space::rd_all) fails with this error if
+    /// its large tuples together exceed the limit.
     #[error(
         "cannot read a tuple that the client {signer} has stored: {reason}; the tuple stays in the space"
     )]
     Unreadable { signer: PublicKey, reason: String },
-    /// The upload of a large value was interrupted for so long that the replicas removed it, or the replicas have just changed. The
-    /// operation had no effect.
+    /// The upload of a large value was interrupted for so long that the replicas removed it, or the
+    /// replicas have just changed. The operation had no effect.
     #[error("the upload of a large value stalled, or the replicas have changed: try again")]
     UploadStalled,
-    /// The quota of the client key for files, or the disks of the replicas, have had no room for a while. The operation had no effect.
+    /// The quota of the client key for files, or the disks of the replicas, have had no room for a
+    /// while. The operation had no effect.
     #[error("no room for a file: {0}")]
     NoRoomForFile(String),
     /// A file on this machine cannot be read or written.
@@ -145,7 +164,8 @@ pub enum Error {
         path: PathBuf,
         reason: String,
     },
-    /// The space [is sealed](crate::Space::is_sealed), and the operation would have written plain data. It had no effect.
+    /// The space [is sealed](crate::Space::is_sealed), and the operation would have written plain
+    /// data. It had no effect.
     #[error(
         "the space {space} is sealed: write tuples with its sealing key, and keep tasks, keys and logs in another space"
     )]
@@ -156,26 +176,29 @@ pub enum Error {
     /// A value cannot be stored, or a stored value does not have the type that the program expects.
     #[error("bad value for {name}: {reason}")]
     BadValue { name: String, reason: String },
-    /// A client has made the key permanent with [`once`](crate::keys::Key::once). The operation had no effect.
+    /// A client has made the key permanent with [`once`](crate::keys::Key::once). The operation had
+    /// no effect.
     #[error("{name} is permanent, so nobody can change it: use another name")]
     Permanent { name: String },
     /// Only other clients may change the current value of the key. The operation had no effect.
     #[error("only other clients may change {name}: wait until the value is deleted or expires")]
     WriteProtected { name: String },
-    /// The timeout passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
+    /// The timeout passed while the operation waited for other clients, such as the holder of a
+    /// lock. It had no effect.
     #[error("waited {after:?} for other users of {name}: try again, or allow more time")]
     WaitedTooLong { name: String, after: Duration },
-    /// The replicas answered in time, but it was always the turn of another client. The operation had no effect.
+    /// The replicas answered in time, but it was always the turn of another client. The operation
+    /// had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
-    /// A [`Lease`](crate::Lease) was not renewed in time, or a process with the same client key replaced it. Another client may
-    /// hold it now.
+    /// A [`Lease`](crate::Lease) was not renewed in time, or a process with the same client key
+    /// replaced it. Another client may hold it now.
     #[error(
         "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
     )]
     LeaseLost,
-    /// The call failed for this reason after it had sent a write, which may have taken effect, or may still do so. Errors that have
-    /// an [`Effect`] of their own are never wrapped in this one.
+    /// The call failed for this reason after it had sent a write, which may have taken effect, or
+    /// may still do so. Errors that have an [`Effect`] of their own are never wrapped in this one.
     #[error("{0}; the operation may still take effect, in part or in full")]
     Incomplete(Box<Error>),
     /// The client was closed before the operation had ended.
@@ -184,23 +207,27 @@ pub enum Error {
     /// The client is closed. The operation had no effect.
     #[error("the client is closed")]
     Closed,
-    /// A worker or a map was started outside a runtime of tokio, or this runtime has ended. The client remains usable.
+    /// A worker or a map was started outside a runtime of tokio, or this runtime has ended. The
+    /// client remains usable.
     #[error(
         "a worker or a map needs the tokio runtime in which it starts: keep this runtime running until the end"
     )]
     NoRuntime,
-    /// The process was forked after the client had been created. Only the parent process can use the client.
+    /// The process was forked after the client had been created. Only the parent process can use
+    /// the client.
     #[error(transparent)]
     Forked(#[from] Forked),
     /// The task has failed permanently, was cancelled, or is disputed.
     #[cfg(feature = "tasks")]
     #[error("task {id} has failed: {failed}")]
     TaskFailed { id: String, failed: Failed },
-    /// The input of a [`Map`](crate::tasks::Map) with this index, from 0, has no result. The map continues.
+    /// The input of a [`Map`](crate::tasks::Map) with this index, from 0, has no result. The map
+    /// continues.
     #[cfg(feature = "tasks")]
     #[error("input {index} has failed: {failed}")]
     InputFailed { index: u64, failed: Failed },
-    /// The queue has no task with this id. If a push returned the id, the task's result was dropped, or a client removed the task.
+    /// The queue has no task with this id. If a push returned the id, the task's result was
+    /// dropped, or a client removed the task.
     #[cfg(feature = "tasks")]
     #[error(
         "queue {queue:?} has no task {id:?}: its result was dropped or removed, or it was never pushed{}",
@@ -216,7 +243,8 @@ pub enum Error {
     #[cfg(feature = "tasks")]
     #[error("the id {id} is in use, and {difference}: remove it, or choose another id")]
     IdInUse { id: String, difference: String },
-    /// The task did not finish within the [timeout](crate::Space::with_timeout) of the space. It stays in the queue.
+    /// The task did not finish within the [timeout](crate::Space::with_timeout) of the space. It
+    /// stays in the queue.
     #[cfg(feature = "tasks")]
     #[error("task {id} has not finished within {after:?}: wait again, or cancel it")]
     Unfinished { id: String, after: Duration },
@@ -226,7 +254,8 @@ pub enum Error {
         "task {id} is a checked task, and only its submitter {submitter} can read its result or change it"
     )]
     NotSubmitter { id: String, submitter: String },
-    /// The outcome was not recorded: the task was cancelled, reached its time limit, or was given to another worker.
+    /// The outcome was not recorded: the task was cancelled, reached its time limit, or was given
+    /// to another worker.
     #[cfg(feature = "tasks")]
     #[error(
         "the claim on task {id} is lost: the task was cancelled, took too long, or was given to another worker"
@@ -234,7 +263,8 @@ pub enum Error {
     ClaimLost { id: String },
 }
 
-/// The class of an [`Error`](enum@Error). The exit codes of the command, the statuses of HTTP and the exceptions of Python follow from it.
+/// The class of an [`Error`](enum@Error). The exit codes of the command, the statuses of HTTP and
+/// the exceptions of Python follow from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -269,7 +299,8 @@ pub enum ErrorKind {
 }
 
 impl Error {
-    /// Returns the class of the error. That of [`Incomplete`](Self::Incomplete) is the class of its reason.
+    /// Returns the class of the error. That of [`Incomplete`](Self::Incomplete) is the class of its
+    /// reason.
     pub fn kind(&self) -> ErrorKind {
         use SealingKeyError::{InvalidMember, UnknownMember};
         match self {
@@ -372,7 +403,8 @@ impl Error {
         }
     }
 
-    /// Returns the same error with [`Effect::Possible`], for a caller whose earlier steps have written something.
+    /// Returns the same error with [`Effect::Possible`], for a caller whose earlier steps have
+    /// written something.
     #[doc(hidden)]
     #[must_use]
     pub fn after_write(mut self) -> Self {
@@ -450,8 +482,8 @@ pub struct Forked {
 pub enum Effect {
     /// No step of the call has had an effect, and none ever will.
     None,
-    /// The call may have taken effect, in part or in full, or may still do so. The client puts back a tuple that the call still
-    /// takes, and releases a lease that the call still wins.
+    /// The call may have taken effect, in part or in full, or may still do so. The client puts back
+    /// a tuple that the call still takes, and releases a lease that the call still wins.
     Possible,
 }
 
@@ -474,7 +506,8 @@ pub struct ReplicaAnswers {
     pub answered: Vec<String>,
     /// Replicas that did not answer.
     pub silent: Vec<MissingAnswer>,
-    /// The names of the replicas that temporarily refuse the operation, grouped by reason, such as an exceeded quota.
+    /// The names of the replicas that temporarily refuse the operation, grouped by reason, such as
+    /// an exceeded quota.
     pub refused: BTreeMap<String, Vec<String>>,
 }
 
@@ -490,7 +523,8 @@ pub struct MissingAnswer {
     pub link: LinkState,
 }
 
-/// A time in which a replica serves no clients, because the cluster changes or makes a checkpoint. It prints as `1.5 s for a checkpoint`.
+/// A time in which a replica serves no clients, because the cluster changes or makes a checkpoint.
+/// It prints as `1.5 s for a checkpoint`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause(pub(crate) bts_core::message::Pause);
 
@@ -519,11 +553,11 @@ pub enum LinkState {
     Paused(Pause),
     /// There is no connection, for this reason. The client tries again.
     Unreachable(String),
-    /// The replica refuses the client, for this reason. The certificate or the cluster file of the client may be wrong. The
-    /// client tries again.
+    /// The replica refuses the client, for this reason. The certificate or the cluster file of the
+    /// client may be wrong. The client tries again.
     RefusesUs(String),
-    /// The server at the replica's address is not the replica in the cluster file, or lacks a certificate that the cluster
-    /// requires. The client tries again.
+    /// The server at the replica's address is not the replica in the cluster file, or lacks a
+    /// certificate that the cluster requires. The client tries again.
     NotTrusted(String),
 }
 
@@ -590,7 +624,8 @@ impl fmt::Display for ReplicaAnswers {
 
 /// Why an operation has no usable data: either the data has a defect, or the call has failed.
 ///
-/// A defect concerns only this data, which another client may have written. So most callers handle a defect, and pass a failure on.
+/// A defect concerns only this data, which another client may have written. So most callers handle
+/// a defect, and pass a failure on.
 #[derive(Debug)]
 pub(crate) enum Unusable<D = String> {
     Defect(D),

@@ -1,4 +1,5 @@
-//! Evidence against replicas that have lied: two conflicting statements with the signature of one replica.
+//! Evidence against replicas that have lied: two conflicting statements with the signature of one
+//! replica.
 //!
 //! ```
 //! use std::time::Duration;
@@ -67,14 +68,16 @@ pub enum EvidenceError {
 }
 
 impl Client {
-    /// Asks all replicas for their evidence, with the timeout `within`. Returns one piece of evidence for each accused replica.
-    /// Ignores evidence that does not verify, so a faulty replica cannot accuse a correct one.
+    /// Asks all replicas for their evidence, with the timeout `within`. Returns one piece of
+    /// evidence for each accused replica. Ignores evidence that does not verify, so a faulty
+    /// replica cannot accuse a correct one.
     ///
     /// Replicas keep evidence only until a restart, a checkpoint or a full change.
     ///
     /// # Errors
     ///
-    /// [`Error::NoQuorum`] only if no replica answers at all, and [`Error::Closed`] if the client is closed.
+    /// [`Error::NoQuorum`] only if no replica answers at all, and [`Error::Closed`] if the client
+    /// is closed.
     ///
     /// # Cancel safety
     ///
@@ -100,13 +103,14 @@ impl Client {
 }
 
 impl VerifiedEvidence {
-    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Ignores comments. `cluster_file` is
-    /// the text of a cluster file that lists the accused replicas.
+    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Ignores
+    /// comments. `cluster_file` is the text of a cluster file that lists the accused replicas.
     ///
     /// # Errors
     ///
-    /// Fails at the first line that is malformed or does not verify, and names that line. Also fails with [`EvidenceError::Empty`] if
-    /// the text has no evidence, and with [`EvidenceError::ClusterFile`] if the cluster file is invalid.
+    /// Fails at the first line that is malformed or does not verify, and names that line. Also
+    /// fails with [`EvidenceError::Empty`] if the text has no evidence, and with
+    /// [`EvidenceError::ClusterFile`] if the cluster file is invalid.
     pub fn check(text: &str, cluster_file: &str) -> Result<Vec<Self>, EvidenceError> {
         let cluster = Cluster::parse(&TomlFile::given("the cluster file", cluster_file));
         let cluster = &cluster.map_err(|error| EvidenceError::ClusterFile(error.to_string()))?;
@@ -136,7 +140,8 @@ impl VerifiedEvidence {
         }
     }
 
-    /// Returns a comment that describes the evidence, and a line with the version of its format and both signed statements.
+    /// Returns a comment that describes the evidence, and a line with the version of its format and
+    /// both signed statements.
     pub fn to_text(&self) -> String {
         let hex = bts_link::hex(&codec::encode(&self.evidence));
         format!(

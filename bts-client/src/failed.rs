@@ -1,4 +1,5 @@
-//! Why a task has failed. [`Error`](crate::Error) contains this, so it is no part of the module for tasks.
+//! Why a task has failed. [`Error`](crate::Error) contains this, so it is no part of the module for
+//! tasks.
 
 use std::fmt;
 
@@ -14,7 +15,8 @@ pub struct Failed {
     pub reason: FailureReason,
     /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
     pub errors: Vec<String>,
-    /// What the last attempt has [left](crate::tasks::Attempt::keep_output). With a [local](FailureReason::is_local) reason, the whole result.
+    /// What the last attempt has [left](crate::tasks::Attempt::keep_output). With a
+    /// [local](FailureReason::is_local) reason, the whole result.
     pub output: Option<Box<Field>>,
 }
 
@@ -43,7 +45,8 @@ pub enum FailureReason {
     Invalid,
     /// A client has removed it while a `map` waited for it.
     Removed,
-    /// A file or directory of the user has the name of an output. No output of the task has changed.
+    /// A file or directory of the user has the name of an output. No output of the task has
+    /// changed.
     FileExists,
     /// It is done, but its outputs cannot be written on this machine.
     NotSaved,

@@ -1,11 +1,13 @@
-//! The machine on which the library runs. In production, this is the operating system. The simulation (`tests/src/library/`) runs
-//! each of its processes [within] a [`SimulatedHost`], which supplies the time, random numbers and connections. All other code of
-//! the library is the same in both.
+//! The machine on which the library runs. In production, this is the operating system. The
+//! simulation (`tests/src/library/`) runs each of its processes [within] a [`SimulatedHost`], which
+//! supplies the time, random numbers and connections. All other code of the library is the same in
+//! both.
 //!
-//! So the library must get the time from `clock` or tokio, get random numbers from here, and spawn only futures
-//! that `inherit` their host.
+//! So the library must get the time from `clock` or tokio, get random numbers from here, and spawn
+//! only futures that `inherit` their host.
 //!
-//! A future that the program polls must use `Shared::sleep`, because a timer panics once its runtime has ended.
+//! A future that the program polls must use `Shared::sleep`, because a timer panics once its
+//! runtime has ended.
 
 use std::fmt::Debug;
 use std::future::{pending, poll_fn};
@@ -105,7 +107,8 @@ pub(crate) fn has_ended(runtime: &Handle) -> bool {
     AbortOnDropHandle::new(runtime.spawn(pending::<()>())).is_finished()
 }
 
-/// Runs a future that uses the timers or sockets of the caller's runtime. Returns `None` if there is none, or once it has ended.
+/// Runs a future that uses the timers or sockets of the caller's runtime. Returns `None` if there
+/// is none, or once it has ended.
 pub(crate) async fn while_runtime_lasts<F: Future>(future: F) -> Option<F::Output> {
     let runtime = runtime().ok()?;
     let mut future = Box::pin(future);
@@ -119,7 +122,8 @@ pub(crate) async fn while_runtime_lasts<F: Future>(future: F) -> Option<F::Outpu
     checking.await
 }
 
-/// Runs a function that may wait for the disk on a thread of this runtime. A simulated host has no other thread.
+/// Runs a function that may wait for the disk on a thread of this runtime. A simulated host has no
+/// other thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     runtime: &Handle,
     function: impl FnOnce() -> T + Send + 'static,

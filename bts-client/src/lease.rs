@@ -1,9 +1,11 @@
-//! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for a new
-//! version with the same content. The replicas start the TTL when they store a version, so a version lives for at least one TTL
-//! after it is sent. While the cluster pauses, no renewal succeeds, and the [attestations](crate::driver::attestations) of the
+//! Leases: tuples and keys that the client renews, and that expire when the client dies. Each
+//! renewal swaps the entry for a new version with the same content. The replicas start the TTL when
+//! they store a version, so a version lives for at least one TTL after it is sent. While the
+//! cluster pauses, no renewal succeeds, and the [attestations](crate::driver::attestations) of the
 //! replicas extend the lease instead.
 //!
-//! See Gray and Cheriton, "Leases", SOSP 1989. Fencing tokens are the sequencers of Chubby (Burrows, OSDI 2006).
+//! See Gray and Cheriton, "Leases", SOSP 1989. Fencing tokens are the sequencers of Chubby
+//! (Burrows, OSDI 2006).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,22 +30,26 @@ use crate::shutdown::ShutdownGuard;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
-/// Timers stop while the computer is suspended, so the renewal also reads the clock at this interval.
+/// Timers stop while the computer is suspended, so the renewal also reads the clock at this
+/// interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
-/// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another client key can
-/// remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL). A pause of the cluster
-/// for a change or a checkpoint does not count, as long as the client reaches a quorum.
+/// A lock, key or tuple that this client holds. The client renews it in the background, and no
+/// client with another client key can remove it. If the process dies or loses the connection, the
+/// replicas remove it after its time to live (TTL). A pause of the cluster for a change or a
+/// checkpoint does not count, as long as the client reaches a quorum.
 ///
-/// [`Space::with_lease_ttl`](crate::Space::with_lease_ttl) changes the TTL. Dropping a lease releases it in the background, and
-/// [`Client::close`](crate::Client::close) waits for that.
+/// [`Space::with_lease_ttl`](crate::Space::with_lease_ttl) changes the TTL. Dropping a lease
+/// releases it in the background, and [`Client::close`](crate::Client::close) waits for that.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
 pub struct Lease {
     token: Option<u64>,
-    /// The uptime until which the lease is certainly held. The channel closes when the lease is lost.
+    /// The uptime until which the lease is certainly held. The channel closes when the lease is
+    /// lost.
     held_until: watch::Receiver<Duration>,
-    /// Ends the renewals. Sending a tuple replaces the entry. Dropping the sender removes the entry.
+    /// Ends the renewals. Sending a tuple replaces the entry. Dropping the sender removes the
+    /// entry.
     release: oneshot::Sender<NewTuple>,
     /// Receives the result of the release. The channel closes when the lease is lost.
     released: oneshot::Receiver<Result<(), Error>>,
@@ -62,11 +68,13 @@ impl Lease {
     /// The longest TTL of a lease. A longer TTL would make the lease depend on synchronized clocks.
     pub const TTL_MAX: Duration = Duration::from_micros(CLOCK_SKEW_MAX.as_micros());
 
-    /// Returns the fencing token. The token is greater than those of all earlier holders of this mutex, write lock, election or
-    /// key. Returns `None` for read locks, permits and tuples, which do not exclude other holders.
+    /// Returns the fencing token. The token is greater than those of all earlier holders of this
+    /// mutex, write lock, election or key. Returns `None` for read locks, permits and tuples, which
+    /// do not exclude other holders.
     ///
-    /// A process can be suspended just after it has checked its lease. So send the token to the resource that the lock protects,
-    /// and let the resource refuse tokens below the highest that it has seen.
+    /// A process can be suspended just after it has checked its lease. So send the token to the
+    /// resource that the lock protects, and let the resource refuse tokens below the highest that
+    /// it has seen.
     pub fn token(&self) -> Option<u64> {
         self.token
     }
@@ -76,8 +84,8 @@ impl Lease {
         self.held_until.has_changed().is_ok() && uptime() < *self.held_until.borrow()
     }
 
-    /// Waits until the client can no longer renew the lease in time. Unless the process is suspended, this happens before
-    /// another client can get the lease.
+    /// Waits until the client can no longer renew the lease in time. Unless the process is
+    /// suspended, this happens before another client can get the lease.
     ///
     /// # Cancel safety
     ///
@@ -91,8 +99,9 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// [`Error::LeaseLost`] if the lease may have expired, so another client may have held it meanwhile. [`Error::NoQuorum`] or
-    /// [`Error::Timeout`] after the timeout of the space, but at most after the TTL. The release then continues in the background.
+    /// [`Error::LeaseLost`] if the lease may have expired, so another client may have held it
+    /// meanwhile. [`Error::NoQuorum`] or [`Error::Timeout`] after the timeout of the space, but at
+    /// most after the TTL. The release then continues in the background.
     ///
     /// # Cancel safety
     ///
@@ -102,7 +111,8 @@ impl Lease {
         CallState::begin().scope(self.end(None, timeout)).await
     }
 
-    /// Ends the renewals, as a step of the current call. Replaces the entry by `last`, or else removes it.
+    /// Ends the renewals, as a step of the current call. Replaces the entry by `last`, or else
+    /// removes it.
     pub(crate) async fn end(self, last: Option<NewTuple>, timeout: Timeout) -> Result<(), Error> {
         match last {
             // If the renewals have ended, their result says why.
@@ -154,8 +164,8 @@ impl Lease {
         entries.write_in_background(write).await
     }
 
-    /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster, or if the new
-    /// version expired before its first renewal.
+    /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another
+    /// client was faster, or if the new version expired before its first renewal.
     pub(crate) async fn acquire(
         entries: &Entries,
         id: VersionId,
@@ -187,7 +197,8 @@ impl Lease {
     }
 }
 
-/// Returns a handle for writing leases, and their TTL. Only this client may take the entries that the handle writes.
+/// Returns a handle for writing leases, and their TTL. Only this client may take the entries that
+/// the handle writes.
 fn for_leases(mut entries: Entries) -> (Entries, Duration) {
     let ttl = entries.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
     entries.options.ttl = Some(ttl);
@@ -197,7 +208,8 @@ fn for_leases(mut entries: Entries) -> (Entries, Duration) {
 
 /// The latest version of an entry that this client holds.
 struct Held {
-    /// Has no timeout, because the client must learn the outcome of each write to release the entry.
+    /// Has no timeout, because the client must learn the outcome of each write to release the
+    /// entry.
     entries: Entries,
     ttl: Duration,
     id: VersionId,
@@ -210,7 +222,8 @@ struct Held {
 }
 
 impl Held {
-    /// Starts the renewals. Returns `None` if writing took so long that the entry has already expired.
+    /// Starts the renewals. Returns `None` if writing took so long that the entry has already
+    /// expired.
     async fn into_lease(mut self, timeout: Timeout) -> Result<Option<Lease>, Error> {
         // Renewals write nothing new.
         self.entries = self.entries.even_if_sealed();
@@ -257,7 +270,8 @@ impl Held {
             tokio::select! {
                 biased;
                 last = &mut release => break last.ok(),
-                // The program may still rely on the lease, so the closing client lets it expire instead of releasing it.
+                // The program may still rely on the lease, so the closing client lets it expire
+                // instead of releasing it.
                 () = self.shutdown.requested() => return drop(released.send(Err(Error::Closed))),
                 () = tokio::time::sleep(pause) => {}
             }
@@ -278,7 +292,8 @@ impl Held {
             };
             if let Some(Ok(true)) = in_time {
                 drop(renewal);
-                // A renewal that has waited for a pause was sent long ago, and the next one is due at once.
+                // A renewal that has waited for a pause was sent long ago, and the next one is due
+                // at once.
                 held_until.send_modify(|until| *until = self.held_until().max(*until));
                 continue;
             }
@@ -289,7 +304,8 @@ impl Held {
                 error = error.map(tracing::field::display),
                 "cannot renew a lease"
             );
-            // A late renewal would keep others waiting for a further TTL. The holder may need the time until it drops the lease.
+            // A late renewal would keep others waiting for a further TTL. The holder may need the
+            // time until it drops the lease.
             if in_time.is_none() && matches!(renewal.await, Ok(true)) {
                 let _ = tokio::time::timeout(self.ttl, release).await;
                 let _ = self.remove(None).await;
@@ -336,8 +352,8 @@ impl Held {
     }
 }
 
-/// Extends a lease while the replicas pause, and ends at its deadline, even if the computer is suspended meanwhile. `unextended` is
-/// the deadline of its current version.
+/// Extends a lease while the replicas pause, and ends at its deadline, even if the computer is
+/// suspended meanwhile. `unextended` is the deadline of its current version.
 async fn until_lost(
     held_until: &watch::Sender<Duration>,
     mut attestations: watch::Receiver<Attestations>,
@@ -346,7 +362,8 @@ async fn until_lost(
 ) {
     loop {
         let paused_at = attestations.borrow_and_update().paused_at(unextended);
-        // After its deadline, the lease may have expired in a generation of which the attestations say nothing.
+        // After its deadline, the lease may have expired in a generation of which the attestations
+        // say nothing.
         let left = held_until.borrow().saturating_sub(uptime());
         if left.is_zero() {
             return;

@@ -21,16 +21,20 @@
 //! - [`Space`] has the operations on tuples. Operations resume after a reconnect.
 //! - [`keys`] has keys, counters, logs, locks, barriers and elections.
 //! - [`seal`] hides tuples from the replicas. [`evidence`] proves that a replica has lied.
-//! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values and back.
-//! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.
+//! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values
+//!   and back.
+//! - [`Error`] names the replicas that did not answer, and says whether the operation may still
+//!   take effect.
 //! - [`text`] parses and prints tuples, as the command `bts` does.
-//! - [`admin`] changes the replicas, clients and rights of a cluster. [`backup`] saves and restores its data.
+//! - [`admin`] changes the replicas, clients and rights of a cluster. [`backup`] saves and restores
+//!   its data.
 //!
 //! The [`guide`] explains all of this with more examples.
 //!
 //! # Features
 //!
-//! Without default features, this crate has the tuple space with large values, keys and locks. The default has all but the last of these:
+//! Without default features, this crate has the tuple space with large values, keys and locks. The
+//! default has all but the last of these:
 //!
 //! | feature | adds |
 //! |---|---|
@@ -40,10 +44,11 @@
 //! | `admin` | changes of the cluster, and backups |
 //! | `otel` | the export of OpenTelemetry traces |
 //!
-//! The crate turns on `float_roundtrip` in serde_json, which then parses all floats of a program exactly.
+//! The crate turns on `float_roundtrip` in serde_json, which then parses all floats of a program
+//! exactly.
 
-// The modules form layers. Each layer uses only those before it in this list:
-// `calls`, `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
+// The modules form layers. Each layer uses only those before it in this list: `calls`, `driver`,
+// `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
 
 #![warn(missing_docs, unnameable_types)]
 #![warn(clippy::missing_errors_doc)]

@@ -11,7 +11,8 @@ use crate::mutex::lock;
 /// A full cache drops the entry that was least recently used.
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("not zero");
 
-/// A bounded map that all clones of a client share. A forked process must not use it, because it may be locked there.
+/// A bounded map that all clones of a client share. A forked process must not use it, because it
+/// may be locked there.
 #[derive(Debug)]
 pub(crate) struct Memo<K: Eq + Hash, V>(Mutex<LruCache<K, V>>);
 

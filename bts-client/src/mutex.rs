@@ -1,4 +1,5 @@
-//! Locks the mutexes of the library. A panic in one thread must not stop the others, so poisoning is ignored.
+//! Locks the mutexes of the library. A panic in one thread must not stop the others, so poisoning
+//! is ignored.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

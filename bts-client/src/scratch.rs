@@ -1,4 +1,5 @@
-//! A temporary directory beside the user's files. A killed process leaves it behind, and the next one removes it.
+//! A temporary directory beside the user's files. A killed process leaves it behind, and the next
+//! one removes it.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,7 +16,8 @@ pub(crate) struct ScratchDirectory {
 }
 
 impl ScratchDirectory {
-    /// Creates a directory whose name begins with `prefix`, and removes the abandoned ones with such names.
+    /// Creates a directory whose name begins with `prefix`, and removes the abandoned ones with
+    /// such names.
     pub(crate) fn create(parent: &Path, prefix: &str) -> io::Result<Self> {
         remove_abandoned(parent, prefix);
         let mut builder = tempfile::Builder::new();

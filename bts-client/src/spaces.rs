@@ -22,15 +22,17 @@ pub struct SpaceInfo {
     pub tuples: u64,
     /// The number of its keys, including deleted ones, locks, and the values of logs.
     pub keys: u64,
-    /// The bytes that clients are charged for the space, with its keys. The bytes of large values have a [quota of their
-    /// own](Client::file_usage).
+    /// The bytes that clients are charged for the space, with its keys. The bytes of large values
+    /// have a [quota of their own](Client::file_usage).
     pub bytes: u64,
-    /// The part of `bytes` that is charged to this client. Operators see all clients, or the 256 with the most bytes.
+    /// The part of `bytes` that is charged to this client. Operators see all clients, or the 256
+    /// with the most bytes.
     pub clients: BTreeMap<PublicKey, u64>,
 }
 
 impl Client {
-    /// Returns how much of the quota for files is used. Each number lies between those of two correct replicas.
+    /// Returns how much of the quota for files is used. Each number lies between those of two
+    /// correct replicas.
     ///
     /// # Errors
     ///
@@ -44,10 +46,12 @@ impl Client {
         calls::run(transfer::usage(&entries)).await
     }
 
-    /// Lists all spaces that this client may read and that use any storage, sorted by name. Operators see all spaces.
+    /// Lists all spaces that this client may read and that use any storage, sorted by name.
+    /// Operators see all spaces.
     ///
-    /// Each number lies between those of two correct replicas. So faulty replicas cannot invent a space, and can hide one only until
-    /// all correct replicas have stored its data. The timeout applies to each page of about 1000 spaces.
+    /// Each number lies between those of two correct replicas. So faulty replicas cannot invent a
+    /// space, and can hide one only until all correct replicas have stored its data. The timeout
+    /// applies to each page of about 1000 spaces.
     ///
     /// # Errors
     ///
@@ -81,8 +85,8 @@ impl Client {
         Ok(named.collect())
     }
 
-    /// Lists the spaces as replicas store them. The result has every space with an acknowledged entry, and may have invented ones
-    /// of size 0.
+    /// Lists the spaces as replicas store them. The result has every space with an acknowledged
+    /// entry, and may have invented ones of size 0.
     pub(crate) async fn usages(&self) -> Result<Vec<SpaceUsage>, Error> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {

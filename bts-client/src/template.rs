@@ -9,20 +9,22 @@
 //! let mine = template!["doing", me, ?u64, _];
 //! ```
 //!
-//! - An expression matches fields with this value. Integers are compared by value, whatever their Rust types.
-//! - `?` and a type match all values of this type. The types are `i64`, `u64`, `f64`, `bool`, `String` and `Vec<u8>`. `?u64`
-//!   matches all integers from 0 to `u64::MAX`, and `?i64` those from `i64::MIN` to `i64::MAX`.
+//! - An expression matches fields with this value. Integers are compared by value, whatever their
+//!   Rust types.
+//! - `?` and a type match all values of this type. The types are `i64`, `u64`, `f64`, `bool`,
+//!   `String` and `Vec<u8>`. `?u64` matches all integers from 0 to `u64::MAX`, and `?i64` those
+//!   from `i64::MIN` to `i64::MAX`.
 //! - `_` matches anything.
 //!
-//! The template determines the Rust type of its matches, here `(String, u64, u64, Field)`. An unsupported field type is a compile
-//! error:
+//! The template determines the Rust type of its matches, here `(String, u64, u64, Field)`. An
+//! unsupported field type is a compile error:
 //!
 //! ```compile_fail
 //! bts_client::template!["task", ?Option<u64>]; // no field is an Option
 //! ```
 //!
-//! [`TypedTemplate::of`] selects another type for the matches, such as a struct. To build a template at run time, use a
-//! [`Template`]. Its matches are [`Tuple`]s.
+//! [`TypedTemplate::of`] selects another type for the matches, such as a struct. To build a
+//! template at run time, use a [`Template`]. Its matches are [`Tuple`]s.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -46,7 +48,8 @@ pub trait Query {
     ///
     /// # Errors
     ///
-    /// Fails if the tuple does not fit the type. Operations report this as [`WrongType`](crate::Error::WrongType).
+    /// Fails if the tuple does not fit the type. Operations report this as
+    /// [`WrongType`](crate::Error::WrongType).
     fn read(tuple: Tuple, author: Option<PublicKey>) -> Result<Self::Found, FromTupleError>;
 
     /// Returns the same query, with the author of each match.
@@ -88,10 +91,11 @@ pub trait Query {
 /// A value with its author.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authored<T> {
-    /// The public key of the client that wrote the value. For the new tuple of a swap, this is the client that swapped.
+    /// The public key of the client that wrote the value. For the new tuple of a swap, this is the
+    /// client that swapped.
     ///
-    /// `None` if the client only passed the value on: it put back a taken tuple. Any client can write such a
-    /// value, so do not trust it.
+    /// `None` if the client only passed the value on: it put back a taken tuple. Any client can
+    /// write such a value, so do not trust it.
     pub author: Option<PublicKey>,
     /// The tuple, or the value of a key or log.
     pub value: T,
@@ -152,8 +156,8 @@ impl<T> TypedTemplate<T> {
         }
     }
 
-    /// Selects another type for the matches. If a matching tuple does not have this type, the operation ends with
-    /// [`Error::WrongType`], and the tuple stays in the space.
+    /// Selects another type for the matches. If a matching tuple does not have this type, the
+    /// operation ends with [`Error::WrongType`], and the tuple stays in the space.
     ///
     /// [`Error::WrongType`]: crate::Error::WrongType
     ///
@@ -296,7 +300,8 @@ impl<const N: usize> Value for &[u8; N] {
     }
 }
 
-/// The fields of a template: a Rust tuple of up to 16 [`TemplateField`]s. For more fields, build a [`Template`] at run time.
+/// The fields of a template: a Rust tuple of up to 16 [`TemplateField`]s. For more fields, build a
+/// [`Template`] at run time.
 pub trait TemplateFields {
     /// The type of the matches.
     type Found: DeserializeOwned;
@@ -337,8 +342,8 @@ template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N);
 template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O);
 template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O, P);
 
-/// Creates a [`TypedTemplate`]. An expression matches its value, `?` and a type match all values of this type, and `_` matches
-/// anything.
+/// Creates a [`TypedTemplate`]. An expression matches its value, `?` and a type match all values of
+/// this type, and `_` matches anything.
 ///
 /// ```
 /// use bts_client::{Query, template, to_tuple};

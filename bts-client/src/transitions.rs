@@ -1,6 +1,7 @@
 //! Decides which transitions a client follows, and remembers them in a file.
 //!
-//! Each start verifies the file against the cluster file. So the file needs no protection, and has no effect after a restore.
+//! Each start verifies the file against the cluster file. So the file needs no protection, and has
+//! no effect after a restore.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -45,8 +46,9 @@ impl Follower {
         Self { file, checkpoints }
     }
 
-    /// Returns the transition to follow now, if any. Each one costs new connections, and a faulty replica could show checkpoints one
-    /// by one. So the client follows the newest one that `f+1` replicas show.
+    /// Returns the transition to follow now, if any. Each one costs new connections, and a faulty
+    /// replica could show checkpoints one by one. So the client follows the newest one that `f+1`
+    /// replicas show.
     pub(crate) fn on_shown(&mut self, replica: &str, mut shown: Shown) -> Option<Shown> {
         if shown.transition.change().is_none() {
             let needed = shown.next.configuration().size().weak_quorum();
@@ -71,7 +73,8 @@ impl TransitionFile {
         self.retain_valid(&mut self.read())
     }
 
-    /// Adds a transition, but does not wait long for the disk. The caller's thread also keeps the leases of its client.
+    /// Adds a transition, but does not wait long for the disk. The caller's thread also keeps the
+    /// leases of its client.
     fn save(self, new: Transition) {
         let (saving, saved) = mpsc::channel::<()>();
         let _ = thread::Builder::new().spawn(move || {
@@ -109,7 +112,8 @@ impl TransitionFile {
         codec::decode_peer(&bytes).unwrap_or_default()
     }
 
-    /// Keeps the transitions that lead on from the cluster file. Returns the configuration after them.
+    /// Keeps the transitions that lead on from the cluster file. Returns the configuration after
+    /// them.
     fn retain_valid(&self, transitions: &mut Vec<Transition>) -> Cluster {
         let mut newest = self.given.clone();
         transitions.retain(|transition| newest.after(transition).map(|next| newest = next).is_ok());

@@ -7,15 +7,16 @@ use crate::expiry::{Expiry, Patch};
 use crate::ids::{PublicKey, SpaceName};
 use crate::rank::Rank;
 
-/// The access lists and the expiry of a content. A list that is `None` excludes nobody. Clients also need the rights that the
-/// policy gives for the space.
+/// The access lists and the expiry of a content. A list that is `None` excludes nobody. Clients
+/// also need the rights that the policy gives for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
     pub read: Option<Vec<PublicKey>>,
     pub take: Option<Vec<PublicKey>>,
     /// When the replicas remove the content, regardless of `take`.
     pub expiry: Option<Expiry>,
-    /// Whether the signer only passes on a tuple that another client may have chosen. Readers then get no author (R-4.3b).
+    /// Whether the signer only passes on a tuple that another client may have chosen. Readers then
+    /// get no author (R-4.3b).
     pub is_anonymous: bool,
     /// What replaces the content when it expires. Without a patch, the content is removed.
     pub patch: Option<Box<Patch>>,
@@ -24,7 +25,8 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// The attributes of a version that everybody may read, and that nobody can ever remove or replace.
+    /// The attributes of a version that everybody may read, and that nobody can ever remove or
+    /// replace.
     pub const PERMANENT: Self = Self {
         read: None,
         take: Some(Vec::new()),
@@ -46,7 +48,8 @@ impl Attributes {
         attributes.is_some_and(|attributes| attributes.is_anonymous)
     }
 
-    /// Returns whether a content is a *lease*: only its author may take it, and it disappears soon unless the author renews it.
+    /// Returns whether a content is a *lease*: only its author may take it, and it disappears soon
+    /// unless the author renews it.
     pub(crate) fn are_of_lease(author: PublicKey, attributes: Option<&Self>) -> bool {
         attributes.is_some_and(|attributes| {
             let is_short = attributes.expiry.as_ref().is_some_and(Expiry::is_short);
@@ -54,7 +57,8 @@ impl Attributes {
         })
     }
 
-    /// Returns when a lease was acquired, by its holder's clock, or `None` for other contents. Renewals repeat this time.
+    /// Returns when a lease was acquired, by its holder's clock, or `None` for other contents.
+    /// Renewals repeat this time.
     pub fn leased_at_ms(author: PublicKey, attributes: Option<&Self>) -> Option<u64> {
         let expiry = attributes?.expiry.as_ref()?;
         Self::are_of_lease(author, attributes).then_some(expiry.written_at_ms)
@@ -92,7 +96,8 @@ impl Policy {
             && listed.is_none_or(|keys| keys.contains(client))
     }
 
-    /// Returns whether this client may take such a version if `to_take` is true, and otherwise whether it may read the version.
+    /// Returns whether this client may take such a version if `to_take` is true, and otherwise
+    /// whether it may read the version.
     pub fn may(
         &self,
         client: &PublicKey,

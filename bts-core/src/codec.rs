@@ -1,5 +1,5 @@
-//! The wire format: bincode 2 with its standard configuration (docs/wire.md). No other file uses this library. Decoders check the
-//! length first, and refuse bytes that are left over.
+//! The wire format: bincode 2 with its standard configuration (docs/wire.md). No other file uses
+//! this library. Decoders check the length first, and refuse bytes that are left over.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,8 +11,8 @@ use thiserror::Error;
 
 use crate::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 
-/// The version of stored data: of data directories, backups and evidence. Raise it when an older program would misread them
-/// (docs/compatibility.md).
+/// The version of stored data: of data directories, backups and evidence. Raise it when an older
+/// program would misread them (docs/compatibility.md).
 pub const DATA_VERSION: u16 = 23;
 
 /// The reason why bytes cannot be decoded.
@@ -81,8 +81,9 @@ pub(crate) fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Decod
     Ok(decode_prefix::<T, SMALL>(bytes)?.0)
 }
 
-/// Decodes a list of at most `MAX` elements. Refuses a longer one before it decodes any element. Use it with
-/// `serde(deserialize_with)` for elements that are much larger in memory than on the wire.
+/// Decodes a list of at most `MAX` elements. Refuses a longer one before it decodes any element.
+/// Use it with `serde(deserialize_with)` for elements that are much larger in memory than on the
+/// wire.
 pub fn at_most<'de, const MAX: usize, T, D>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     T: Deserialize<'de>,
@@ -131,8 +132,9 @@ impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for AtMost<MAX, T>
 
 /// Decodes a value from at most `limit` bytes.
 ///
-/// bincode allocates memory for the declared length of a string before it checks that the bytes are there. So it needs a memory
-/// limit. That limit must be a constant, so this function chooses among several limits by the length of the frame.
+/// bincode allocates memory for the declared length of a string before it checks that the bytes are
+/// there. So it needs a memory limit. That limit must be a constant, so this function chooses among
+/// several limits by the length of the frame.
 fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     match bytes.len() {
         length if length > limit => Err(DecodeError::TooLong {
@@ -146,8 +148,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeEr
     }
 }
 
-/// Largest ratio of decoded size, as bincode counts it, to encoded size. A small integer of a tuple counts 4 bytes for its tag and
-/// 16 for its value. On the wire, both take one byte each.
+/// Largest ratio of decoded size, as bincode counts it, to encoded size. A small integer of a tuple
+/// counts 4 bytes for its tag and 16 for its value. On the wire, both take one byte each.
 const DECODED_SIZE_RATIO: usize = 10;
 const SMALL: usize = 4 * 1024;
 const MIDDLE: usize = 64 * 1024;

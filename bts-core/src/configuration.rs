@@ -1,5 +1,6 @@
-//! The configuration of a cluster: its replicas, how many of them may be faulty, and the policy. It is the same at all correct
-//! replicas. A change ends one configuration, and begins the next.
+//! The configuration of a cluster: its replicas, how many of them may be faulty, and the policy. It
+//! is the same at all correct replicas. A change ends one configuration, and begins the next
+//!
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -14,7 +15,8 @@ use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
 
-/// The name under which the policy lists a space, or `None` for all spaces that it does not list.
+/// The name under which the policy lists a space, or `None` for all spaces that it does not list
+///
 pub(crate) type Zone = Option<SpaceName>;
 
 /// The clients that have a right.
@@ -50,7 +52,8 @@ pub struct SpacePolicy {
     pub read: Allow,
     /// Clients that may take. They also need the right to read.
     pub take: Allow,
-    /// Whether clients must encrypt their tuples. Clients check this before they write. Replicas cannot.
+    /// Whether clients must encrypt their tuples. Clients check this before they write. Replicas
+    /// cannot.
     pub sealed: bool,
 }
 
@@ -78,8 +81,8 @@ pub struct Policy {
     pub approvals: Option<NonZeroU16>,
     /// The names by which operators know the clients. They give no rights.
     pub names: BTreeMap<String, PublicKey>,
-    /// The certificates of authorities, in DER. If there are any, each replica and client needs a certificate from one of them.
-    /// The drivers check this when a connection begins.
+    /// The certificates of authorities, in DER. If there are any, each replica and client needs a
+    /// certificate from one of them. The drivers check this when a connection begins.
     pub authorities: BTreeSet<serde_bytes::ByteBuf>,
 }
 
@@ -110,8 +113,8 @@ impl Policy {
         }
     }
 
-    /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may relay
-    /// entries and take requests of clients that never connected.
+    /// Returns whether this client may use the cluster. All other rights require this one, because
+    /// a faulty replica may relay entries and take requests of clients that never connected.
     pub fn admits(&self, client: &PublicKey) -> bool {
         self.clients.contains(client)
     }
@@ -121,14 +124,16 @@ impl Policy {
         self.admits(client) && self.of(space).insert.includes(client)
     }
 
-    /// Returns whether this client lacks the right to read in the space. With `to_take`, also checks the right to take. Replicas
-    /// refuse the requests of such a client, instead of replying that nothing matches.
+    /// Returns whether this client lacks the right to read in the space. With `to_take`, also
+    /// checks the right to take. Replicas refuse the requests of such a client, instead of replying
+    /// that nothing matches.
     pub fn forbids_space(&self, client: &PublicKey, space: &SpaceName, to_take: bool) -> bool {
         let rights = self.of(space);
         !rights.read.includes(client) || (to_take && !rights.take.includes(client))
     }
 
-    /// Returns whether this policy allows all that an earlier one allows, and has the same zones.
+    /// Returns whether this policy allows all that an earlier one allows, and has the same zones
+    ///
     pub fn extends(&self, earlier: &Self) -> bool {
         let mut spaces = self.spaces.values().zip(earlier.spaces.values());
         self.clients.is_superset(&earlier.clients)
@@ -137,8 +142,8 @@ impl Policy {
             && self.others.extends(&earlier.others)
     }
 
-    /// Returns the hash that represents the policy in the configuration's hash. So processes with different policies refuse each
-    /// other.
+    /// Returns the hash that represents the policy in the configuration's hash. So processes with
+    /// different policies refuse each other.
     pub fn hash(&self) -> Digest {
         Hasher::new(Domain::Configuration)
             .part(b"policy")
@@ -155,8 +160,9 @@ impl Policy {
         self.named(space).map(|(name, _)| name.clone())
     }
 
-    /// Returns how many of `total` bytes a zone may use, given what the zones use. Half of the total is divided equally among the
-    /// zones. The other half is for the zones that need it first.
+    /// Returns how many of `total` bytes a zone may use, given what the zones use. Half of the
+    /// total is divided equally among the zones. The other half is for the zones that need it
+    /// first.
     pub(crate) fn zone_limit<'a>(
         &self,
         zone: &Zone,
@@ -170,8 +176,8 @@ impl Policy {
         share + half.saturating_sub(borrowed.sum())
     }
 
-    /// Returns the name and the rules under which the policy lists a space. The spaces `s#keys` and `s#files` belong to `s`,
-    /// unless the policy names them.
+    /// Returns the name and the rules under which the policy lists a space. The spaces `s#keys` and
+    /// `s#files` belong to `s`, unless the policy names them.
     fn named(&self, space: &SpaceName) -> Option<(&SpaceName, &SpacePolicy)> {
         let own = self.spaces.get_key_value(space);
         own.or_else(|| self.spaces.get_key_value(space.base()))
@@ -200,17 +206,20 @@ pub struct ReplicaInfo {
     pub key: PublicKey,
 }
 
-/// The start after a full change or a checkpoint, with the hashes that identify its initial state.
+/// The start after a full change or a checkpoint, with the hashes that identify its initial state
+///
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
     pub generation: Generation,
     /// Root of the Merkle tree over the decisions of earlier configurations.
     pub decisions_root: Digest,
-    /// The file of the initial state: the records with which each replica begins its write-ahead log.
+    /// The file of the initial state: the records with which each replica begins its write-ahead
+    /// log.
     pub state: FileId,
 }
 
-/// Names a configuration. The generation lets a replica answer a process whose configuration it no longer knows.
+/// Names a configuration. The generation lets a replica answer a process whose configuration it no
+/// longer knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationId {
     pub generation: u64,
@@ -233,8 +242,8 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Creates a configuration that does not continue an earlier one. `number` counts the configurations before it. Of the
-    /// `replicas`, `faults` may be Byzantine.
+    /// Creates a configuration that does not continue an earlier one. `number` counts the
+    /// configurations before it. Of the `replicas`, `faults` may be Byzantine.
     pub fn new(
         cluster: ClusterId,
         number: u64,
@@ -293,7 +302,8 @@ impl Configuration {
         )
     }
 
-    /// Returns the same replicas, `f` and policy in a generation that is that of `genesis`, or follows it by light changes.
+    /// Returns the same replicas, `f` and policy in a generation that is that of `genesis`, or
+    /// follows it by light changes.
     #[must_use]
     pub fn at(&self, generation: u64, genesis: Option<Genesis>) -> Self {
         let voters = (&self.replicas, self.size.faults(), genesis);
@@ -319,7 +329,8 @@ impl Configuration {
         }
     }
 
-    /// Returns the number of the generation in which the write-ahead logs began. It names the store.
+    /// Returns the number of the generation in which the write-ahead logs began. It names the
+    /// store.
     pub fn initial_generation(&self) -> u64 {
         self.genesis.map_or(0, |genesis| genesis.generation.number)
     }
@@ -331,13 +342,14 @@ impl Configuration {
         }
     }
 
-    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the policy. Checkpoints and backups do not
-    /// change it.
+    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the
+    /// policy. Checkpoints and backups do not change it.
     pub fn terms(&self) -> Digest {
         self.terms
     }
 
-    /// Returns the number of the configuration. It grows by one with each change by operators, and jumps at a restore.
+    /// Returns the number of the configuration. It grows by one with each change by operators, and
+    /// jumps at a restore.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -347,13 +359,15 @@ impl Configuration {
         self.hash
     }
 
-    /// Returns the state with which the write-ahead logs began, or `None` if they began empty. Light changes keep it.
+    /// Returns the state with which the write-ahead logs began, or `None` if they began empty.
+    /// Light changes keep it.
     pub fn genesis(&self) -> Option<Genesis> {
         self.genesis
     }
 
-    /// Returns the configuration for which replicas sign their wishes, snapshots and votes in the stop with this number.
-    /// It has a hash of its own, so these signatures count neither in another stop, nor as votes about versions.
+    /// Returns the configuration for which replicas sign their wishes, snapshots and votes in the
+    /// stop with this number. It has a hash of its own, so these signatures count neither
+    /// in another stop, nor as votes about versions.
     pub fn for_stop(&self, stop: u64) -> Self {
         let hasher = Hasher::new(Domain::Reconfiguration)
             .part(b"stop")
@@ -364,7 +378,8 @@ impl Configuration {
         of_stop
     }
 
-    /// Returns the configuration for which replicas sign their snapshots of a backup. No stop reaches this number.
+    /// Returns the configuration for which replicas sign their snapshots of a backup. No
+    /// stop reaches this number.
     pub fn for_backup(&self) -> Self {
         self.for_stop(u64::MAX)
     }
@@ -377,7 +392,8 @@ impl Configuration {
         &self.policy
     }
 
-    /// Returns what signatures cover: the cluster, the replicas, `f` and the genesis. So votes outlast light changes.
+    /// Returns what signatures cover: the cluster, the replicas, `f` and the genesis. So votes
+    /// outlast light changes.
     pub fn signing_context(&self) -> &SigningContext {
         &self.context
     }
@@ -400,8 +416,8 @@ impl Configuration {
         self.by_key.get(key).copied()
     }
 
-    /// Returns whether a status report may tell a client what the holder of a public key has done. Clients may know this about
-    /// themselves and the replicas, and operators about everybody.
+    /// Returns whether a status report may tell a client what the holder of a public key has done.
+    /// Clients may know this about themselves and the replicas, and operators about everybody.
     pub fn may_know(&self, client: &PublicKey, about: &PublicKey) -> bool {
         let is_operator = self.policy().operators.contains(client);
         is_operator || about == client || self.replica_of(about).is_some()

@@ -1,4 +1,5 @@
-//! The names of the replica's counters in a [`StatusReport`](crate::message::StatusReport). Other packages look up the public ones.
+//! The names of the replica's counters in a [`StatusReport`](crate::message::StatusReport). Other
+//! packages look up the public ones.
 
 /// Counts decisions that the replica has applied.
 pub const DECIDED: &str = "decided";
@@ -6,13 +7,16 @@ pub const DECIDED: &str = "decided";
 /// Counts ballots above 0 that the replica has entered.
 pub const BALLOT_ENTERED: &str = "ballot entered";
 
-/// Counts ballots that the replica has entered because no take request could get `q` first votes any more.
+/// Counts ballots that the replica has entered because no take request could get `q` first votes
+/// any more.
 pub const BALLOT_AFTER_SPLIT: &str = "ballot: votes are split";
 
-/// Counts ballots that the replica has entered because the previous one timed out, or its proposer was unreachable.
+/// Counts ballots that the replica has entered because the previous one timed out, or its proposer
+/// was unreachable.
 pub const BALLOT_AFTER_TIMEOUT: &str = "ballot: timeout";
 
-/// Counts take requests that got no first vote, because the replica had voted for another one or had promised a ballot.
+/// Counts take requests that got no first vote, because the replica had voted for another one or
+/// had promised a ballot.
 pub const TAKE_CONTENDED: &str = "take contended";
 
 /// Counts reads and listings that waited for a decision.
@@ -21,7 +25,8 @@ pub const READ_DEFERRED: &str = "read deferred";
 /// Counts contents that anti-entropy has fetched.
 pub const FETCHED_BY_ANTI_ENTROPY: &str = "fetched by anti-entropy";
 
-/// Counts the requests of clients, except those for a status report. The driver in `bts-replica` adds this and the next two.
+/// Counts the requests of clients, except those for a status report. The driver in `bts-replica`
+/// adds this and the next two.
 pub const REQUESTS: &str = "requests";
 
 /// The current length of the write-ahead log, which the setting `store_bytes` limits.
@@ -31,7 +36,8 @@ pub const STORE_BYTES: &str = "store_bytes";
 pub const MEMORY_BYTES: &str = "memory_bytes";
 
 pub(crate) const BALLOT_FOLLOWED: &str = "ballot: followed f+1";
-/// Counts proposals that got no vote, because the proposer knew other take requests than this replica.
+/// Counts proposals that got no vote, because the proposer knew other take requests than this
+/// replica.
 pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
 /// Counts promises that exceeded the limit of their sender.
 pub(crate) const PROMISE_OVER_LIMIT: &str = "promise over the limit";

@@ -1,4 +1,5 @@
-//! Evidence that a replica or a client is faulty: two conflicting statements with its signature.
+//! Evidence that a replica or a client is faulty: two conflicting statements with its signature
+//!
 //!
 //! PeerReview calls this a proof of misbehaviour (Haeberlen, Kouznetsov and Druschel, SOSP 2007).
 
@@ -20,13 +21,15 @@ use crate::verified::check_signature;
 /// Two signed statements, of which a correct signer makes at most one. They have not been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// The hash in the signing context of the statements. With it, evidence can be verified after a reconfiguration.
+    /// The hash in the signing context of the statements. With it, evidence can be verified after a
+    /// reconfiguration.
     pub configuration: Digest,
     pub kind: Kind,
     pub statements: [SignedBytes; 2],
 }
 
-/// A proven equivocation: one signer has made two conflicting statements about one version of an entry.
+/// A proven equivocation: one signer has made two conflicting statements about one version of an
+/// entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Equivocation {
     /// The public key that signed both statements.
@@ -76,7 +79,8 @@ impl Evidence {
         self.statements[0].signer
     }
 
-    /// Verifies both signatures, and that the statements conflict. The caller must check who owns the public key.
+    /// Verifies both signatures, and that the statements conflict. The caller must check who owns
+    /// the public key.
     pub fn verify(&self, cluster: ClusterId) -> Result<Equivocation, InvalidEvidence> {
         let (signer, kind) = (self.accused(), self.kind);
         let context = SigningContext {
@@ -98,7 +102,8 @@ impl Evidence {
         })
     }
 
-    /// Returns the version and the ballot, if the statements differ but are about the same version and ballot.
+    /// Returns the version and the ballot, if the statements differ but are about the same version
+    /// and ballot.
     fn conflict(&self) -> Option<(VersionId, Ballot)> {
         match self.kind {
             Kind::First | Kind::Prepare | Kind::Commit => {

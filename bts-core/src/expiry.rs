@@ -1,4 +1,5 @@
-//! The time to live (TTL) of a content, and how long a replica waits before it considers the content expired.
+//! The time to live (TTL) of a content, and how long a replica waits before it considers the
+//! content expired.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,14 +10,15 @@ use crate::rank::Rank;
 use crate::time::Span;
 use crate::tuple::Field;
 
-/// The tolerated difference between the wall clocks of authors and replicas. TTLs up to this length do not depend on wall clocks.
+/// The tolerated difference between the wall clocks of authors and replicas. TTLs up to this length
+/// do not depend on wall clocks.
 pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
 
 /// The longest [grace] of a lease.
 pub const GRACE_MAX: Span = Span::from_millis(15_000);
 
-/// Returns the *grace* of a lease with this TTL: for how long after it begins to serve a replica does not announce its expiry
-///
+/// Returns the *grace* of a lease with this TTL: for how long after it begins to serve a replica
+/// does not announce its expiry.
 pub fn grace(ttl: Span) -> Span {
     ttl.min(GRACE_MAX)
 }
@@ -28,33 +30,35 @@ pub struct Expiry {
     pub ttl_ms: u64,
     /// The author's wall clock, in milliseconds since 1970.
     pub written_at_ms: u64,
-    /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is removed.
+    /// The *parent* of the content. If there is one, the TTL begins only when this version of
+    /// another entry is removed.
     pub parent: Option<Box<VersionId>>,
 }
 
-/// The changes that turn an expired content into its replacement. The replacement keeps all other fields, the author and
-/// the access lists, and has no patch. Keys cannot have patches.
+/// The changes that turn an expired content into its replacement. The replacement keeps
+/// all other fields, the author and the access lists, and has no patch. Keys cannot have patches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patch {
     /// Positions of fields, in ascending order, with their new values. Its encoding has at most
     /// [`PATCH_BYTES_MAX`](crate::limits::PATCH_BYTES_MAX) bytes.
     #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")]
     pub fields: Vec<(u8, Field)>,
-    /// The expiry of the replacement. Set its `written_at_ms` to the time at which the patch is expected to apply. An earlier time
-    /// shortens a TTL that is longer than [`CLOCK_SKEW_MAX`].
+    /// The expiry of the replacement. Set its `written_at_ms` to the time at which the patch is
+    /// expected to apply. An earlier time shortens a TTL that is longer than [`CLOCK_SKEW_MAX`].
     pub expiry: Option<Expiry>,
     /// The rank of the replacement.
     pub rank: Option<Rank>,
 }
 
 impl Expiry {
-    /// Returns whether the content expires within minutes, and independently of wall clocks, as leases do.
+    /// Returns whether the content expires within minutes, and independently of wall clocks, as
+    /// leases do.
     pub(crate) fn is_short(&self) -> bool {
         self.parent.is_none() && Span::from_millis(self.ttl_ms) <= CLOCK_SKEW_MAX
     }
 
-    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the time since 1970. Without the wall
-    /// clock, each restart would extend a long TTL.
+    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the
+    /// time since 1970. Without the wall clock, each restart would extend a long TTL.
     pub fn remaining(&self, wall_clock: Span) -> Span {
         if self.parent.is_some() {
             // The TTL did not begin when the content was written.

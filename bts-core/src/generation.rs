@@ -1,12 +1,14 @@
-//! Generations. Signatures are valid for ever, so a replica can forget a removal only if it refuses old messages. Each
-//! entry and take request therefore names the generation in which it was signed. It is *recent* until the second full change or
-//! checkpoint after it, and *old* afterwards.
+//! Generations. Signatures are valid for ever, so a replica can forget a removal only if it
+//! refuses old messages. Each entry and take request therefore names the generation in which it was
+//! signed. It is *recent* until the second full change or checkpoint after it, and *old*
+//! afterwards.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{EntryKind, KeyId, Seq, VersionId};
 
-/// The generation of an entry is the high part of its counter. These low bits count the entries of a session within a generation.
+/// The generation of an entry is the high part of its counter. These low bits count the entries of
+/// a session within a generation.
 const COUNTER_BITS: u32 = 40;
 
 /// The time between two changes, checkpoints or backups. A cluster begins in generation 0.
@@ -15,7 +17,8 @@ pub struct Generation {
     pub number: u64,
     /// Messages of earlier generations than this one are old.
     pub first_recent: u64,
-    /// The version at which unwritten keys are. It exceeds the versions of all keys that were forgotten.
+    /// The version at which unwritten keys are. It exceeds the versions of all keys that were
+    /// forgotten.
     pub key_floor: u64,
 }
 
@@ -35,7 +38,8 @@ impl Generation {
         self.number >= Self::of(Seq(u64::MAX))
     }
 
-    /// Returns whether a restore has begun this generation. Only a restore makes all earlier messages old at once.
+    /// Returns whether a restore has begun this generation. Only a restore makes all earlier
+    /// messages old at once.
     pub fn is_restored(self) -> bool {
         self.number > 0 && self.first_recent == self.number
     }
@@ -55,8 +59,8 @@ impl Generation {
         !id.is_key() && self.is_old(Self::of(id.seq()))
     }
 
-    /// Returns the version with which an entry begins if nothing is stored about it. Logs are never forgotten, so their keys
-    /// always begin with version 0.
+    /// Returns the version with which an entry begins if nothing is stored about it. Logs are never
+    /// forgotten, so their keys always begin with version 0.
     pub fn first_version(self, id: &VersionId) -> VersionId {
         match id.kind() {
             EntryKind::Key(KeyId { is_log: false, .. }) => id.at(self.key_floor),

@@ -1,5 +1,5 @@
-//! BLAKE3 with domain separation: a hash for one purpose cannot be used for another. SHA-256 would take a fifth of a replica's time
-//! on processors without instructions for it.
+//! BLAKE3 with domain separation: a hash for one purpose cannot be used for another. SHA-256 would
+//! take a fifth of a replica's time on processors without instructions for it.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
-/// The order of the bytes. The derived one calls `memcmp`, which is slow for the keys of a replica's many maps.
+/// The order of the bytes. The derived one calls `memcmp`, which is slow for the keys of a
+/// replica's many maps.
 impl Ord for Digest {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
@@ -123,7 +124,8 @@ pub enum Domain {
     FileName = 16,
 }
 
-/// A hash that is being computed. It covers the length of each part, so two different lists of parts have different hashes.
+/// A hash that is being computed. It covers the length of each part, so two different lists of
+/// parts have different hashes.
 #[derive(Clone, Debug)]
 pub struct Hasher(Box<blake3::Hasher>);
 
@@ -153,7 +155,8 @@ impl Hasher {
     }
 }
 
-/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Positions are made from these hashes (see `rank.rs`).
+/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Positions are made from
+/// these hashes (see `rank.rs`).
 pub(crate) fn id_hash(encoded_id: &[u8]) -> Digest {
     Hasher::new(Domain::IdHash).part(encoded_id).finish()
 }

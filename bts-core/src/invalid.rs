@@ -1,5 +1,5 @@
-//! Errors for received messages that do not verify. The sender is at fault, even if another process signed the message, because
-//! correct processes relay only what they have verified.
+//! Errors for received messages that do not verify. The sender is at fault, even if another process
+//! signed the message, because correct processes relay only what they have verified.
 
 use thiserror::Error;
 
@@ -49,8 +49,8 @@ pub enum InvalidMessage {
     NotTheProposer,
 }
 
-/// The reason why a message is malformed. All replicas apply the same rules, so they agree about which messages are
-/// well-formed.
+/// The reason why a message is malformed. All replicas apply the same rules, so they agree
+/// about which messages are well-formed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {
     #[error("the signer is not the client that the message names")]

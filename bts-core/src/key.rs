@@ -1,5 +1,6 @@
-//! Keys and logs. A key is an entry whose id follows from its name. Its first version exists before anybody writes
-//! it, and every write is a swap. So the first write needs consensus, like all later ones.
+//! Keys and logs. A key is an entry whose id follows from its name. Its first
+//! version exists before anybody writes it, and every write is a swap. So the first write needs
+//! consensus, like all later ones.
 
 use crate::attributes::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
@@ -20,7 +21,8 @@ pub fn owned(author: &PublicKey, name: &str) -> String {
     format!("{OWNED}{}/{name}", digits.concat())
 }
 
-/// Returns the id of version 0 of a key. Keys that belong together, such as the permits of a semaphore, differ only in `index`.
+/// Returns the id of version 0 of a key. Keys that belong together, such as the permits of a
+/// semaphore, differ only in `index`.
 pub fn id(space: &SpaceName, name: &str, index: u64) -> VersionId {
     VersionId::of_key(
         space,
@@ -37,7 +39,8 @@ pub fn log_id(space: &SpaceName, name: &str, index: u64) -> VersionId {
     log_id_by_hash(space, hash_of(name), index)
 }
 
-/// Returns the same id as [`log_id`], from the [hash](hash_of) of the name. The hash suffices to read a log, but not to write it.
+/// Returns the same id as [`log_id`], from the [hash](hash_of) of the name. The hash suffices to
+/// read a log, but not to write it.
 pub fn log_id_by_hash(space: &SpaceName, name_hash: Digest, index: u64) -> VersionId {
     VersionId::of_key(
         space,
@@ -49,7 +52,8 @@ pub fn log_id_by_hash(space: &SpaceName, name_hash: Digest, index: u64) -> Versi
     )
 }
 
-/// Returns the tuple that stores a key: `(name, true, value)`, or `(name, false, false)` if the key was deleted.
+/// Returns the tuple that stores a key: `(name, true, value)`, or `(name, false, false)` if the key
+/// was deleted.
 pub fn tuple(name: &str, value: Option<Field>) -> Tuple {
     let has_value = value.is_some().into();
     Tuple(vec![name.into(), has_value, value.unwrap_or(false.into())])
@@ -64,7 +68,8 @@ pub fn parse(tuple: &Tuple) -> Option<(&str, Option<&Field>)> {
     }
 }
 
-/// Returns the tuple that replaces this one when a key is deleted, or `None` if the entry is not a key.
+/// Returns the tuple that replaces this one when a key is deleted, or `None` if the entry is not a
+/// key.
 pub fn deleted_tuple(id: &VersionId, current: &Tuple) -> Option<Tuple> {
     let (name, _) = parse(current).filter(|_| id.is_key())?;
     Some(tuple(name, None))
@@ -79,8 +84,8 @@ pub fn template(name: &str) -> Template {
     ])
 }
 
-/// Returns version 0 of the key whose index in the same log differs by `offset`. Returns `None` if this key is not part of a log,
-/// or the index would overflow.
+/// Returns version 0 of the key whose index in the same log differs by `offset`. Returns `None` if
+/// this key is not part of a log, or the index would overflow.
 pub(crate) fn neighbor_in_log(id: &VersionId, offset: i64) -> Option<VersionId> {
     let EntryKind::Key(key @ KeyId { is_log: true, .. }) = id.kind() else {
         return None;
@@ -116,7 +121,8 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Checks that a content among keys does not begin with a name that belongs to another client key.
+/// Checks that a content among keys does not begin with a name that belongs to another client key
+///
 pub(crate) fn check_author(
     space: &SpaceName,
     author: &PublicKey,

@@ -1,4 +1,5 @@
-//! The protocol of BTS, a Byzantine fault-tolerant tuple space: deterministic state machines for the client and the replica.
+//! The protocol of BTS, a Byzantine fault-tolerant tuple space: deterministic state machines for
+//! the client and the replica.
 
 mod attributes;
 pub mod client;

@@ -1,5 +1,5 @@
-//! Rollback detection: remembers the write-ahead logs (WALs) of peers, and accepts or rejects them. R-1.2 in docs/protocol.md
-//! explains the rule and its limits.
+//! Rollback detection: remembers the write-ahead logs (WALs) of peers, and accepts or rejects them.
+//! R-1.2 in docs/protocol.md explains the rule and its limits.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,8 @@ pub enum WalLoss {
         /// The last record that was durable before.
         before: Lsn,
     },
-    /// The peer has continued an older copy of its WAL, or has forgotten the run that wrote the known record.
+    /// The peer has continued an older copy of its WAL, or has forgotten the run that wrote the
+    /// known record.
     #[error(
         "the replica has lost records: it has continued an older copy of its write-ahead log, or has restarted \
          {WAL_RUNS_MAX} times since the last contact. `bts admin repair` gives it a new copy of the data"
@@ -73,7 +74,8 @@ impl WalLoss {
     }
 }
 
-/// The last known states of all peers' WALs. The caller must store them before the replica accepts a peer.
+/// The last known states of all peers' WALs. The caller must store them before the replica accepts
+/// a peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerWals {
     peers: Peers,
@@ -116,7 +118,8 @@ impl PeerWals {
         }
     }
 
-    /// Notes up to which record the WAL of a peer is durable. Its handshake has covered the records of earlier runs.
+    /// Notes up to which record the WAL of a peer is durable. Its handshake has covered the records
+    /// of earlier runs.
     pub(crate) fn on_position(&mut self, peer: ReplicaId, position: Lsn, run: RunId) {
         let known = self.peers.get_mut(&peer);
         if let Some(known) = known.filter(|known| known.position < position) {
@@ -131,14 +134,15 @@ impl PeerWals {
         std::mem::take(&mut self.is_changed).then(|| self.peers.clone())
     }
 
-    /// Notes that the result of [`Self::take_changes`] could not be stored. The next call returns all states again.
+    /// Notes that the result of [`Self::take_changes`] could not be stored. The next call returns
+    /// all states again.
     pub(crate) fn on_store_failed(&mut self) {
         self.is_changed = !self.peers.is_empty();
     }
 }
 
-/// Counts the peers that accept or reject the WAL of this replica. Until enough of them accept it, the replica handles no messages
-/// and no timers.
+/// Counts the peers that accept or reject the WAL of this replica. Until enough of them accept it,
+/// the replica handles no messages and no timers.
 #[derive(Debug)]
 pub(crate) struct WalAcceptance {
     size: ClusterSize,
@@ -153,17 +157,20 @@ pub(crate) struct WalAcceptance {
 /// Whether the peers accept the WAL of this replica, according to their answers so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalVerdict {
-    /// Too few peers have answered since the replica started, or the first acceptance is not stored yet.
+    /// Too few peers have answered since the replica started, or the first acceptance is not stored
+    /// yet.
     Pending,
-    /// `n-f` replicas accept the WAL, including this one. So no correct replica among them has detected a lost record.
+    /// `n-f` replicas accept the WAL, including this one. So no correct replica among them has
+    /// detected a lost record.
     Accepted,
-    /// `f+1` peers reject the WAL. One of them is correct, so the WAL has lost records. This is final.
+    /// `f+1` peers reject the WAL. One of them is correct, so the WAL has lost records. This is
+    /// final.
     Rejected,
 }
 
 impl WalVerdict {
-    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only local events,
-    /// so it gives no vote that contradicts a lost one.
+    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log,
+    /// it handles only local events, so it gives no vote that contradicts a lost one.
     pub(crate) fn admits(self, input: &Input) -> bool {
         match input {
             Input::Synced(_)
@@ -183,14 +190,16 @@ impl WalVerdict {
         }
     }
 
-    /// Returns whether messages may leave the replica. A rejected replica sends nothing, including messages that waited for a sync.
+    /// Returns whether messages may leave the replica. A rejected replica sends nothing, including
+    /// messages that waited for a sync.
     pub(crate) fn may_send(self) -> bool {
         self != Self::Rejected
     }
 }
 
 impl WalAcceptance {
-    /// Begins without answers from peers. `is_stored` says whether the WAL was accepted in an earlier run.
+    /// Begins without answers from peers. `is_stored` says whether the WAL was accepted in an
+    /// earlier run.
     pub(crate) fn new(size: ClusterSize, is_stored: bool) -> Self {
         Self {
             size,
@@ -219,7 +228,8 @@ impl WalAcceptance {
         self.update();
     }
 
-    /// Returns whether the caller must store that enough peers have accepted the WAL, and then call [`Self::on_stored`].
+    /// Returns whether the caller must store that enough peers have accepted the WAL, and then call
+    /// [`Self::on_stored`].
     pub(crate) fn must_store(&self) -> bool {
         self.state == WalVerdict::Pending && !self.is_stored && self.has_quorum()
     }
@@ -253,7 +263,8 @@ mod tests {
 
     const PEER: ReplicaId = ReplicaId(1);
 
-    /// Returns the handshake of a run, for a WAL in which earlier ones have written up to these records.
+    /// Returns the handshake of a run, for a WAL in which earlier ones have written up to these
+    /// records.
     fn reported(written: &[(u64, u64)], run: u64) -> ReportedWal {
         let mut history = WalHistory::new(Incarnation(7));
         for (run, last) in written {
@@ -338,8 +349,8 @@ mod tests {
     fn peer_wals_a8_lost_wal_is_never_accepted() {
         for (n, f) in [(3, 0), (4, 1), (5, 1), (7, 2), (10, 3)] {
             let size = ClusterSize::new(n, f).expect("a legal size");
-            // When the WAL was accepted, `n-1-f` peers stored its id. At most `f-1` of them are faulty, because the replica that
-            // lost its WAL counts as faulty too.
+            // When the WAL was accepted, `n-1-f` peers stored its id. At most `f-1` of them are
+            // faulty, because the replica that lost its WAL counts as faulty too.
             let faulty = f.saturating_sub(1);
             let remember = n - 1 - f - faulty;
             let mut acceptance = WalAcceptance::new(size, true);

@@ -1,8 +1,9 @@
-//! Verifies a message before the replica handles it. Signatures, hashes and decoding need no state of the protocol, so other threads
-//! can do this work. The replica gets the result as [`Input::Prechecked`](crate::replica::Input::Prechecked), just before the message.
+//! Verifies a message before the replica handles it. Signatures, hashes and decoding need no state
+//! of the protocol, so other threads can do this work. The replica gets the result as
+//! [`Input::Prechecked`](crate::replica::Input::Prechecked), just before the message.
 //!
-//! A precheck only saves time. The replica uses the result for exactly the same bytes in the same configuration, and otherwise verifies
-//! the message itself.
+//! A precheck only saves time. The replica uses the result for exactly the same bytes in the same
+//! configuration, and otherwise verifies the message itself.
 
 use crate::consensus::certificate::{VerifiedVote, VoteBatch};
 use crate::content::{EntryPayload, TakeRequest};
@@ -14,7 +15,8 @@ use crate::limits::VOTES_PER_BATCH_MAX;
 use crate::message::{ClientBody, PeerMessage};
 use crate::verified::{Verified, Verifier};
 
-/// The signed part of a message that is worth a precheck. Other messages are rare, or have no signature.
+/// The signed part of a message that is worth a precheck. Other messages are rare, or have no
+/// signature.
 #[derive(Clone, Copy, Debug)]
 pub enum SignedPart<'a> {
     Entry(&'a SignedBytes),
@@ -41,7 +43,8 @@ impl<'a> SignedPart<'a> {
     }
 }
 
-/// A [`SignedPart`] that is valid. It needs up to eight times as much memory as the message has on the wire.
+/// A [`SignedPart`] that is valid. It needs up to eight times as much memory as the message has on
+/// the wire.
 #[derive(Clone, Debug)]
 pub struct Prechecked {
     /// The hash of the configuration.
@@ -63,7 +66,8 @@ impl Prechecked {
     ///
     /// # Errors
     ///
-    /// Fails if the part is invalid. Pass the message to the replica anyway, which refuses and reports it.
+    /// Fails if the part is invalid. Pass the message to the replica anyway, which refuses and
+    /// reports it.
     pub fn new(verifier: &Verifier, part: SignedPart<'_>) -> Result<Self, InvalidMessage> {
         let before = verifier.checks();
         let part = match part {
@@ -81,7 +85,8 @@ impl Prechecked {
     }
 }
 
-/// The precheck of a replica's next message. Each method returns the same as the [`Verifier`] would.
+/// The precheck of a replica's next message. Each method returns the same as the [`Verifier`]
+/// would.
 #[derive(Debug, Default)]
 pub struct Prechecks {
     next: Option<Prechecked>,

@@ -6,7 +6,8 @@ use thiserror::Error;
 
 use crate::limits::REPLICAS_MAX;
 
-/// How many replicas a cluster has and how many of them may be Byzantine. in docs/protocol.md has a table of the sizes.
+/// How many replicas a cluster has and how many of them may be Byzantine. in docs/protocol.md
+/// has a table of the sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterSize {
     n: usize,
@@ -54,62 +55,65 @@ impl ClusterSize {
         self.f
     }
 
-    /// Returns `q`, the number of acknowledgements, reports or votes that form a quorum. Two quorums share at least `f+1`
-    /// replicas, so at least one correct one.
+    /// Returns `q`, the number of acknowledgements, reports or votes that form a quorum. Two
+    /// quorums share at least `f+1` replicas, so at least one correct one.
     pub fn quorum(self) -> usize {
         (self.n + self.f + 1).div_ceil(2)
     }
 
-    /// Returns `F`, the number of equal first votes that decide at once. Any other value then has fewer than `q` votes in ballot
-    /// 0, even if `f` faulty replicas vote twice.
+    /// Returns `F`, the number of equal first votes that decide at once. Any other value then has
+    /// fewer than `q` votes in ballot 0, even if `f` faulty replicas vote twice.
     pub fn fast_quorum(self) -> usize {
         (self.n + 3 * self.f) / 2 + 1
     }
 
-    /// Returns `n-f`. Nobody can wait for more replicas, because `f` may be silent. This is `P`, the number of promises behind a
-    /// proposal.
+    /// Returns `n-f`. Nobody can wait for more replicas, because `f` may be silent. This is `P`,
+    /// the number of promises behind a proposal.
     pub fn all_but_f(self) -> usize {
         self.n - self.f
     }
 
-    /// Returns whether first votes may have decided a take request. `heard` replicas have reported their first votes, `votes` of
-    /// them for this request. All others may have voted for it too, and `f` faulty replicas may deny that they did.
+    /// Returns whether first votes may have decided a take request. `heard` replicas have reported
+    /// their first votes, `votes` of them for this request. All others may have voted for it too,
+    /// and `f` faulty replicas may deny that they did.
     ///
-    /// If `heard` is at least `q`, the reports of `f` faulty replicas alone do not suffice. If `heard` is `n-f`, this is true for
-    /// at most one request.
+    /// If `heard` is at least `q`, the reports of `f` faulty replicas alone do not suffice. If
+    /// `heard` is `n-f`, this is true for at most one request.
     pub fn may_be_decided(self, votes: usize, heard: usize) -> bool {
         let possible = votes + (self.n - heard.min(self.n)) + self.f;
         possible >= self.fast_quorum()
     }
 
-    /// Returns `f+1`. If this many replicas make the same statement, one of them is correct, so the statement is true.
+    /// Returns `f+1`. If this many replicas make the same statement, one of them is correct, so the
+    /// statement is true.
     pub fn weak_quorum(self) -> usize {
         self.f + 1
     }
 
-    /// Returns how many of `finished` complete listings must contain a version that was present throughout. At least `q-f` correct
-    /// replicas hold the version, and at most `n - finished` of them have not finished. The result is at least 1 for `q` listings,
-    /// and at least `f+1` for `n`.
+    /// Returns how many of `finished` complete listings must contain a version that was present
+    /// throughout. At least `q-f` correct replicas hold the version, and at most `n - finished` of
+    /// them have not finished. The result is at least 1 for `q` listings, and at least `f+1` for
+    /// `n`.
     pub fn listed_by(self, finished: usize) -> usize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
-    /// Returns how many of `heard` snapshots must show a removal if `n-f` replicas have stored its decision. At most `2f` snapshots
-    /// omit the removal: `f` from replicas that lack the decision, and `f` from faulty ones. The result is at least 1 for `P`
-    /// snapshots.
+    /// Returns how many of `heard` snapshots must show a removal if `n-f` replicas have stored its
+    /// decision. At most `2f` snapshots omit the removal: `f` from replicas that lack the decision,
+    /// and `f` from faulty ones. The result is at least 1 for `P` snapshots.
     pub fn snapshots_showing_removal_min(self, heard: usize) -> usize {
         heard.saturating_sub(2 * self.f)
     }
 
-    /// Returns the number of replicas that take turns as the proposer of the higher ballots, `f+1`. At least one of them is
-    /// correct.
+    /// Returns the number of replicas that take turns as the proposer of the higher ballots, `f+1`.
+    /// At least one of them is correct.
     pub fn ballot_proposers(self) -> usize {
         self.f + 1
     }
 }
 
-/// Returns the `count`-th highest value, or `None` if there are fewer values. For `count = f+1`, some correct replica has reached
-/// the result.
+/// Returns the `count`-th highest value, or `None` if there are fewer values. For `count = f+1`,
+/// some correct replica has reached the result.
 pub fn reached_by<T: Ord>(count: usize, values: impl IntoIterator<Item = T>) -> Option<T> {
     let mut values: Vec<_> = values.into_iter().collect();
     values.sort_unstable();

@@ -1,7 +1,7 @@
 //! Ranks, and the order of the matches of a template.
 //!
-//! The *position* of a content is the hash of its entry's id, with other first 8 bytes. So a swap that keeps the rank keeps
-//! the position. These are its *head*:
+//! The *position* of a content is the hash of its entry's id, with other first 8 bytes. So a swap
+//! that keeps the rank keeps the position. These are its *head*:
 //!
 //! | content | the bits of its head |
 //! |---|---|
@@ -25,7 +25,8 @@ const HASH_MASK: u64 = (1 << PLACE_SHIFT) - 1;
 pub struct Rank {
     /// At most [`Rank::TIER_MAX`].
     pub tier: u8,
-    /// The order within a tier, at most [`Rank::PLACE_MAX`]. Competing takes keep this order only roughly.
+    /// The order within a tier, at most [`Rank::PLACE_MAX`]. Competing takes keep this order only
+    /// roughly.
     pub place: u64,
 }
 
@@ -38,13 +39,15 @@ impl Rank {
     }
 }
 
-/// Returns the position of a content of this version. Listings return contents in the order of their positions.
+/// Returns the position of a content of this version. Listings return contents in the order of
+/// their positions.
 pub fn position(id: &VersionId, rank: Option<Rank>) -> Digest {
     let hash = id_hash(&codec::encode(&id.at(0)));
     hash.with_head(head(&hash, rank))
 }
 
-/// Returns the head of a content. A rank that is out of range, which only an unverified content can have, counts as none.
+/// Returns the head of a content. A rank that is out of range, which only an unverified content can
+/// have, counts as none.
 pub(crate) fn head(id_hash: &Digest, rank: Option<Rank>) -> u64 {
     let hash = id_hash.head();
     match rank.filter(|rank| rank.is_in_range()) {
@@ -60,8 +63,8 @@ pub(crate) fn tier_of(head: u64) -> Option<u64> {
     (head < UNRANKED).then_some(head >> TIER_SHIFT)
 }
 
-/// The order in which one read prefers the versions that it finds. Replicas and the client use the same order, so the client chooses
-/// the version that is reserved for it.
+/// The order in which one read prefers the versions that it finds. Replicas and the client use the
+/// same order, so the client chooses the version that is reserved for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadOrder {
     /// See [`ReadRequest::start`](crate::message::ReadRequest::start).
@@ -81,7 +84,8 @@ impl ReadOrder {
         self.spread <= 1
     }
 
-    /// Returns the sort key of a head: its tier, its distance from `start` unless places count, and the head itself.
+    /// Returns the sort key of a head: its tier, its distance from `start` unless places count, and
+    /// the head itself.
     pub(crate) fn key(self, head: u64) -> (u64, u64, u64) {
         let distance = head.wrapping_sub(self.start);
         match tier_of(head) {

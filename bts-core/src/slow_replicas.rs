@@ -1,21 +1,22 @@
-//! Detects *slow* replicas: those whose votes or replies are often late. Clients and other replicas do not wait for them.
-//! Safety does not depend on this.
+//! Detects *slow* replicas: those whose votes or replies are often late. Clients and other replicas
+//! do not wait for them. Safety does not depend on this.
 
 use std::collections::BTreeMap;
 
 use crate::ids::ReplicaId;
 use crate::time::{Span, Time};
 
-/// A late message adds this to the score, and a punctual one subtracts 1. So a replica becomes slow if more than one message
-/// in six is late.
+/// A late message adds this to the score, and a punctual one subtracts 1. So a replica becomes slow
+/// if more than one message in six is late.
 const LATE_MESSAGE: u32 = 5;
 /// The score at which a replica is slow. Three late messages in a row reach it.
 const SLOW_SCORE: u32 = 3 * LATE_MESSAGE;
-/// How long a replica then counts as slow. The score stays, so one late message can then make it slow again.
+/// How long a replica then counts as slow. The score stays, so one late message can then make it
+/// slow again.
 const SLOW_TIME: Span = Span::from_millis(1_000);
 
-/// Scores each replica by how often its messages are late. Of the messages that are expected at the same time, only one counts,
-/// because a single pause of the replica delays them all.
+/// Scores each replica by how often its messages are late. Of the messages that are expected at the
+/// same time, only one counts, because a single pause of the replica delays them all.
 #[derive(Debug, Default)]
 pub(crate) struct SlowReplicas(BTreeMap<ReplicaId, Score>);
 

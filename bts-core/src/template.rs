@@ -30,7 +30,8 @@ impl Pattern {
     }
 }
 
-/// The condition on where a version comes from. Any client can write any tuple, but none can forge this.
+/// The condition on where a version comes from. Any client can write any tuple, but none can forge
+/// this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Origin {
     #[default]
@@ -69,7 +70,8 @@ impl Origin {
     }
 }
 
-/// A list of patterns, and an origin. It matches a tuple of the same length if each field fulfils its pattern.
+/// A list of patterns, and an origin. It matches a tuple of the same length if each field fulfils
+/// its pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Template {
     #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")]

@@ -79,7 +79,8 @@ impl fmt::Display for Time {
     }
 }
 
-/// An estimate of a duration: its smoothed mean and deviation in microseconds, computed like the round-trip time of TCP (RFC 6298).
+/// An estimate of a duration: its smoothed mean and deviation in microseconds, computed like the
+/// round-trip time of TCP (RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Estimate(Option<(u64, u64)>);
 

@@ -1,5 +1,6 @@
-//! Tombstones: the set of entries that are removed for good. They are stored as ranges of counters for each session of a creator.
-//! If all entries of a session were removed, the session needs only one range.
+//! Tombstones: the set of entries that are removed for good. They are stored as ranges of counters
+//! for each session of a creator. If all entries of a session were removed, the session needs only
+//! one range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,8 @@ impl CreatorSession {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RemovedRanges {
-    /// For each session, the first and the last counter of each range. Ranges neither overlap nor touch.
+    /// For each session, the first and the last counter of each range. Ranges neither overlap nor
+    /// touch.
     sessions: BTreeMap<CreatorSession, BTreeMap<u64, u64>>,
 }
 
@@ -148,7 +150,8 @@ impl RemovedRanges {
         let mut common = Self::default();
         let sessions: BTreeSet<_> = sets.iter().flat_map(|set| set.sessions.keys()).collect();
         for session in sessions {
-            // The counters at which the number of sets that contain an entry changes, and by how much.
+            // The counters at which the number of sets that contain an entry changes, and by how
+            // much.
             let mut steps = BTreeMap::<u64, isize>::new();
             for (first, last) in sets.iter().flat_map(|set| set.ranges_of(session)) {
                 *steps.entry(first).or_default() += 1;

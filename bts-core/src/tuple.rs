@@ -1,5 +1,5 @@
-//! Tuples: lists of typed fields. A field cannot contain a tuple. Otherwise a peer could overflow the stack with deeply nested
-//! ones.
+//! Tuples: lists of typed fields. A field cannot contain a tuple. Otherwise a peer could overflow
+//! the stack with deeply nested ones.
 
 use std::fmt;
 use std::num::TryFromIntError;
@@ -32,7 +32,8 @@ impl fmt::Debug for Float {
     }
 }
 
-/// An integer from `i64::MIN` to `u64::MAX`. Integers of different Rust types are equal if their values are.
+/// An integer from `i64::MIN` to `u64::MAX`. Integers of different Rust types are equal if their
+/// values are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "i128", into = "i128")]
 pub struct Int(i128);

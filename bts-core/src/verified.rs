@@ -1,5 +1,6 @@
-//! Verification of signatures. A [`Verified`] value need not be checked again. All processes apply the same check,
-//! `verify_strict` on the root of the batch, so they never disagree about a signature.
+//! Verification of signatures. A [`Verified`] value need not be checked again. All
+//! processes apply the same check, `verify_strict` on the root of the batch, so they never disagree
+//! about a signature.
 
 use std::cell::Cell;
 use std::fmt;
@@ -19,8 +20,9 @@ use crate::invalid::InvalidMessage;
 
 /// A payload that the [`Verifier`] has accepted, and the message that it was decoded from.
 ///
-/// The payload has a valid signature, unless it is an expiry request. Such a request is unsigned, and anybody can make one.
-/// So a vote needs more than a verified take request: see `replica/kernel/voting.rs`.
+/// The payload has a valid signature, unless it is an expiry request. Such a request is
+/// unsigned, and anybody can make one. So a vote needs more than a verified take request: see
+/// `replica/kernel/voting.rs`.
 pub struct Verified<T>(Arc<VerifiedInner<T>>);
 
 struct VerifiedInner<T> {
@@ -43,7 +45,8 @@ impl<T> Verified<T> {
         self.0.leaf
     }
 
-    /// Restores a payload that the replica verified before it stored the payload in its durable state.
+    /// Restores a payload that the replica verified before it stored the payload in its durable
+    /// state.
     pub(crate) fn assume_verified(value: T, signed: SignedBytes, leaf: Digest) -> Self {
         Self(Arc::new(VerifiedInner {
             value,
@@ -81,7 +84,8 @@ impl<T: fmt::Debug> fmt::Debug for Verified<T> {
     }
 }
 
-/// Verifies signatures in one configuration. Remembers valid signatures, so the messages of a batch cost one check.
+/// Verifies signatures in one configuration. Remembers valid signatures, so the messages of a batch
+/// cost one check.
 #[derive(Debug)]
 pub struct Verifier {
     configuration: Arc<Configuration>,
@@ -116,8 +120,9 @@ impl Verifier {
         }
     }
 
-    /// Creates a verifier that checks everything except signatures. Use it only for bytes that this replica has verified before:
-    /// its own write-ahead log and initial state, and what `f+1` snapshots contain.
+    /// Creates a verifier that checks everything except signatures. Use it only for bytes that this
+    /// replica has verified before: its own write-ahead log and initial state, and what `f+1`
+    /// snapshots contain.
     pub(crate) fn assume_verified_signatures(configuration: Arc<Configuration>) -> Self {
         Self {
             signature_checks: SignatureChecks::Skipped,
@@ -139,7 +144,8 @@ impl Verifier {
         self.checks.get()
     }
 
-    /// Runs a function that may check this many signatures. Returns `None` if it has needed more: those looked invalid to the function.
+    /// Runs a function that may check this many signatures. Returns `None` if it has needed more:
+    /// those looked invalid to the function.
     pub(crate) fn with_checks<T>(&self, most: u64, function: impl FnOnce() -> T) -> Option<T> {
         let checks_max = self.checks().saturating_add(most);
         self.checks_max.set(checks_max);
@@ -148,7 +154,8 @@ impl Verifier {
         (self.checks() <= checks_max).then_some(done)
     }
 
-    /// Wraps a payload that this process has just signed, or an expiry request that it has computed. Does not check the signature.
+    /// Wraps a payload that this process has just signed, or an expiry request that it has
+    /// computed. Does not check the signature.
     pub(crate) fn assume_verified_own<T: codec::Payload>(
         &self,
         kind: Kind,
@@ -169,8 +176,8 @@ impl Verifier {
         }))
     }
 
-    /// Verifies the signature and encoding of a promise, and that its signer is a replica. [`crate::consensus::promise`] checks
-    /// whether the promise is *valid*.
+    /// Verifies the signature and encoding of a promise, and that its signer is a replica.
+    /// [`crate::consensus::promise`] checks whether the promise is *valid*.
     pub fn promise<T: codec::Payload>(
         &self,
         signed: SignedBytes,
@@ -178,7 +185,8 @@ impl Verifier {
         self.of_replica(Kind::Promise, signed)
     }
 
-    /// Verifies the signature and encoding of a snapshot's header, and that its signer is a replica.
+    /// Verifies the signature and encoding of a snapshot's header, and that its signer is a
+    /// replica.
     pub fn snapshot<T: codec::Payload>(
         &self,
         signed: SignedBytes,
@@ -219,7 +227,8 @@ impl Verifier {
         })))
     }
 
-    /// Verifies one signature for several messages of one signer. Returns the signature with the Merkle path of each message.
+    /// Verifies one signature for several messages of one signer. Returns the signature with the
+    /// Merkle path of each message.
     pub(crate) fn verify_batch(
         &self,
         signer: &PublicKey,
@@ -261,7 +270,8 @@ impl Verifier {
         Ok(leaf)
     }
 
-    /// Returns whether a Merkle path leads from a statement to the root in the genesis. The path takes the place of signatures.
+    /// Returns whether a Merkle path leads from a statement to the root in the genesis. The path
+    /// takes the place of signatures.
     pub(crate) fn is_inherited(
         &self,
         statement: &[u8],
@@ -311,7 +321,8 @@ pub(crate) fn check_signature(
     strict(&signed.signer, &root, &signed.signature.of_root)
 }
 
-/// Verifies one signature. The result depends only on the arguments, so all correct processes agree.
+/// Verifies one signature. The result depends only on the arguments, so all correct processes
+/// agree.
 fn strict(signer: &PublicKey, root: &Digest, signature: &[u8; 64]) -> Result<(), InvalidMessage> {
     let key =
         VerifyingKey::from_bytes(&signer.0).map_err(|_| InvalidMessage::BadSignature(*signer))?;

@@ -1,7 +1,7 @@
 //! Describes which records a write-ahead log (WAL) has, for rollback detection.
 //!
-//! An old copy of a WAL grows again, so its length proves nothing. A record is therefore named by its number and by the run that
-//! wrote it, as an entry in Raft is by its index and its term.
+//! An old copy of a WAL grows again, so its length proves nothing. A record is therefore named by
+//! its number and by the run that wrote it, as an entry in Raft is by its index and its term.
 
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,9 @@ use crate::settings::Settings;
 use crate::state_machine::options;
 use crate::store::{Contents, DiskStore, StateAtOpen, Store, StoreError, Totals, check_version};
 
-/// Verifies the store in a data directory without changing its write-ahead log, and describes its contents. If `settings` is given,
-/// also replays the log as at startup, except during a change of the configuration or on standby. The replica must not be running.
+/// Verifies the store in a data directory without changing its write-ahead log, and describes its
+/// contents. If `settings` is given, also replays the log as at startup, except during a change of
+/// the configuration or on standby. The replica must not be running.
 pub(crate) fn check(dir: &Path, settings: Option<&Settings>) -> Result<String, StoreError> {
     if check_version(dir)? == Contents::Nothing {
         let why = "it is empty: name the data directory of a replica that has run";

@@ -1,8 +1,9 @@
-//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT, prepare its disk, or check
-//! its settings, data or health.
+//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT,
+//! prepare its disk, or check its settings, data or health.
 //!
-//! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
-//! stop, 1 if the replica failed or was ended by `--end-with-stdin`, 2 for wrong usage or settings.
+//! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default.
+//! Exit codes: 0 after a normal stop, 1 if the replica failed or was ended by `--end-with-stdin`, 2
+//! for wrong usage or settings.
 
 use std::ffi::OsString;
 use std::fs;
@@ -24,7 +25,8 @@ use crate::{Durability, Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
 ///
-/// `bts join --replica` and `bts certs cluster` create the settings file, and all files that it names.
+/// `bts join --replica` and `bts certs cluster` create the settings file, and all files that it
+/// names.
 #[derive(Parser)]
 #[command(name = "bts-replica", version, args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -43,11 +45,14 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Prepares an empty disk, because the replica's data is gone for good. First make sure that the right disk is mounted.
+    /// Prepares an empty disk, because the replica's data is gone for good. First make sure that
+    /// the right disk is mounted.
     ///
-    /// Run this by hand, never from a service: a replica refuses an empty directory, so that a missing disk does no harm.
+    /// Run this by hand, never from a service: a replica refuses an empty directory, so that a
+    /// missing disk does no harm.
     ///
-    /// Exit codes: 0 if the directory is prepared, 1 if it is not empty or cannot be written, 2 for wrong usage or settings.
+    /// Exit codes: 0 if the directory is prepared, 1 if it is not empty or cannot be written, 2 for
+    /// wrong usage or settings.
     Prepare {
         /// How the replica gets its data
         purpose: Purpose,
@@ -60,18 +65,21 @@ enum Command {
     },
     /// Checks the settings of a replica, its data directory, or both.
     ///
-    /// Exit codes: 0 if the check passes, 1 if the data is damaged or cannot be read, 2 for wrong usage or settings.
+    /// Exit codes: 0 if the check passes, 1 if the data is damaged or cannot be read, 2 for wrong
+    /// usage or settings.
     Check {
         /// Data directory whose records are verified and counted. The replica must not be running.
         #[arg(required_unless_present = "config")]
         dir: Option<PathBuf>,
-        /// Settings file to check, with all files that it names. If DIR is given too, its records are replayed as at startup.
+        /// Settings file to check, with all files that it names. If DIR is given too, its records
+        /// are replayed as at startup.
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
     /// Asks a running replica whether it is ready. Uses the `http` address in its settings.
     ///
-    /// Exit codes: 0 if it is ready, 1 if it is not ready or does not answer, 2 for wrong usage or settings.
+    /// Exit codes: 0 if it is ready, 1 if it is not ready or does not answer, 2 for wrong usage or
+    /// settings.
     Health {
         /// Settings file of the replica [default: ~/.config/bts/replica.toml].
         #[arg(long, value_name = "FILE")]
@@ -83,11 +91,13 @@ enum Command {
 enum Purpose {
     /// From the running cluster, by `bts admin repair`
     Repair,
-    /// From a backup. `bts restore` has just written the cluster file, and this replica has never run with it
+    /// From a backup. `bts restore` has just written the cluster file, and this replica has never
+    /// run with it
     Restore,
 }
 
-/// Runs the command. `name` is its name in help texts and errors. The first of the `arguments` is ignored.
+/// Runs the command. `name` is its name in help texts and errors. The first of the `arguments` is
+/// ignored.
 pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = Cli::command().bin_name(name).get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -172,7 +182,8 @@ fn lacks_log(dir: &Path) -> bool {
     StoppedDir::open(dir).is_ok_and(|stopped| stopped.log().is_none())
 }
 
-/// Calls `prepare` unless the replica may have voted since the last restore. `note` is a file that is not on the disk for the data.
+/// Calls `prepare` unless the replica may have voted since the last restore. `note` is a file that
+/// is not on the disk for the data.
 fn once_per_restore(
     settings: &Settings,
     note: &Path,
@@ -235,8 +246,9 @@ fn start(cli: Cli) -> Result<ExitCode, Failed> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes this process exit when standard input closes. The parent process holds the other end, and writes nothing. A replica may
-/// exit at any point, because messages leave only after the records that they depend on are durable.
+/// Makes this process exit when standard input closes. The parent process holds the other end, and
+/// writes nothing. A replica may exit at any point, because messages leave only after the records
+/// that they depend on are durable.
 pub fn end_with_stdin() {
     std::thread::spawn(|| {
         let mut ignored = [0; 64];

@@ -1,7 +1,7 @@
 //! Serves an incoming connection, from its Hello to its end.
 //!
-//! Each connection decodes its own frames. An invalid frame ends the connection, and the event log counts it for the sender's
-//! public key.
+//! Each connection decodes its own frames. An invalid frame ends the connection, and the event log
+//! counts it for the sender's public key.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const READY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time that the other side has to read the last reply, before the replica closes the connection.
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time that a frame may take to arrive. The check runs at this interval, so a slow frame ends the connection after one to two
-/// minutes.
+/// Time that a frame may take to arrive. The check runs at this interval, so a slow frame ends the
+/// connection after one to two minutes.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The limit against which a connection counts until the running replica admits it.
@@ -82,7 +82,8 @@ async fn serve_client(
     let ready = timeout(READY_TIMEOUT, shared.ready()).await;
     let not_ready = "this replica is not ready: too few of its peers have accepted it so far";
     if let Err(why) = ready.unwrap_or_else(|_| Err(not_ready.into())) {
-        // The event log does not count this as a refusal, because the client tries again and may then be served.
+        // The event log does not count this as a refusal, because the client tries again and may
+        // then be served.
         tracing::debug!("{identity} has to wait: {why}");
         return reply_and_close(link, &HelloReply::Refused(why.clone()), &why).await;
     }
@@ -151,7 +152,8 @@ async fn serve_peer(
     .await;
 }
 
-/// Asks the driver whether a peer still has its whole write-ahead log. Returns `None` if the replica stops.
+/// Asks the driver whether a peer still has its whole write-ahead log. Returns `None` if the
+/// replica stops.
 pub(crate) async fn check_wal(
     lane: &Lane<Arrival>,
     peer: ReplicaId,
@@ -162,8 +164,9 @@ pub(crate) async fn check_wal(
     answered.await.ok()
 }
 
-/// Returns the positions for a Hello, once this replica has durably stored what it knows about its peers' write-ahead logs.
-/// Returns `None` if the replica stops, or if the disk is too full to store this.
+/// Returns the positions for a Hello, once this replica has durably stored what it knows about its
+/// peers' write-ahead logs. Returns `None` if the replica stops, or if the disk is too full to
+/// store this.
 pub(crate) async fn wal_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<WalPositions> {
     let (answer, answered) = oneshot::channel();
     lane.send_now(Arrival::PositionsRequest(PositionsRequest { peer, answer }));
@@ -205,8 +208,8 @@ async fn read(
                 return close_as_faulty(reader, &format!("you sent an invalid message: {error}"));
             }
         }
-        // Acquires memory for a long frame before it arrives. This bounds the memory that all connections of one public key use for
-        // unfinished frames.
+        // Acquires memory for a long frame before it arrives. This bounds the memory that all
+        // connections of one public key use for unfinished frames.
         let long = reader.begun_bytes().filter(|bytes| *bytes > CHUNK_BYTES);
         if let (None, Some(bytes)) = (&long_frame, long) {
             long_frame = tokio::select! {
@@ -228,7 +231,8 @@ async fn read(
     }
 }
 
-/// Detects a frame that takes too long: a frame is unfinished at two checks in a row, and none was completed in between.
+/// Detects a frame that takes too long: a frame is unfinished at two checks in a row, and none was
+/// completed in between.
 #[derive(Debug, Default)]
 struct FrameTimer {
     was_unfinished: bool,
@@ -291,7 +295,8 @@ pub(crate) async fn read_hello(reader: &mut FrameReader) -> Result<Hello, NoHell
     }
 }
 
-/// Sends a Hello or its reply. This fails only if the connection has ended. Reading from the connection then returns the reason.
+/// Sends a Hello or its reply. This fails only if the connection has ended. Reading from the
+/// connection then returns the reason.
 pub(crate) fn send_hello(writer: &FrameWriter, message: &impl Serialize) {
     let _ = writer.try_send(codec::encode(message));
 }

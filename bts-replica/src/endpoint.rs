@@ -1,5 +1,5 @@
-//! Accepts connections for the whole life of the process, and passes each to the replica or to the reconfigurer, the thread that
-//! handles changes of the configuration.
+//! Accepts connections for the whole life of the process, and passes each to the replica or to the
+//! reconfigurer, the thread that handles changes of the configuration.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,14 +28,15 @@ use crate::session_registry::{SessionGuard, SessionRegistry};
 use crate::settings::Settings;
 use crate::shared::{STOPPED, Shared};
 
-/// How long a Hello waits while no replica runs, unless it is that of a client during a pause. Then its sender is told to try
-/// again.
+/// How long a Hello waits while no replica runs, unless it is that of a client during a pause. Then
+/// its sender is told to try again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The least and the most time that a replica lets pass before it answers a [`PauseQuestion`].
 const QUESTION_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 /// How long a client may take to ask again.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nobody can make a generation shorter than this, so that the operations of the previous one can end before they become old.
+/// Nobody can make a generation shorter than this, so that the operations of the previous one can
+/// end before they become old.
 const GENERATION_MIN: Duration = Duration::from_secs(5);
 
 /// The configurations that the process knows, and the replica that it currently runs.
@@ -69,8 +70,8 @@ impl ServerState {
         }
     }
 
-    /// Returns whether the replica serves this generation, or knows its end. The other side may have learnt of a light change a
-    /// moment earlier.
+    /// Returns whether the replica serves this generation, or knows its end. The other side may
+    /// have learnt of a light change a moment earlier.
     fn can_answer(&self, generation: u64) -> bool {
         let has_begun = self.running.is_some() && self.history.generation() >= generation;
         has_begun || self.history.transitions.after(generation).is_some()
@@ -165,7 +166,8 @@ impl Endpoint {
             }
         };
         if hello.role == HelloRole::Reconfiguration {
-            // The connection keeps counting as a handshake, which limits the number of such connections.
+            // The connection keeps counting as a handshake, which limits the number of such
+            // connections.
             return self.serve_reconfiguration(key, &hello, peer.link).await;
         }
         if hello.role == HelloRole::Files {
@@ -220,8 +222,8 @@ impl Endpoint {
         )
     }
 
-    /// Waits until a Hello can be answered, or for too long. Returns a session if its sender may wait for the end of a pause, of
-    /// which a replica on standby may learn only meanwhile.
+    /// Waits until a Hello can be answered, or for too long. Returns a session if its sender may
+    /// wait for the end of a pause, of which a replica on standby may learn only meanwhile.
     async fn await_replica_or_pause(&self, key: PublicKey, hello: &Hello) -> Option<SessionGuard> {
         let (mut state, mut pauses) = (self.state.clone(), self.monitor.pauses.subscribe());
         let waiting = async {
@@ -260,8 +262,9 @@ impl Endpoint {
         })?
     }
 
-    /// Answers a client's Hello and its further questions, until the pause is over or the client's generation has ended. The last
-    /// one is left for the caller to answer. Returns false if the connection or the process ends first.
+    /// Answers a client's Hello and its further questions, until the pause is over or the client's
+    /// generation has ended. The last one is left for the caller to answer. Returns false if the
+    /// connection or the process ends first.
     async fn wait_out_pause(&mut self, link: &mut Link, generation: u64) -> bool {
         let mut pauses = self.monitor.pauses.subscribe();
         let has_ended = |state: &ServerState| state.history.transitions.after(generation).is_some();
@@ -313,8 +316,9 @@ impl Endpoint {
         self.throttle.serve(link, key, is_trusted, ask).await;
     }
 
-    /// Passes a request to the reconfigurer, but does not wait for it once the generation has ended. The reconfigurer then fills
-    /// the next store, and peers that lack the transition would begin theirs only afterwards.
+    /// Passes a request to the reconfigurer, but does not wait for it once the generation has
+    /// ended. The reconfigurer then fills the next store, and peers that lack the transition would
+    /// begin theirs only afterwards.
     async fn ask(
         &self,
         handle: &Handle,

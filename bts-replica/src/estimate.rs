@@ -1,4 +1,5 @@
-//! Estimates how long a full change would take. The replica measures its links for this, in the way in which a change uses them.
+//! Estimates how long a full change would take. The replica measures its links for this, in the way
+//! in which a change uses them.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::settings::Settings;
 
 /// The round trips of a pause in which no data has to be fetched.
 const ROUND_TRIPS: u32 = 16;
-/// While clients write, the snapshots of correct replicas differ in some chunks. A replica fetches about this much.
+/// While clients write, the snapshots of correct replicas differ in some chunks. A replica fetches
+/// about this much.
 const DIFFERING_BYTES: u64 = 4 << 20;
 /// A measurement asks for no more after this time, or after this many bytes.
 const MEASURED: (Duration, u64) = (Duration::from_millis(700), 8 << 20);

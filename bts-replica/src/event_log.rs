@@ -1,8 +1,8 @@
 //! Counts the events that clients and peers cause, and logs them at a limited rate.
 //!
-//! An invalid packet costs its sender nothing, so one line for each packet would let the sender fill the disk. Therefore, lines
-//! are limited for each kind of event and public key, and in total. The next line of the same kind and public key contains the
-//! number of suppressed ones.
+//! An invalid packet costs its sender nothing, so one line for each packet would let the sender
+//! fill the disk. Therefore, lines are limited for each kind of event and public key, and in total.
+//! The next line of the same kind and public key contains the number of suppressed ones.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,12 +17,14 @@ use governor::middleware::NoOpMiddleware;
 use governor::state::{InMemoryState, NotKeyed};
 use governor::{Quota, RateLimiter};
 
-/// Rate limit for one kind of event and one public key: the burst in lines, and the interval between further lines.
+/// Rate limit for one kind of event and one public key: the burst in lines, and the interval
+/// between further lines.
 const PER_KEY_LIMIT: (u32, Duration) = (5, Duration::from_secs(10));
 /// Rate limit for all lines together.
 const TOTAL_LIMIT: (u32, Duration) = (100, Duration::from_millis(200));
-/// Maximum number of public keys that are counted separately, for each kind of event. All others share one count. Each kind has its
-/// own limit, so a flood of one kind cannot hide the senders of another kind.
+/// Maximum number of public keys that are counted separately, for each kind of event. All others
+/// share one count. Each kind has its own limit, so a flood of one kind cannot hide the senders of
+/// another kind.
 const KEYS_MAX: usize = 1024;
 /// Maximum number of public keys that a status report names, for each kind of event.
 const REPORTED_KEYS_MAX: usize = 16;
@@ -42,7 +44,8 @@ pub(crate) enum EventKind {
     RequestRefused,
     /// Did not read its messages fast enough.
     TooSlow,
-    /// Was refused at the Hello, or answered a dial with a wrong public key or without a valid reply.
+    /// Was refused at the Hello, or answered a dial with a wrong public key or without a valid
+    /// reply.
     ConnectionRefused,
     /// Refused this replica at the Hello.
     RefusedUs,
@@ -118,7 +121,8 @@ impl<C: Clock + Clone + Default> EventLog<C> {
         EventKind::ALL.map(total).into()
     }
 
-    /// Adds the totals to a status report, and the counts of the public keys that its receiver may know.
+    /// Adds the totals to a status report, and the counts of the public keys that its receiver may
+    /// know.
     pub(crate) fn add_to(&self, report: &mut StatusReport, may_know: impl Fn(&PublicKey) -> bool) {
         let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         for kind in EventKind::ALL {
@@ -136,7 +140,8 @@ impl<C: Clock + Clone + Default> EventLog<C> {
 }
 
 impl<C: Clock + Clone> Counters<C> {
-    /// Counts an event. If a line may be printed, returns the number of similar events that were not printed before it.
+    /// Counts an event. If a line may be printed, returns the number of similar events that were
+    /// not printed before it.
     fn count(&mut self, kind: EventKind, key: PublicKey) -> Option<u64> {
         let of_kind = self.by_kind.entry(kind).or_default();
         let named = of_kind.contains_key(&Some(key)) || of_kind.len() < KEYS_MAX;

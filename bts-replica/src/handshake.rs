@@ -1,8 +1,9 @@
 //! Checks the Hello, the first message on each connection, in both directions.
 //!
-//! TLS has proved that the other side owns its public key. The checks here decide whether the configuration admits this public key
-//! in its role, and whether both sides have the same configuration. The driver then checks that a peer has lost no part of its
-//! write-ahead log.
+//! TLS has proved that the other side owns its public key. The checks here decide whether the
+//! configuration admits this public key in its role, and whether both sides have the same
+//! configuration. The driver then checks that a peer has lost no part of its write-ahead log
+//!
 
 use bts_core::ids::{ClientId, ClusterId, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
@@ -141,8 +142,8 @@ impl Handshake {
         }
     }
 
-    /// Checks the reply of a peer that this replica dialed. Returns the number of the next decision that the peer expects, and the
-    /// state of the peer's write-ahead log.
+    /// Checks the reply of a peer that this replica dialed. Returns the number of the next decision
+    /// that the peer expects, and the state of the peer's write-ahead log.
     pub(crate) fn on_reply(
         &self,
         peer: ReplicaId,

@@ -1,4 +1,5 @@
-//! Watches what changes on the host while the replica runs: the size of the disk, its speed, and the certificate's file.
+//! Watches what changes on the host while the replica runs: the size of the disk, its speed, and
+//! the certificate's file.
 //!
 //! A thread measures all this, because each step may wait for a broken disk.
 
@@ -15,7 +16,8 @@ use crate::settings::{CLIENT_BYTES_MIN, Durability, Settings};
 use crate::store::{LockedDir, Sizes, headroom_of};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// With its overdraft and its copy quota, a client stores less than this many quotas at one replica.
+/// With its overdraft and its copy quota, a client stores less than this many quotas at one replica
+///
 const QUOTAS_PER_CLIENT: u64 = 3;
 /// A file system is filling if less than a tenth of it is free, and less than this.
 const FILE_SYSTEM_FREE_MIN: u64 = 1 << 30;
@@ -49,10 +51,12 @@ pub(crate) struct Capacity {
 
 impl Capacity {
     pub(crate) fn of(disk_space: u64, settings: &Settings) -> Self {
-        // Only the highest eight bits count, so that the limits do not change with each file of another program.
+        // Only the highest eight bits count, so that the limits do not change with each file of
+        // another program.
         let low_bits = (u64::BITS - disk_space.leading_zeros()).saturating_sub(8);
         let disk_space = disk_space >> low_bits << low_bits;
-        // A client may store other data at each replica. The merge of `n-f` snapshots must still leave a quota for others.
+        // A client may store other data at each replica. The merge of `n-f` snapshots must still
+        // leave a quota for others.
         let merged = settings.cluster.configuration().size().all_but_f() as u64;
         let usable = disk_space.saturating_sub(headroom_of(disk_space));
         let default = (usable / (merged * QUOTAS_PER_CLIENT + 1)).max(CLIENT_BYTES_MIN);
@@ -135,7 +139,8 @@ pub(crate) fn keep_measuring(
     thread.spawn(run).map(drop)
 }
 
-/// Returns whether the store has used most of its `total` disk space, or other programs most of the file system.
+/// Returns whether the store has used most of its `total` disk space, or other programs most of the
+/// file system.
 fn is_filling(sizes: Sizes, total: u64) -> bool {
     let left = total.saturating_sub(sizes.used);
     sizes.lacks_inodes

@@ -1,4 +1,5 @@
-//! The diagnostic output of the process. It drops lines if nobody reads them, because a full pipe would otherwise stop the replica.
+//! The diagnostic output of the process. It drops lines if nobody reads them, because a full pipe
+//! would otherwise stop the replica.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{OnceLock, mpsc};
@@ -22,7 +23,8 @@ static WRITER: OnceLock<NonBlocking> = OnceLock::new();
 #[must_use = "dropping it ends the output"]
 pub struct Log(Option<WorkerGuard>);
 
-/// Sends diagnostic output to standard error. `RUST_LOG` sets the level, which is `info` by default. Call this only once.
+/// Sends diagnostic output to standard error. `RUST_LOG` sets the level, which is `info` by
+/// default. Call this only once.
 pub fn log_to_stderr() -> Log {
     let builder = NonBlockingBuilder::default().thread_name("bts-log");
     let builder = builder.buffered_lines_limit(WAITING_LINES_MAX);

@@ -1,4 +1,5 @@
-//! The pauses of a replica for changes and checkpoints: the current one, what the replica attests about it, and the last one.
+//! The pauses of a replica for changes and checkpoints: the current one, what the replica attests
+//! about it, and the last one.
 
 use std::time::{Duration, Instant};
 
@@ -79,7 +80,8 @@ impl Pauses {
         Some(Pause { cause, duration_ms })
     }
 
-    /// Estimates the next pause for a log of this length, if it spends the time `on_links` waiting for peers.
+    /// Estimates the next pause for a log of this length, if it spends the time `on_links` waiting
+    /// for peers.
     pub(crate) fn expected(&self, log_bytes: u64, on_links: Duration) -> Duration {
         let assumed = on_links + Duration::from_secs_f64(log_bytes as f64 / BYTES_PER_SECOND);
         let measured = self.last.filter(|_| self.last_bytes >= MEASURED_BYTES_MIN);

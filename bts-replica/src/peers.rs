@@ -1,7 +1,9 @@
-//! Connections to the peers. Each replica dials all others, and sends its messages on the connections that it dialed.
+//! Connections to the peers. Each replica dials all others, and sends its messages on the
+//! connections that it dialed.
 //!
-//! If a connection fails, the replica dials again with exponential backoff. Jitter keeps the replicas of a cluster from dialing at
-//! the same time. The backoff ends early if the peer connects to this replica.
+//! If a connection fails, the replica dials again with exponential backoff. Jitter keeps the
+//! replicas of a cluster from dialing at the same time. The backoff ends early if the peer connects
+//! to this replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +26,8 @@ use crate::shared::{Arrival, Connection, STOPPED, Shared};
 /// Minimum and maximum backoff before dialing again.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// When the peer connects to this replica, a dial in progress may take this much longer. Then the replica dials again.
+/// When the peer connects to this replica, a dial in progress may take this much longer. Then the
+/// replica dials again.
 const RESTART_DIAL_AFTER: Duration = Duration::from_millis(200);
 /// If a dial and its connection together lasted this long, the backoff returns to its minimum.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
@@ -106,8 +109,8 @@ impl PeerLink {
         }
     }
 
-    /// Waits for a random part of `BACKOFF_MIN`, and then for a random time between half of `backoff` and all of it. The second
-    /// wait ends early if the peer connects to this replica.
+    /// Waits for a random part of `BACKOFF_MIN`, and then for a random time between half of
+    /// `backoff` and all of it. The second wait ends early if the peer connects to this replica.
     async fn wait(&self, backoff: Duration) {
         sleep(BACKOFF_MIN.mul_f64(rand::random())).await;
         tokio::select! {
@@ -116,8 +119,8 @@ impl PeerLink {
         }
     }
 
-    /// Dials the peer. Restarts the attempt if the peer comes up meanwhile, because QUIC retransmits lost packets at growing
-    /// intervals.
+    /// Dials the peer. Restarts the attempt if the peer comes up meanwhile, because QUIC
+    /// retransmits lost packets at growing intervals.
     async fn dial_with_restart(&mut self) -> Result<(Link, u64), DialError> {
         let (shared, peer) = (self.shared.clone(), self.peer);
         let came_up = async {

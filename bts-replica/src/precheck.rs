@@ -1,8 +1,10 @@
-//! Verifies the signatures of a connection's messages on the thread of the network, so that the driver need not.
+//! Verifies the signatures of a connection's messages on the thread of the network, so that the
+//! driver need not.
 //!
-//! Only the inbox shares time fairly among senders. So no message waits for the precheck of another one: all prechecks together get a
-//! short [`Slice`](crate::threads::Slice) of each round of the thread, and further messages go to the driver unchecked. A flood can
-//! thus use up the prechecks, but then the replica works as it does on one thread.
+//! Only the inbox shares time fairly among senders. So no message waits for the precheck of another
+//! one: all prechecks together get a short [`Slice`](crate::threads::Slice) of each round of the
+//! thread, and further messages go to the driver unchecked. A flood can thus use up the prechecks,
+//! but then the replica works as it does on one thread.
 
 use std::sync::Arc;
 
@@ -32,7 +34,8 @@ impl<'a> Prechecker<'a> {
         }
     }
 
-    /// Works like [`Lane::send`], and adds prechecks unless they would take the driver's thread anyway.
+    /// Works like [`Lane::send`], and adds prechecks unless they would take the driver's thread
+    /// anyway.
     pub(crate) async fn send(&mut self, lane: &Lane<Arrival>, chunk: &mut Chunk<Arrival>) {
         let shared = self.shared;
         if !shared.threads.has_network_thread() || shared.slice.is_used_up() {

@@ -1,5 +1,5 @@
-//! Replays the write-ahead log on several cores: this thread reads the store, others decode the records, and one applies them in
-//! order.
+//! Replays the write-ahead log on several cores: this thread reads the store, others decode the
+//! records, and one applies them in order.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -15,7 +15,8 @@ use crate::state_machine::Start;
 const CHUNK_RECORDS: usize = 128;
 /// Number of chunks that may be queued for each thread.
 const QUEUED_CHUNKS: usize = 4;
-/// Maximum number of threads that decode records. With more, the thread that applies the records is the bottleneck.
+/// Maximum number of threads that decode records. With more, the thread that applies the records is
+/// the bottleneck.
 const READERS_MAX: usize = 3;
 
 type Chunk<T> = Vec<(Lsn, T)>;
@@ -33,8 +34,8 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
     thread::scope(|scope| {
         let lane = |_| reader(scope, WalReader::new(options.configuration.clone()));
         let (lanes, read): (Vec<_>, Vec<_>) = (0..readers).map(lane).unzip();
-        // Chunks go to the readers round-robin, and come back in the same order. So the log ends at the first closed channel. If
-        // the reader ended because of a panic, this scope panics too.
+        // Chunks go to the readers round-robin, and come back in the same order. So the log ends at
+        // the first closed channel. If the reader ended because of a panic, this scope panics too.
         let read = (0..readers)
             .cycle()
             .map_while(move |lane| read.get(lane)?.recv().ok());
@@ -81,8 +82,8 @@ mod tests {
 
     const RECORDS: u64 = 10 * (CHUNK_RECORDS as u64) + 7;
 
-    /// Restores a replica from records with these numbers, and returns those that are obsolete. Each record settles more take
-    /// requests than the one before it.
+    /// Restores a replica from records with these numbers, and returns those that are obsolete.
+    /// Each record settles more take requests than the one before it.
     fn start(lsns: impl Iterator<Item = u64>) -> Result<Vec<u64>, Unreplayable> {
         let client = ClientId {
             key: PublicKey([5; 32]),

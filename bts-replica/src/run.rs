@@ -37,12 +37,13 @@ use crate::threads::Threads;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const CONDITION_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs a replica until `shutdown` completes or the replica fails. After `shutdown`, this function closes the store, and
-/// within a further second all connections.
+/// Runs a replica until `shutdown` completes or the replica fails. After `shutdown`, this function
+/// closes the store, and within a further second all connections.
 ///
-/// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead log, and is called again in
-/// each new configuration and after the disk was full. Pass [`crate::replica`], or another machine for tests. Call this function
-/// within a tokio runtime, preferably one with a single thread.
+/// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead
+/// log, and is called again in each new configuration and after the disk was full. Pass
+/// [`crate::replica`], or another machine for tests. Call this function within a tokio runtime,
+/// preferably one with a single thread.
 pub async fn run<M: StateMachine>(
     settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
@@ -126,7 +127,8 @@ async fn run_on<M: StateMachine>(
     result
 }
 
-/// Finds the newest configuration in the data directory. Fails if its authorities do not accept the replica's certificate.
+/// Finds the newest configuration in the data directory. Fails if its authorities do not accept the
+/// replica's certificate.
 async fn recover(
     settings: Settings,
     monitor: &Monitor,
@@ -270,7 +272,8 @@ impl Process {
         self.monitor.enter(&state.history.settings.cluster, phase);
     }
 
-    /// Runs the replica until an instruction stops it. Returns this instruction, and the stopped machine.
+    /// Runs the replica until an instruction stops it. Returns this instruction, and the stopped
+    /// machine.
     async fn run_replica<M: StateMachine>(
         &mut self,
         make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
@@ -314,7 +317,8 @@ impl Process {
             match instruction {
                 Ok(Some(Instruction::Continue(history, copy))) => {
                     driver.continue_in(&history.settings.cluster);
-                    // The connections may run meanwhile, and must already know the transition that they show to clients.
+                    // The connections may run meanwhile, and must already know the transition that
+                    // they show to clients.
                     self.on_continued(*history);
                     send_records(driver.machine(), copy);
                 }
@@ -350,8 +354,9 @@ impl Process {
         scrub.transpose().map_err(RunError::Process)
     }
 
-    /// Stops a replica for a change, but keeps its state, because it could not replay its log if the replicas give up.
-    /// Returns the instruction that ends the pause. After `Serve`, the replica continues.
+    /// Stops a replica for a change, but keeps its state, because it could not replay its log if
+    /// the replicas give up. Returns the instruction that ends the pause. After `Serve`,
+    /// the replica continues.
     async fn pause_in_memory<M: StateMachine>(
         &self,
         driver: &mut Driver<M, impl FnMut(Start<'_>) -> Result<M, Unreplayable>>,
@@ -381,7 +386,8 @@ impl Process {
     }
 }
 
-/// Sends a copy of the machine's live records. Drops the sender if the machine does not show its replica.
+/// Sends a copy of the machine's live records. Drops the sender if the machine does not show its
+/// replica.
 fn send_records(machine: &impl StateMachine, to: Option<oneshot::Sender<LiveRecords>>) {
     if let (Some(replica), Some(to)) = (machine.replica(), to) {
         // This fails only if the reconfigurer has ended.
@@ -389,8 +395,8 @@ fn send_records(machine: &impl StateMachine, to: Option<oneshot::Sender<LiveReco
     }
 }
 
-/// Runs a replica in this process until SIGTERM or SIGINT. Creates the tokio runtime for it, and under load a second
-/// thread for the connections.
+/// Runs a replica in this process until SIGTERM or SIGINT. Creates the tokio runtime for it, and
+/// under load a second thread for the connections.
 pub fn serve<M: StateMachine>(
     settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
@@ -409,7 +415,8 @@ pub fn serve<M: StateMachine>(
     threads.block_on(&runtime, serving)
 }
 
-/// Raises the limit on open files as far as the process may, because each connection through TCP needs one.
+/// Raises the limit on open files as far as the process may, because each connection through TCP
+/// needs one.
 #[cfg(unix)]
 fn allow_all_files() {
     use rustix::process::{Resource, getrlimit, setrlimit};
@@ -419,7 +426,8 @@ fn allow_all_files() {
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-/// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's disk space.
+/// Opens the store of the current configuration. Sets the clients' quota, whose default depends on
+/// the store's disk space.
 fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, StoreError> {
     let quota = settings.storage.stored_bytes_per_client;
     let Durability::Sync(data_dir) = &settings.durability else {

@@ -1,7 +1,9 @@
-//! The scrub: a thread that reads the write-ahead log, the initial state and the transitions of a running replica again and again.
+//! The scrub: a thread that reads the write-ahead log, the initial state and the transitions of a
+//! running replica again and again.
 //!
-//! A replica needs these only after a restart. So without the scrub, more than `f` disks could rot unnoticed, until one power failure
-//! takes the cluster down. While the replicas run, their memory is still right, and a repair writes it to the disks again.
+//! A replica needs these only after a restart. So without the scrub, more than `f` disks could rot
+//! unnoticed, until one power failure takes the cluster down. While the replicas run, their memory
+//! is still right, and a repair writes it to the disks again.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,11 +15,13 @@ use crate::reconfiguration::History;
 use crate::settings::Settings;
 use crate::store::{DurableLog, StoreError};
 
-/// A scrub reads this many bytes, and then pauses for this time. That makes at most 16 MiB a second.
+/// A scrub reads this many bytes, and then pauses for this time. That makes at most 16 MiB a
+/// second.
 pub(crate) const STEP: (u64, Duration) = (1 << 20, Duration::from_millis(63));
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The reconfigurer changes its files a moment before the history. So damage in them counts only if it is still there after this time.
+/// The reconfigurer changes its files a moment before the history. So damage in them counts only if
+/// it is still there after this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(2);
 
 /// Ends the thread when it is dropped.

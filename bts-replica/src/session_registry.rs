@@ -1,7 +1,8 @@
 //! Counts the connections of each public key and session, and limits them.
 //!
-//! Each incoming connection first counts as a *handshake*. Once its Hello is accepted, a client's connection counts for its session
-//! instead. A connection is no longer counted when its guard is dropped.
+//! Each incoming connection first counts as a *handshake*. Once its Hello is accepted, a client's
+//! connection counts for its session instead. A connection is no longer counted when its guard is
+//! dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,13 +18,14 @@ use crate::settings::ConnectionLimits;
 const HANDSHAKES_MAX: usize = 512;
 /// Maximum number of handshakes of one public key.
 const HANDSHAKES_PER_KEY_MAX: usize = 32;
-/// Maximum number of connections of one session. A client may reconnect before the replica notices the end of the old connection.
+/// Maximum number of connections of one session. A client may reconnect before the replica notices
+/// the end of the old connection.
 const CONNECTIONS_PER_SESSION_MAX: usize = 4;
 /// A client whose certificate expired this long ago is probably no longer used.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(86_400);
 
-/// Counts connections, and enforces the limits. The endpoint has one registry for handshakes. The running replica has another for
-/// sessions and peers.
+/// Counts connections, and enforces the limits. The endpoint has one registry for handshakes. The
+/// running replica has another for sessions and peers.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionRegistry {
     limits: ConnectionLimits,
@@ -114,7 +116,8 @@ impl SessionRegistry {
             }
             Some(_) => {}
             None => {
-                // The first session of a client key is always allowed, so that a few client keys cannot keep out all others.
+                // The first session of a client key is always allowed, so that a few client keys
+                // cannot keep out all others.
                 let of_key = of_key.map_or(0, BTreeMap::len);
                 if of_key >= self.limits.sessions_per_client {
                     return Err(TooMany::SessionsOfKey(of_key));
@@ -141,7 +144,8 @@ impl SessionRegistry {
         };
     }
 
-    /// Returns some of the warnings about all clients together, and about the client keys that pass the filter.
+    /// Returns some of the warnings about all clients together, and about the client keys that pass
+    /// the filter.
     pub(crate) fn warnings(&self, is_shown: impl Fn(&PublicKey) -> bool) -> Vec<ClientWarning> {
         let is_near =
             |used: usize, limit: usize| used as u64 * 100 > limit as u64 * NEAR_LIMIT_PERCENT;

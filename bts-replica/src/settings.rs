@@ -1,7 +1,7 @@
 //! The settings file of one replica.
 //!
-//! The replica refuses to start if a setting is unknown, or contradicts the certificate or the cluster file. The error names the
-//! line.
+//! The replica refuses to start if a setting is unknown, or contradicts the certificate or the
+//! cluster file. The error names the line.
 
 use std::net::SocketAddr;
 use std::ops::{Range, RangeInclusive};
@@ -24,7 +24,8 @@ use toml::Spanned;
 
 use crate::store::{STORE_BYTES_MIN, StoreIdentity};
 
-/// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
+/// The default for `store_bytes` is at most the host's memory divided by this, because all stored
+/// data is also in memory.
 const MEMORY_FRACTION: u64 = 3;
 /// Minimum for `stored_bytes_per_client`: enough for the largest swap.
 pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
@@ -68,7 +69,8 @@ pub struct Settings {
     pub http: Option<SocketAddr>,
     /// Where the replica stores its write-ahead log.
     pub durability: Durability,
-    /// Limits of the protocol. A replica with a disk ignores `stored_bytes_per_client` here, and uses the one in `storage`.
+    /// Limits of the protocol. A replica with a disk ignores `stored_bytes_per_client` here, and
+    /// uses the one in `storage`.
     pub limits: Limits,
     /// Limits of the store.
     pub storage: StorageLimits,
@@ -96,7 +98,8 @@ pub enum Durability {
 /// Limits on what is stored. `None` means the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageLimits {
-    /// Disk space for the write-ahead log, including the headroom. Other files, such as the ballast, do not count.
+    /// Disk space for the write-ahead log, including the headroom. Other files, such as the
+    /// ballast, do not count.
     pub store_bytes: Option<u64>,
     /// Bytes that one client key may have stored.
     pub stored_bytes_per_client: Option<u64>,
@@ -109,14 +112,15 @@ pub struct StorageLimits {
 /// Limits on connections, and on their queues of unsent messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// Maximum number of client sessions. The first session of each client key is allowed even above this limit.
+    /// Maximum number of client sessions. The first session of each client key is allowed even
+    /// above this limit.
     pub sessions: usize,
     /// Maximum number of sessions of one client key.
     pub sessions_per_client: usize,
     /// Maximum number of unsent bytes for one connection. A single frame may exceed it.
     pub send_queue_bytes_per_connection: usize,
-    /// Limit on the unsent bytes for one client key. The replica checks it only at intervals, so the queues may exceed it by a few
-    /// MiB.
+    /// Limit on the unsent bytes for one client key. The replica checks it only at intervals, so
+    /// the queues may exceed it by a few MiB.
     pub send_queue_bytes_per_client: usize,
     /// Limit on the unsent bytes for all clients, checked at the same intervals.
     pub send_queue_bytes_total: usize,
@@ -170,7 +174,8 @@ impl Settings {
             connections: ConnectionLimits::default(),
             ballot_timeout: Span::from_millis(200),
             reservation: Span::from_millis(50),
-            // A replica that restarts during a checkpoint restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX`.
+            // A replica that restarts during a checkpoint restarts the timers of TTLs, which may
+            // then run for `CLOCK_SKEW_MAX`.
             generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
             disk_check: Duration::from_secs(60),
         };
@@ -194,7 +199,8 @@ impl Settings {
         PublicKey(self.identity.identity().key)
     }
 
-    /// Switches to the configuration that a verified transition begins, if it is newer than the current one.
+    /// Switches to the configuration that a verified transition begins, if it is newer than the
+    /// current one.
     pub(crate) fn follow(&mut self, transition: &Transition) {
         if transition.generation > self.cluster.configuration().generation().number
             && let Ok(next) = self.cluster.after_verified(transition)
@@ -205,7 +211,8 @@ impl Settings {
         }
     }
 
-    /// Returns the identity that the store of this replica must have, or `None` if the configuration does not contain it.
+    /// Returns the identity that the store of this replica must have, or `None` if the
+    /// configuration does not contain it.
     pub(crate) fn store_identity(&self) -> Option<StoreIdentity> {
         let configuration = self.cluster.configuration();
         Some(StoreIdentity {
@@ -287,8 +294,9 @@ impl SettingsFile {
         }
     }
 
-    /// Checks the certificate and the index against the cluster file. A replica that the cluster does not contain waits until
-    /// operators add it. With `Durability::Memory`, such a replica is an error.
+    /// Checks the certificate and the index against the cluster file. A replica that the cluster
+    /// does not contain waits until operators add it. With `Durability::Memory`, such a replica is
+    /// an error.
     fn check_identity(
         &self,
         file: &TomlFile,

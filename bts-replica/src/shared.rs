@@ -33,14 +33,15 @@ pub(crate) enum Arrival {
     Client(ClientId, ConnectionId, ClientRequest, Option<Prechecked>),
     /// This connection of a client ended.
     ClientClosed(ClientId, ConnectionId),
-    /// A peer admitted this replica, and accepted its write-ahead log. The number is that of the next decision that the peer
-    /// expects.
+    /// A peer admitted this replica, and accepted its write-ahead log. The number is that of the
+    /// next decision that the peer expects.
     PeerOpened(ReplicaId, Connection, u64),
     /// This connection to a peer ended.
     PeerClosed(ReplicaId, ConnectionId),
     /// A peer sent a message, on the connection that the peer has dialed.
     Peer(ReplicaId, PeerMessage, Option<Prechecked>),
-    /// A peer reported the state of its write-ahead log in a handshake. The driver checks that no records are missing.
+    /// A peer reported the state of its write-ahead log in a handshake. The driver checks that no
+    /// records are missing.
     WalReported(ReplicaId, ReportedWal, oneshot::Sender<Result<(), WalLoss>>),
     /// A handshake needs the positions for its Hello.
     PositionsRequest(PositionsRequest),
@@ -48,8 +49,8 @@ pub(crate) enum Arrival {
     WalRejected(ReplicaId),
 }
 
-/// A request for the positions in a Hello to a peer. The driver answers once it has durably stored what it knows about the peers'
-/// write-ahead logs.
+/// A request for the positions in a Hello to a peer. The driver answers once it has durably stored
+/// what it knows about the peers' write-ahead logs.
 #[derive(Debug)]
 pub(crate) struct PositionsRequest {
     pub(crate) peer: ReplicaId,
@@ -75,7 +76,8 @@ pub(crate) struct Connection {
 /// The settings, queues and signals that the driver and all connections use.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// The settings at the start. After a light change, only [`Shared::cluster`] has the current policy and addresses.
+    /// The settings at the start. After a light change, only [`Shared::cluster`] has the current
+    /// policy and addresses.
     pub(crate) settings: Settings,
     pub(crate) id: ReplicaId,
     pub(crate) started: Instant,
@@ -91,7 +93,8 @@ pub(crate) struct Shared {
     pub(crate) roots: VerifiedRoots,
     pub(crate) event_log: EventLog,
     pub(crate) registry: SessionRegistry,
-    /// For each peer: notified when the peer connects to this replica, because dialing it should then succeed.
+    /// For each peer: notified when the peer connects to this replica, because dialing it should
+    /// then succeed.
     pub(crate) is_up: BTreeMap<ReplicaId, Notify>,
     /// Whether the peers accept the write-ahead log of this replica. Only the driver changes this.
     pub(crate) wal_verdict: watch::Sender<WalVerdict>,
@@ -103,7 +106,8 @@ pub(crate) struct Shared {
 /// The text with which a replica closes its connections when it stops.
 pub(crate) const STOPPED: &str = "this replica is shutting down, or changing its configuration";
 
-/// Returns the text with which a replica refuses clients if its peers have rejected its write-ahead log.
+/// Returns the text with which a replica refuses clients if its peers have rejected its write-ahead
+/// log.
 pub(crate) fn wal_rejected(name: &str) -> String {
     format!(
         "this replica has lost records: `bts admin repair {name}` gives it a new copy of the data"
@@ -207,7 +211,8 @@ impl Shared {
         self.event_log.record(kind, key, who, &why);
     }
 
-    /// Logs the end of a connection. If an invalid frame was the cause, the event log also counts it.
+    /// Logs the end of a connection. If an invalid frame was the cause, the event log also counts
+    /// it.
     pub(crate) fn on_ended(&self, key: PublicKey, who: &str, error: &LinkError) {
         match error {
             LinkError::Frame(why) => {

@@ -14,9 +14,10 @@ use crate::store::{Store, StoreError};
 
 /// The state machine that a server runs: a replica, or in tests a faulty one.
 ///
-/// The server calls [`StateMachine::handle`] with times that never decrease. It stores the records in the outputs, in order, and
-/// reports this with [`Input::Synced`]. It sends the messages in the outputs, and passes an [`Input::Tick`] at the deadline.
-/// It reports the delay in its queues with [`Input::Behind`].
+/// The server calls [`StateMachine::handle`] with times that never decrease. It stores the records
+/// in the outputs, in order, and reports this with [`Input::Synced`]. It sends the messages in the
+/// outputs, and passes an [`Input::Tick`] at the deadline. It reports the delay in its queues with
+/// [`Input::Behind`].
 pub trait StateMachine {
     /// Handles an input, and adds the resulting records, messages and events to `out`.
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs);
@@ -24,28 +25,31 @@ pub trait StateMachine {
     /// Returns the time at which the replica needs an [`Input::Tick`], and the reason.
     fn deadline(&self) -> Option<(Time, &'static str)>;
 
-    /// Returns the number of the next decision that the replica expects from this peer, for the answer to the peer's Hello.
+    /// Returns the number of the next decision that the replica expects from this peer, for the
+    /// answer to the peer's Hello.
     fn stream_next(&self, peer: ReplicaId) -> u64;
 
-    /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default implementation, a replica that has peers
-    /// never becomes ready.
+    /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default
+    /// implementation, a replica that has peers never becomes ready.
     fn summary(&self) -> StatusReport {
         StatusReport::default()
     }
 
-    /// Returns the replica inside the machine. Without it, the server keeps no files, and a change of the cluster must replay the
-    /// write-ahead log once more.
+    /// Returns the replica inside the machine. Without it, the server keeps no files, and a change
+    /// of the cluster must replay the write-ahead log once more.
     fn replica(&self) -> Option<&Replica> {
         None
     }
 
-    /// Returns whether the server is to acknowledge all files without storing them, and to send wrong bytes.
+    /// Returns whether the server is to acknowledge all files without storing them, and to send
+    /// wrong bytes.
     fn lies_about_files(&self) -> bool {
         false
     }
 }
 
-/// The arguments for creating a machine, at the start of the process, in each new configuration, and after the disk was full.
+/// The arguments for creating a machine, at the start of the process, in each new configuration,
+/// and after the disk was full.
 #[allow(missing_docs)]
 pub struct Start<'a> {
     /// Identity, configuration and limits.
@@ -134,7 +138,8 @@ impl<F> MachineFactory<F> {
         F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
     {
         let Self { options, make } = self;
-        // Absence checks are lost in a restart. A new run number ensures that an earlier check is not mistaken for a new one.
+        // Absence checks are lost in a restart. A new run number ensures that an earlier check is
+        // not mistaken for a new one.
         options.run = rand::random();
         let (mut made, mut last) = (None, Lsn(0));
         let began = Instant::now();

@@ -13,7 +13,8 @@ use crate::files::stored_block;
 use crate::reconfiguration::DataDir;
 use crate::store::{LockedDir, StoppedLog, StoreError, check_version, has_lost_version, io_error};
 
-/// The beginnings of the names of the files that are read at once, and a length that none of them reaches.
+/// The beginnings of the names of the files that are read at once, and a length that none of them
+/// reaches.
 const SHORT_FILES: [&str; 4] = ["version", "closed", "process.lock", "transition-"];
 const SHORT_FILE_BYTES_MAX: u64 = 4 << 20;
 
@@ -29,9 +30,11 @@ pub struct StoppedDir {
 }
 
 impl StoppedDir {
-    /// Opens a directory, which may be damaged or on a read-only file system, and checks its write-ahead log.
+    /// Opens a directory, which may be damaged or on a read-only file system, and checks its
+    /// write-ahead log.
     ///
-    /// Fails if a replica uses the directory, if it cannot be listed, or if it is not a data directory of this release.
+    /// Fails if a replica uses the directory, if it cannot be listed, or if it is not a data
+    /// directory of this release.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         check_files(path, 1)?;
         let mut damage = Vec::new();
@@ -106,7 +109,8 @@ impl DataDirectory for StoppedDir {
     }
 }
 
-/// Fails if reading a file could block or exhaust the memory, as with a pipe or a device. Descends `depth` levels.
+/// Fails if reading a file could block or exhaust the memory, as with a pipe or a device. Descends
+/// `depth` levels.
 fn check_files(dir: &Path, depth: usize) -> Result<(), StoreError> {
     for entry in fs::read_dir(dir).map_err(io_error(dir, "read"))?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -1,7 +1,8 @@
 //! Decides whether the connections share the thread of the driver.
 //!
-//! Under load, a second thread runs the connections: it decrypts, decodes and [verifies](crate::precheck), while the driver only
-//! decides. Otherwise one thread does all, because waking another one for each message makes an operation up to a third slower.
+//! Under load, a second thread runs the connections: it decrypts, decodes and
+//! [verifies](crate::precheck), while the driver only decides. Otherwise one thread does all,
+//! because waking another one for each message makes an operation up to a third slower.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use tokio::time::timeout;
 const WAITING_INPUTS_MIN: usize = 16;
 /// The second thread ends when the driver has not been under load for this long.
 const CALM_AFTER: Duration = Duration::from_secs(1);
-/// The length of a [`Slice`]. The driver holds up the network for as long, when they share a thread.
+/// The length of a [`Slice`]. The driver holds up the network for as long, when they share a
+/// thread.
 const SLICE_US: u64 = 2_000;
 
 /// The threads of a replica. Without [`Threads::block_on`], there is no second one.
@@ -41,8 +43,9 @@ impl Threads {
         }))
     }
 
-    /// Moves the connections to the second thread, at least until the driver's next `await`. The driver may then block, while
-    /// waiting clients still get the attestations that keep their leases.
+    /// Moves the connections to the second thread, at least until the driver's next `await`. The
+    /// driver may then block, while waiting clients still get the attestations that keep their
+    /// leases.
     pub(crate) async fn before_blocking(&self) {
         self.0.load.notify_one();
         tokio::task::yield_now().await;
@@ -60,7 +63,8 @@ impl Threads {
         }
     }
 
-    /// Runs the driver on this thread. The tasks of `runtime`, which has no threads of its own, run here or on a second thread.
+    /// Runs the driver on this thread. The tasks of `runtime`, which has no threads of its own, run
+    /// here or on a second thread.
     pub(crate) fn block_on<T>(&self, runtime: &Runtime, driver: impl Future<Output = T>) -> T {
         let mut driver = pin!(driver);
         loop {
@@ -96,7 +100,8 @@ impl Threads {
     }
 }
 
-/// The time for optional work in one round of the network's thread, in which it polls the sockets and runs all tasks that are ready.
+/// The time for optional work in one round of the network's thread, in which it polls the sockets
+/// and runs all tasks that are ready.
 #[derive(Debug, Default)]
 pub(crate) struct Slice {
     used_us: AtomicU64,
@@ -107,7 +112,8 @@ impl Slice {
         self.used_us.load(Ordering::Relaxed) >= SLICE_US
     }
 
-    /// Runs `work`, or skips it if the slice is used up. Only the task that uses it up waits, for the next round. Cancel-safe.
+    /// Runs `work`, or skips it if the slice is used up. Only the task that uses it up waits, for
+    /// the next round. Cancel-safe.
     pub(crate) async fn run(&self, work: impl FnOnce()) {
         if self.is_used_up() {
             return;
@@ -143,7 +149,8 @@ async fn until<T>(event: impl Future<Output = ()>, future: impl Future<Output = 
 mod tests {
     use super::*;
 
-    /// With turns that counted signatures, one sender of expensive messages made all others up to 30 times slower.
+    /// With turns that counted signatures, one sender of expensive messages made all others up to
+    /// 30 times slower.
     #[tokio::test]
     async fn slice_that_is_used_up_delays_nobody_else() {
         let slice = Slice::default();

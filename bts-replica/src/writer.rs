@@ -27,11 +27,13 @@ type Results = mpsc::UnboundedSender<Done>;
 
 /// The result of a disk operation.
 pub(crate) enum Done {
-    /// The batch is durable. Contains the number of the last record in the write-ahead log, and the state of the disk.
+    /// The batch is durable. Contains the number of the last record in the write-ahead log, and the
+    /// state of the disk.
     Synced(Option<Lsn>, DiskState, Usage),
     /// The result of [`DiskOp::ProbeDisk`].
     Probed(Result<DiskState, StoreError>),
-    /// A write or the background work failed. Returns the store, so that the driver can replay it after a full disk.
+    /// A write or the background work failed. Returns the store, so that the driver can replay it
+    /// after a full disk.
     Failed(Box<dyn Store>, StoreError),
     /// The thread has ended, and returns the store.
     Ended(Box<dyn Store>),
@@ -113,7 +115,8 @@ fn work(mut store: Box<dyn Store>, disk_ops: &blocking::Receiver<DiskOp>, result
     drop(results.send(Done::Ended(store)));
 }
 
-/// Runs a disk operation, and sends its result. Returns the store, unless it was sent with [`Done::Failed`].
+/// Runs a disk operation, and sends its result. Returns the store, unless it was sent with
+/// [`Done::Failed`].
 fn run_disk_op(
     mut store: Box<dyn Store>,
     disk_op: DiskOp,

@@ -1,5 +1,6 @@
-//! The code with which a replica or client joins a cluster: its name, its public key and the address of a replica, in one string
-//! without spaces. A code gives no rights: the approver chooses the role ([`Newcomers`](crate::Newcomers)).
+//! The code with which a replica or client joins a cluster: its name, its public key and the
+//! address of a replica, in one string without spaces. A code gives no rights: the approver chooses
+//! the role ([`Newcomers`](crate::Newcomers)).
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,10 +11,12 @@ use bts_link::{Role, is_usable_name};
 use data_encoding::BASE32_DNSSEC;
 use sha2::{Digest, Sha256};
 
-/// The checksum detects errors in copying. It cannot detect a code that somebody has replaced on purpose.
+/// The checksum detects errors in copying. It cannot detect a code that somebody has replaced on
+/// purpose.
 const CHECKSUM_BYTES: usize = 3;
 
-/// The public data of a replica or client, such as `replica/paris/paris.example:7400/<key>` or `client/alice/<key>`.
+/// The public data of a replica or client, such as `replica/paris/paris.example:7400/<key>` or
+/// `client/alice/<key>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinCode {
     pub role: JoinRole,

@@ -1,8 +1,9 @@
 //! Creates a whole deployment in one directory: private keys, certificates and settings.
 //!
-//! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`, `replica-<index>.toml` for each
-//! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
-//! `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client. A replica also needs its directory `.data`.
+//! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`,
+//! `replica-<index>.toml` for each replica and `<client>.toml` for each client. Their paths are
+//! relative, so the directory can be moved. A host needs only `cluster.toml` and the `.crt`, `.key`
+//! and `.toml` files of its replica or client. A replica also needs its directory `.data`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -33,7 +34,8 @@ pub struct DeploymentPlan {
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
     pub addresses: Vec<String>,
-    /// Names of the clients that approve changes of the cluster. There must be at least one. They need not be in `clients`.
+    /// Names of the clients that approve changes of the cluster. There must be at least one. They
+    /// need not be in `clients`.
     pub operators: Vec<String>,
     /// Whether the replicas store nothing, so that they cannot restart. This is only for tests.
     pub in_memory: bool,
@@ -44,8 +46,8 @@ pub(crate) const CLUSTER: &str = "cluster";
 /// The name of the operator, unless a plan names others.
 pub(crate) const OPERATOR: &str = "operator";
 
-/// Ports for temporary clusters. Systems choose the ports of clients from a higher range, so no client takes the port of a replica
-/// before the replica has started.
+/// Ports for temporary clusters. Systems choose the ports of clients from a higher range, so no
+/// client takes the port of a replica before the replica has started.
 const TEMPORARY_PORTS: RangeInclusive<u16> = 12_000..=21_999;
 /// The TCP port that locks a temporary port is higher by this.
 const LOCK_OFFSET: u16 = 10_000;
@@ -53,8 +55,9 @@ const LOCK_OFFSET: u16 = 10_000;
 const LOCKED_PORTS_MAX: usize = 128;
 
 impl DeploymentPlan {
-    /// Returns a plan for a cluster on free ports of this host, for tests and examples. Its replicas store nothing, and as many as
-    /// possible may be faulty. Its operator is a client named `operator`.
+    /// Returns a plan for a cluster on free ports of this host, for tests and examples. Its
+    /// replicas store nothing, and as many as possible may be faulty. Its operator is a client
+    /// named `operator`.
     pub fn temporary(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
         Ok(Self {
             replicas,
@@ -84,8 +87,9 @@ impl DeploymentPlan {
 
 /// Returns `count` loopback addresses with free ports.
 ///
-/// A port is unbound until its replica starts, and while the replica is stopped. So this process holds another TCP port, as a lock
-/// that keeps all processes from choosing the port for another cluster.
+/// A port is unbound until its replica starts, and while the replica is stopped. So this process
+/// holds another TCP port, as a lock that keeps all processes from choosing the port for another
+/// cluster.
 fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     static LOCKS: Mutex<VecDeque<TcpListener>> = Mutex::new(VecDeque::new());
     let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -109,8 +113,8 @@ fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     }
 }
 
-/// Creates a deployment. Checks the names, the addresses and `faults` before it writes anything. Returns the replicas in order,
-/// then the clients.
+/// Creates a deployment. Checks the names, the addresses and `faults` before it writes anything.
+/// Returns the replicas in order, then the clients.
 pub fn create_deployment(
     dir: &Path,
     plan: &DeploymentPlan,
@@ -157,7 +161,8 @@ pub fn create_deployment(
     Ok(codes)
 }
 
-/// Writes the files of a further replica or client into a deployment, for tests. Operators can add the returned code.
+/// Writes the files of a further replica or client into a deployment, for tests. Operators can add
+/// the returned code.
 pub fn add_member(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, DirectoryError> {
     let key = PrivateKey::generate();
     let code = JoinCode::new(role, name, key.public())?;
@@ -172,7 +177,8 @@ pub fn add_member(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, Di
     Ok(code)
 }
 
-/// Returns the path of the settings of a replica or client, or of the cluster file if `name` is `cluster`.
+/// Returns the path of the settings of a replica or client, or of the cluster file if `name` is
+/// `cluster`.
 pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.toml"))
 }

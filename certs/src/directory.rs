@@ -1,7 +1,7 @@
 //! The files of a deployment: `<name>.crt` and `<name>.key` of each replica and client.
 //!
-//! Private keys are created with mode 0600, and new directories with 0700. Existing private keys and certificates are replaced
-//! only with [`Existing::Replace`], each of them atomically.
+//! Private keys are created with mode 0600, and new directories with 0700. Existing private keys
+//! and certificates are replaced only with [`Existing::Replace`], each of them atomically.
 
 use std::fs;
 use std::io::{self, Write};
@@ -61,8 +61,9 @@ pub fn key_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.key"))
 }
 
-/// Replaces a file without secrets that the user may have edited. Keeps its earlier text in a new file `<name>.old-<number>`, and
-/// returns the path of that copy. Follows symbolic links, so that all users of the file see the new text.
+/// Replaces a file without secrets that the user may have edited. Keeps its earlier text in a new
+/// file `<name>.old-<number>`, and returns the path of that copy. Follows symbolic links, so that
+/// all users of the file see the new text.
 pub fn replace_and_keep(path: &Path, text: &str) -> Result<PathBuf, DirectoryError> {
     let file = fs::canonicalize(path).map_err(|source| DirectoryError::Read {
         file: path.into(),
@@ -136,7 +137,8 @@ pub(crate) fn write_files(
     Ok(())
 }
 
-/// Makes the data directory of a replica that has never voted. Leaves an existing one to the replica, which checks it.
+/// Makes the data directory of a replica that has never voted. Leaves an existing one to
+/// the replica, which checks it.
 pub(crate) fn prepare_first_start(dir: &Path) -> Result<(), DirectoryError> {
     if dir.join(data_dir::VERSION).exists() {
         return Ok(());

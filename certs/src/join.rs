@@ -1,7 +1,8 @@
 //! The files of a host that joins or founds a cluster. Its private key never leaves its directory.
 //!
-//! A directory can hold one replica and one client of one cluster: `cluster.toml`, and the files `replica.*` and `client.*`, which
-//! end with `key`, `crt`, `csr` (the signing request), `code` and `toml`.
+//! A directory can hold one replica and one client of one cluster: `cluster.toml`, and the files
+//! `replica.*` and `client.*`, which end with `key`, `crt`, `csr` (the signing request), `code` and
+//! `toml`.
 
 use std::path::{Path, PathBuf};
 
@@ -68,8 +69,9 @@ pub enum JoinError {
 }
 
 impl Member {
-    /// Makes a private key in a directory, with a self-signed certificate, a signing request and the join code. Keeps an earlier key.
-    /// Once the member has [entered](Self::enter) a cluster, its name and role cannot change.
+    /// Makes a private key in a directory, with a self-signed certificate, a signing request and
+    /// the join code. Keeps an earlier key. Once the member has [entered](Self::enter) a cluster,
+    /// its name and role cannot change.
     pub fn create(dir: &Path, name: &str, role: JoinRole) -> Result<Self, JoinError> {
         let stem = role.kind().name();
         let file = key_path(dir, stem);
@@ -116,7 +118,8 @@ impl Member {
         Ok(member)
     }
 
-    /// Returns the member with this role that [`create`](Self::create) has made in a directory, if any.
+    /// Returns the member with this role that [`create`](Self::create) has made in a directory, if
+    /// any.
     pub fn open(dir: &Path, role: Role) -> Result<Option<Self>, JoinError> {
         let file = dir.join(role.name()).with_extension("code");
         if !file.exists() {
@@ -142,10 +145,12 @@ impl Member {
         self.file("csr")
     }
 
-    /// Stores the cluster file, and the settings unless they exist. `certificate` is a chain in PEM that replaces the member's own.
-    /// Changes nothing unless the authorities of the cluster accept the certificate. Returns the copies of the files that it replaces.
+    /// Stores the cluster file, and the settings unless they exist. `certificate` is a chain in PEM
+    /// that replaces the member's own. Changes nothing unless the authorities of the cluster accept
+    /// the certificate. Returns the copies of the files that it replaces.
     ///
-    /// A new replica gets its data directory together with its settings. So repeating the call never fills an empty mount point.
+    /// A new replica gets its data directory together with its settings. So repeating the call
+    /// never fills an empty mount point.
     pub fn enter(
         &self,
         cluster: &Cluster,
@@ -190,7 +195,8 @@ impl Member {
         Ok(copies)
     }
 
-    /// Fails early for a client that the operators could not add. A new replica may take over the name of the one that it replaces.
+    /// Fails early for a client that the operators could not add. A new replica may take over the
+    /// name of the one that it replaces.
     fn check_name(&self, cluster: &Cluster) -> Result<(), AdmissionError> {
         let current = cluster.unchanged();
         let is_member = knows_key(&self.code.key, &current.replicas, &current.policy);
@@ -262,9 +268,9 @@ impl Member {
     }
 }
 
-/// Returns the first configuration of the cluster with these members and authorities (in DER). It does not depend on their order, so
-/// each founder can compute it, and nobody has to be trusted with it. Unless `faults` is given, as many replicas as possible may be
-/// faulty.
+/// Returns the first configuration of the cluster with these members and authorities (in DER). It
+/// does not depend on their order, so each founder can compute it, and nobody has to be trusted
+/// with it. Unless `faults` is given, as many replicas as possible may be faulty.
 pub fn found(
     founders: &Newcomers,
     authorities: impl IntoIterator<Item = Vec<u8>>,

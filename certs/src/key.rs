@@ -1,4 +1,5 @@
-//! The private key of a replica or client, its self-signed certificate, and its request for a certificate of an authority.
+//! The private key of a replica or client, its self-signed certificate, and its request for a
+//! certificate of an authority.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ impl PrivateKey {
         SigningKey::from_pkcs8_pem(pem).ok().map(Self)
     }
 
-    /// Returns the key in version 1 of PKCS #8. OpenSSL 3.0 cannot read version 2, which also has the public key.
+    /// Returns the key in version 1 of PKCS #8. OpenSSL 3.0 cannot read version 2, which also has
+    /// the public key.
     pub fn to_pem(&self) -> String {
         let secret = KeypairBytes {
             secret_key: self.0.to_bytes(),
@@ -40,7 +42,8 @@ impl PrivateKey {
         PublicKey(self.0.verifying_key().to_bytes())
     }
 
-    /// Returns a certificate in PEM that this key has signed, and that never expires. It is enough unless a cluster has authorities.
+    /// Returns a certificate in PEM that this key has signed, and that never expires. It is enough
+    /// unless a cluster has authorities.
     pub fn self_signed(&self, name: &str) -> String {
         let signed = named(name).self_signed(&self.pair());
         signed.expect("each name can be encoded").pem()
@@ -53,7 +56,8 @@ impl PrivateKey {
         loaded.expect("the certificate has this key").named(name)
     }
 
-    /// Returns a request in PEM (PKCS #10) for the certificate that the holder of a join code needs.
+    /// Returns a request in PEM (PKCS #10) for the certificate that the holder of a join code
+    /// needs.
     pub(crate) fn signing_request(&self, code: &JoinCode) -> String {
         let mut params = named(&code.name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -1,6 +1,7 @@
 //! Adds members to a cluster by their join codes.
 //!
-//! A stranger may have written a code. So the approver chooses the role, and a code never changes an existing member.
+//! A stranger may have written a code. So the approver chooses the role, and a code never changes
+//! an existing member.
 
 use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
@@ -12,13 +13,15 @@ pub const KEY_DIGITS_MIN: usize = 8;
 
 /// Join codes, grouped by the role that the approver gives them.
 ///
-/// Each option takes exactly one code, and no code is a positional argument. So a quoted text cannot become a further option.
+/// Each option takes exactly one code, and no code is a positional argument. So a quoted text
+/// cannot become a further option.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Newcomers {
     /// Add a client with this join code
     #[arg(long = "add", value_name = "CODE")]
     pub clients: Vec<JoinCode>,
-    /// Add an operator: a client that approves changes, and can read all data. The code may be that of an existing client
+    /// Add an operator: a client that approves changes, and can read all data. The code may be that
+    /// of an existing client
     #[arg(long = "add-operator", value_name = "CODE")]
     pub operators: Vec<JoinCode>,
     /// Add a replica, which votes and sees all data
@@ -53,7 +56,8 @@ pub enum AdmissionError {
 }
 
 impl Newcomers {
-    /// Appends the new replicas to `replicas`, and adds the others to `policy`. After an error, discard both.
+    /// Appends the new replicas to `replicas`, and adds the others to `policy`. After an error,
+    /// discard both.
     pub fn add_to(
         &self,
         replicas: &mut Vec<ReplicaInfo>,
@@ -139,7 +143,8 @@ fn is_ordinary_client(code: &JoinCode, policy: &Policy) -> bool {
         && !policy.operators.contains(&code.key)
 }
 
-/// Returns whether two names differ only in case, or in characters that look alike. Names have only ASCII characters.
+/// Returns whether two names differ only in case, or in characters that look alike. Names have only
+/// ASCII characters.
 fn resembles(one: &str, other: &str) -> bool {
     let shape = |character| match character {
         b'I' | b'1' => b'l',
@@ -165,8 +170,9 @@ mod tests {
         }
     }
 
-    /// Adds codes to a cluster with the replica `node-0` (key 1), the client `alice` (2), the operator `ann` (3), an operator
-    /// that is no client (4), and the name `dave` (5) of a client that may not connect.
+    /// Adds codes to a cluster with the replica `node-0` (key 1), the client `alice` (2), the
+    /// operator `ann` (3), an operator that is no client (4), and the name `dave` (5) of a client
+    /// that may not connect.
     fn add(
         clients: &[JoinCode],
         operators: &[JoinCode],

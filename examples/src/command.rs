@@ -39,7 +39,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Returns the cluster that the user has named. If there is none, calls `embedded` to start one.
+    /// Returns the cluster that the user has named. If there is none, calls `embedded` to start
+    /// one.
     pub fn open(
         &self,
         embedded: impl FnOnce() -> std::result::Result<Cluster, ClusterError>,

@@ -1,4 +1,5 @@
-//! Examples of programs that use BTS. `examples/README.md` lists them. This library contains the code that they share.
+//! Examples of programs that use BTS. `examples/README.md` lists them. This library contains the
+//! code that they share.
 
 #![warn(missing_docs)]
 

@@ -12,7 +12,8 @@ pub const WIDTH: usize = 768;
 pub const HEIGHT: usize = 512;
 /// Width and height of a tile.
 const TILE: (usize, usize) = (128, 64);
-/// Each pixel is the mean of `SAMPLES * SAMPLES` points. A build without optimization takes fewer, or it would need minutes.
+/// Each pixel is the mean of `SAMPLES * SAMPLES` points. A build without optimization takes fewer,
+/// or it would need minutes.
 const SAMPLES: usize = if cfg!(debug_assertions) { 2 } else { 8 };
 const ITERATIONS_MAX: u32 = 4_000;
 /// Centre and width of the picture in the complex plane.

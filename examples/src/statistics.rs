@@ -22,7 +22,8 @@ impl Reports {
         Ok(Self(reports.collect()))
     }
 
-    /// Prints what the replicas have counted since the earlier reports. examples/pages/log.md explains the figures.
+    /// Prints what the replicas have counted since the earlier reports. examples/pages/log.md
+    /// explains the figures.
     pub fn print_since(&self, earlier: &Self) {
         let median = |name| self.median_since(earlier, name);
         println!(
@@ -38,7 +39,8 @@ impl Reports {
         );
     }
 
-    /// Returns the median growth of a counter. If most reports are true, it lies between two true values.
+    /// Returns the median growth of a counter. If most reports are true, it lies between two true
+    /// values.
     fn median_since(&self, earlier: &Self, name: &str) -> u64 {
         let read = |report: &StatusReport| {
             let counter = report.counters.iter().find(|(counter, _)| counter == name);

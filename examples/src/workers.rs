@@ -1,5 +1,5 @@
-//! Worker processes of an example. The main process starts them, reads their output, and interrupts, suspends or kills them.
-//! They end when the main process ends.
+//! Worker processes of an example. The main process starts them, reads their output, and
+//! interrupts, suspends or kills them. They end when the main process ends.
 
 use std::env;
 use std::io::{self, Read};
@@ -17,17 +17,20 @@ use crate::Result;
 /// Maximum time to wait for a line of output.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The environment variable with the client settings of a worker. In the main process, it is not set.
+/// The environment variable with the client settings of a worker. In the main process, it is not
+/// set.
 const SETTINGS: &str = "BTS_EXAMPLE_WORKER";
 
-/// Returns the path of the client settings if a [`Worker`] has started this process. The process then ends with the main one.
+/// Returns the path of the client settings if a [`Worker`] has started this process. The process
+/// then ends with the main one.
 pub fn settings_of_worker() -> Option<PathBuf> {
     let settings = env::var_os(SETTINGS)?;
     std::thread::spawn(exit_with_main_process);
     Some(settings.into())
 }
 
-/// Exits when stdin closes. The main process holds the other end, so this happens when the main process ends.
+/// Exits when stdin closes. The main process holds the other end, so this happens when the main
+/// process ends.
 fn exit_with_main_process() {
     let _ = io::stdin().read_to_end(&mut Vec::new());
     std::process::exit(1);
@@ -49,7 +52,8 @@ impl Worker {
         Self::start_program(&env::current_exe()?, Path::new("."), settings, "")
     }
 
-    /// Starts a program in a directory, as a worker with these client settings. Spaces separate the arguments.
+    /// Starts a program in a directory, as a worker with these client settings. Spaces separate the
+    /// arguments.
     pub fn start_program(
         program: &Path,
         directory: &Path,
@@ -94,7 +98,8 @@ impl Worker {
         Ok(found.ok_or_else(|| format!("`{}` did not print {text:?}", self.arguments))?)
     }
 
-    /// Waits until the process ends, and returns its remaining lines. Fails unless the exit code is 0.
+    /// Waits until the process ends, and returns its remaining lines. Fails unless the exit code
+    /// is 0.
     pub async fn finish(mut self) -> Result<Vec<String>> {
         let mut rest = Vec::new();
         let silent = |_| format!("`{}` printed nothing for {TIMEOUT:?}", self.arguments);

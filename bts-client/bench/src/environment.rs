@@ -1,4 +1,5 @@
-//! The environment of the benchmark: a cluster, its clients, a space, and the tuples that stay in it.
+//! The environment of the benchmark: a cluster, its clients, a space, and the tuples that stay in
+//! it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,7 +38,8 @@ pub(crate) struct Environment {
     options: Bench,
     clients: Vec<Client>,
     common: Arc<Common>,
-    /// Number of workers for which the workload `out` has left tuples that the workload `inp` can take.
+    /// Number of workers for which the workload `out` has left tuples that the workload `inp` can
+    /// take.
     pub(crate) stocked: usize,
 }
 
@@ -73,8 +75,8 @@ impl Environment {
         Ok(())
     }
 
-    /// Writes the live tuples. Returns how many bytes of memory a replica needs for each. Returns `None` if this is unknown or
-    /// there are fewer than [`LIVE_MIN`] tuples.
+    /// Writes the live tuples. Returns how many bytes of memory a replica needs for each. Returns
+    /// `None` if this is unknown or there are fewer than [`LIVE_MIN`] tuples.
     pub(crate) async fn fill(&mut self) -> Result<Option<f64>, BenchError> {
         let live = self.options.live;
         let before = self.memory();
@@ -110,8 +112,8 @@ impl Environment {
         usage::memory_of_all(&self.pids())
     }
 
-    /// Writes the tuples that the workload `inp` takes, for the duration `within`. Does nothing if the workload `out` has left
-    /// such tuples for all workers.
+    /// Writes the tuples that the workload `inp` takes, for the duration `within`. Does nothing if
+    /// the workload `out` has left such tuples for all workers.
     pub(crate) async fn stock(&mut self, load: Load, within: Duration) -> Result<(), BenchError> {
         let workers = load.workers();
         if self.stocked < workers {
@@ -133,7 +135,8 @@ impl Environment {
         if self.temporary.is_some() {
             return Ok(());
         }
-        // If the measurement was interrupted, its operations may write tuples until their clients have closed.
+        // If the measurement was interrupted, its operations may write tuples until their clients
+        // have closed.
         self.close().await;
         let space = self.worker().await?.space;
         let uses_tasks =

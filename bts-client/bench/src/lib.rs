@@ -1,4 +1,5 @@
-//! `bts bench`: measures how fast a cluster is, and what an operation costs. See docs/performance.md.
+//! `bts bench`: measures how fast a cluster is, and what an operation costs. See
+//! docs/performance.md.
 //!
 //! The command calls [`run`]. Tests with real processes also use [`usage`].
 
@@ -41,8 +42,9 @@ pub struct Context {
     pub json: bool,
 }
 
-/// Measures the workloads, and prints their figures. Then removes its tuples from a running cluster (`--cluster`), even after an
-/// interrupt. An interrupt during this removal leaves the remaining tuples there.
+/// Measures the workloads, and prints their figures. Then removes its tuples from a running cluster
+/// (`--cluster`), even after an interrupt. An interrupt during this removal leaves the remaining
+/// tuples there.
 ///
 /// `print` prints a line, and `interrupted` waits for the next interrupt.
 pub async fn run(
@@ -83,8 +85,8 @@ async fn until<T>(
     }
 }
 
-/// Adds the figures of each workload to `all`, and prints them as rows of the table. After a failure, `all` contains the figures
-/// measured before it.
+/// Adds the figures of each workload to `all`, and prints them as rows of the table. After a
+/// failure, `all` contains the figures measured before it.
 async fn measure_all(
     options: &Bench,
     environment: &mut Environment,

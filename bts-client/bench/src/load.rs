@@ -2,7 +2,8 @@
 
 use std::str::FromStr;
 
-/// Maximum number of clients in a load. By default, a replica accepts this many sessions for each client key.
+/// Maximum number of clients in a load. By default, a replica accepts this many sessions for each
+/// client key.
 const CLIENTS_MAX: usize = 256;
 /// Maximum number of concurrent operations of a client.
 const IN_FLIGHT_MAX: usize = 1024;

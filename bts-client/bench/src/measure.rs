@@ -21,7 +21,8 @@ pub(crate) struct Figures {
     pub(crate) load: Load,
     pub(crate) elapsed: Duration,
     pub(crate) latencies: Histogram,
-    /// Number of operations of the slowest worker, divided by the mean. `None` if workers do not compete.
+    /// Number of operations of the slowest worker, divided by the mean. `None` if workers do not
+    /// compete.
     pub(crate) slowest_share: Option<f64>,
     pub(crate) cpu: Cpu,
 }
@@ -119,7 +120,8 @@ async fn measure_backlog(
 pub(crate) struct Cpu {
     /// Of all replicas together.
     pub(crate) replicas: Option<Duration>,
-    /// Of the busiest thread of one replica, which is its deciding loop unless another stage takes longer. More cores do not help with it.
+    /// Of the busiest thread of one replica, which is its deciding loop unless another stage takes
+    /// longer. More cores do not help with it.
     pub(crate) serial: Option<Duration>,
     /// Of this process.
     pub(crate) clients: Option<Duration>,
@@ -173,11 +175,13 @@ fn start(workload: Workload, options: &Bench, workers: &[Worker]) -> Working {
     working
 }
 
-/// Waits for all workers. Returns the latencies, and the number of operations of the slowest worker divided by the mean.
+/// Waits for all workers. Returns the latencies, and the number of operations of the slowest worker
+/// divided by the mean.
 async fn finish(mut working: Working) -> Result<(Histogram, Option<f64>), BenchError> {
     let (mut all, mut each) = (histogram(), Vec::new());
     let mut failed = None;
-    // After a failure, the other workers still finish their operations, so that their tuples can be removed.
+    // After a failure, the other workers still finish their operations, so that their tuples can be
+    // removed.
     while let Some(done) = working.join_next().await {
         match done.map_err(BenchError::failed).flatten() {
             Ok(Some(latencies)) => {

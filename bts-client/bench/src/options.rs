@@ -18,7 +18,8 @@ pub struct Bench {
     /// Measure all workloads
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
-    /// Loads to measure, as numbers of clients; 32x8 means 32 clients with 8 concurrent operations each
+    /// Loads to measure, as numbers of clients; 32x8 means 32 clients with 8 concurrent operations
+    /// each
     #[arg(
         long,
         value_name = "N[xM],...",
@@ -45,7 +46,8 @@ pub struct Bench {
     #[arg(long, short = 'n', value_name = "N", default_value_t = 4,
           value_parser = value_parser!(u32).range(1..=REPLICAS_MAX as i64))]
     pub replicas: u32,
-    /// Directory for temporary data of the replicas [default: the system's directory for temporary files]
+    /// Directory for temporary data of the replicas [default: the system's directory for temporary
+    /// files]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Measure the cluster of `--config`, instead of a temporary one
@@ -54,7 +56,8 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Returns the workloads to measure. `out` comes before `inp`, which takes the tuples that `out` has written.
+    /// Returns the workloads to measure. `out` comes before `inp`, which takes the tuples that
+    /// `out` has written.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
         let is_wanted = |one: &Workload| {

@@ -91,7 +91,8 @@ impl<'a> Report<'a> {
         format!("{}\n{above}\n{below}", bytes.unwrap_or_default())
     }
 
-    /// Returns the row of a workload. If its workers compete, a second line compares the slowest worker with the mean.
+    /// Returns the row of a workload. If its workers compete, a second line compares the slowest
+    /// worker with the mean.
     pub(crate) fn rows(&self, figures: &Figures) -> Vec<String> {
         let cells = COLUMNS.iter().map(|(_, _, width, of)| {
             let text = of(figures).unwrap_or_else(|| "-".into());

@@ -1,5 +1,5 @@
-//! The tuples and templates of the benchmark. Each tuple has a tag, a queue, a unique number, and padding up to the requested
-//! size.
+//! The tuples and templates of the benchmark. Each tuple has a tag, a queue, a unique number, and
+//! padding up to the requested size.
 
 use bts_client::template::Pattern;
 use bts_client::tuple::FieldType;
@@ -9,7 +9,8 @@ use bts_core::codec;
 /// Minimum size of tuples, in encoded bytes. Every tuple without padding is shorter.
 pub(crate) const SIZE_MIN: u32 = 48;
 
-/// The purpose of a tuple. Workloads use different tags, so that they do not take each other's tuples by accident.
+/// The purpose of a tuple. Workloads use different tags, so that they do not take each other's
+/// tuples by accident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tag {
     /// Stays in the space all the time.
@@ -102,7 +103,8 @@ mod tests {
             for (queue, number) in [(0, 0), (300, 70_000), (262_144, u64::MAX)] {
                 let tuple = tuple(Tag::Live, queue, number, size);
                 let (found, size) = (codec::encoded_len(&tuple), size as usize);
-                // Some sizes are impossible, because one more byte of padding may also make its encoded length longer.
+                // Some sizes are impossible, because one more byte of padding may also make its
+                // encoded length longer.
                 assert!(found <= size && found + 2 >= size, "{found} is not {size}");
                 assert!(with_number(Tag::Live, queue, number).matches(&tuple));
                 assert!(any_of(Tag::Live, queue).matches(&tuple));

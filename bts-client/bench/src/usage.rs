@@ -34,7 +34,8 @@ pub(crate) fn cpu_of_all(pids: &[u32]) -> Option<Duration> {
         .map(|all| all.into_iter().sum())
 }
 
-/// Returns the CPU time of each running thread of these processes, by the ids of the process and the thread.
+/// Returns the CPU time of each running thread of these processes, by the ids of the process and
+/// the thread.
 pub(crate) fn cpu_of_threads(pids: &[u32]) -> CpuOfThreads {
     let mut all = BTreeMap::new();
     for pid in pids {
@@ -49,7 +50,8 @@ pub(crate) fn cpu_of_threads(pids: &[u32]) -> CpuOfThreads {
     all
 }
 
-/// Returns the CPU time that the busiest thread of a process has used between two instants, as the mean of the processes.
+/// Returns the CPU time that the busiest thread of a process has used between two instants, as the
+/// mean of the processes.
 pub(crate) fn cpu_of_busiest_thread(
     before: &CpuOfThreads,
     after: &CpuOfThreads,

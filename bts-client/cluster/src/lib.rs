@@ -61,7 +61,8 @@ pub fn in_memory(replicas: u32, clients: &[&str]) -> io::Result<DeploymentPlan> 
     DeploymentPlan::temporary(replicas, owned(clients))
 }
 
-/// Returns the plan of a cluster on free ports, whose replicas store their data. There must be at least one operator.
+/// Returns the plan of a cluster on free ports, whose replicas store their data. There must be at
+/// least one operator.
 pub fn durable(replicas: u32, clients: &[&str], operators: &[&str]) -> io::Result<DeploymentPlan> {
     Ok(DeploymentPlan {
         operators: owned(operators),

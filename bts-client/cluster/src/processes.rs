@@ -23,8 +23,8 @@ const LOG_LINES_SHOWN: usize = 10;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The processes of the replicas whose settings are in one directory. Dropping this kills them. During a panic, it also prints the
-/// ends of their logs.
+/// The processes of the replicas whose settings are in one directory. Dropping this kills them.
+/// During a panic, it also prints the ends of their logs.
 #[derive(Debug)]
 pub struct Processes {
     directory: PathBuf,
@@ -40,7 +40,8 @@ impl Processes {
         }
     }
 
-    /// Starts the replicas with these indexes. `command` returns the command of each, without the option `--config`.
+    /// Starts the replicas with these indexes. `command` returns the command of each, without the
+    /// option `--config`.
     pub fn start(
         directory: &Path,
         indexes: impl IntoIterator<Item = u32>,
@@ -90,7 +91,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Waits until `count` replicas have accepted a client. Fails if a replica ends first, or after two minutes.
+    /// Waits until `count` replicas have accepted a client. Fails if a replica ends first, or after
+    /// two minutes.
     pub async fn wait_for(&mut self, client: &Client, count: usize) -> Result<(), ClusterError> {
         let began = Instant::now();
         while began.elapsed() < START_TIMEOUT {
@@ -132,8 +134,9 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command with the option `--config SETTINGS`. Its standard input is a pipe that closes when this process ends. So
-    /// with `--end-with-stdin`, a replica ends even if this process is killed.
+    /// Starts a command with the option `--config SETTINGS`. Its standard input is a pipe that
+    /// closes when this process ends. So with `--end-with-stdin`, a replica ends even if this
+    /// process is killed.
     pub fn start(mut command: Command, settings: &Path) -> Result<Self, ClusterError> {
         let log = settings.with_extension("log");
         command.arg("--config").arg(settings);
@@ -177,7 +180,8 @@ impl Process {
         let _ = self.child.kill();
     }
 
-    /// Asks the process to end, and kills it after the timeout. Returns whether it has reported success.
+    /// Asks the process to end, and kills it after the timeout. Returns whether it has reported
+    /// success.
     pub async fn stop(&mut self, timeout: Duration) -> bool {
         #[cfg(unix)]
         self.signal(Signal::TERM);
@@ -201,7 +205,8 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
-    /// Returns what this process, and earlier ones with the same settings, have written to standard error.
+    /// Returns what this process, and earlier ones with the same settings, have written to standard
+    /// error.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }

@@ -33,7 +33,8 @@ pub struct Cluster {
 #[derive(Debug)]
 enum Directory {
     Temporary(TempDir),
-    /// A directory that outlives the process. Only the process that holds its lock file runs the replicas.
+    /// A directory that outlives the process. Only the process that holds its lock file runs the
+    /// replicas.
     Kept {
         path: PathBuf,
         _lock: File,
@@ -48,7 +49,8 @@ pub struct Running {
 }
 
 impl Cluster {
-    /// Starts `replicas` replicas that keep their data only in memory, and makes certificates for these clients.
+    /// Starts `replicas` replicas that keep their data only in memory, and makes certificates for
+    /// these clients.
     pub fn start(replicas: u32, clients: &[&str]) -> Result<Self, ClusterError> {
         Self::start_with_faulty(replicas, 0, clients)
     }
@@ -63,8 +65,8 @@ impl Cluster {
         Self::run(directory, replicas, last_ones_lie(replicas, faulty))
     }
 
-    /// Starts replicas that keep their data only in memory, for the client [`CLIENT`]. `wrap` gets the index and the correct state
-    /// machine of each replica, and can add faults.
+    /// Starts replicas that keep their data only in memory, for the client [`CLIENT`]. `wrap` gets
+    /// the index and the correct state machine of each replica, and can add faults.
     pub fn start_with(
         replicas: u32,
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
@@ -73,8 +75,8 @@ impl Cluster {
         Self::run(Directory::Temporary(directory), replicas, wrap)
     }
 
-    /// Like [`start_with`](Self::start_with), but keeps the data in a directory, so that the next run continues with it. If another
-    /// process runs this cluster already, starts no replicas.
+    /// Like [`start_with`](Self::start_with), but keeps the data in a directory, so that the next
+    /// run continues with it. If another process runs this cluster already, starts no replicas.
     pub fn open_with(
         directory: &Path,
         replicas: u32,
@@ -141,7 +143,8 @@ impl Cluster {
         Ok(Client::connect(Config::load(self.settings(name))?).await?)
     }
 
-    /// Returns the directory with all settings. A temporary one is deleted when the cluster is dropped.
+    /// Returns the directory with all settings. A temporary one is deleted when the cluster is
+    /// dropped.
     pub fn directory(&self) -> &Path {
         match &self.directory {
             Directory::Temporary(directory) => directory.path(),
@@ -220,7 +223,8 @@ fn run_replica<M: StateMachine>(
     ended.inspect_err(|error| eprintln!("a replica failed: {error}"))
 }
 
-/// Loads the settings of a replica, and limits its disk space. Without a limit, the replica would keep up to 1 GiB of headroom.
+/// Loads the settings of a replica, and limits its disk space. Without a limit, the replica would
+/// keep up to 1 GiB of headroom.
 fn replica_settings(directory: &Path, index: u32) -> Result<Settings, ClusterError> {
     let mut settings = Settings::load(&settings_path(directory, &format!("replica-{index}")))?;
     settings.storage.store_bytes.get_or_insert(STORE_BYTES);

@@ -1,4 +1,5 @@
-//! Shows the authors of tuples and values, and finds the public keys of the clients that the user names.
+//! Shows the authors of tuples and values, and finds the public keys of the clients that the user
+//! names.
 
 use std::path::Path;
 
@@ -10,14 +11,15 @@ use crate::output::Output;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ShowAuthors {
-    /// Also print the client that wrote the tuple or value: its name in the cluster file, or else its public key. Data that
-    /// was put back has no author
+    /// Also print the client that wrote the tuple or value: its name in the cluster file, or else
+    /// its public key. Data that was put back has no author
     #[arg(long)]
     author: bool,
 }
 
 impl ShowAuthors {
-    /// Adds the author to a line if the user has passed `--author`. With `--json`, the line must be a JSON object.
+    /// Adds the author to a line if the user has passed `--author`. With `--json`, the line must be
+    /// a JSON object.
     pub(crate) fn add(
         self,
         client: &Client,
@@ -58,8 +60,9 @@ pub(crate) fn json(client: &Client, key: PublicKey) -> serde_json::Value {
     serde_json::json!({ "name": client.name_of(key), "key": key.to_string() })
 }
 
-/// Returns the public key of a client. The user gives the key itself, a certificate file, or a name in the cluster file. Names come
-/// last, because a client can choose a name that looks like a file or a key.
+/// Returns the public key of a client. The user gives the key itself, a certificate file, or a name
+/// in the cluster file. Names come last, because a client can choose a name that looks like a file
+/// or a key.
 pub(crate) fn resolve(client: &Client, text: &str) -> Result<PublicKey, Failure> {
     if text.contains('/') || text.ends_with(".crt") || text.ends_with(".pem") {
         let identity = Identity::load(Path::new(text));

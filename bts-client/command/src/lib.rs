@@ -1,5 +1,5 @@
-//! The command `bts`: a tuple space for the shell. Results go to stdout, and everything else to stderr. Scripts can use the exit
-//! code.
+//! The command `bts`: a tuple space for the shell. Results go to stdout, and everything else to
+//! stderr. Scripts can use the exit code.
 
 mod args;
 mod authors;
@@ -101,7 +101,8 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         _ => {}
     }
     bts_link::check_forwards().map_err(Error::Config)?;
-    // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main thread.
+    // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main
+    // thread.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -284,7 +285,8 @@ async fn interrupted() {
     process::signals::Signals::listen().next().await;
 }
 
-/// Prints the events of the client from this level on, unless `RUST_LOG` chooses others. Only the first call has an effect.
+/// Prints the events of the client from this level on, unless `RUST_LOG` chooses others. Only the
+/// first call has an effect.
 pub fn log_to_stderr(level: &str) {
     let set = std::env::var("RUST_LOG")
         .ok()

@@ -1,4 +1,5 @@
-//! `bts seal`: creates the sealing key of a space, and changes its members: the clients that share this key.
+//! `bts seal`: creates the sealing key of a space, and changes its members: the clients that share
+//! this key.
 
 use bts_client::seal::{Protection, SealingKey};
 use bts_client::{Client, PublicKey, Space};
@@ -27,15 +28,17 @@ const PROTECTIONS: [(&str, Protection); 3] = [
 pub(crate) enum SealCommand {
     /// Create a sealing key for the space. This client becomes its founder, and a member
     Create {
-        /// The protection of the first fields: `open` (replicas see the value), `matchable` (a keyed hash) or `secret` (only
-        /// the type). All further fields are secret. Replicas also see the total length of the hidden fields
+        /// The protection of the first fields: `open` (replicas see the value), `matchable` (a
+        /// keyed hash) or `secret` (only the type). All further fields are secret. Replicas also
+        /// see the total length of the hidden fields
         #[arg(long, required = true, value_delimiter = ',', value_name = "PROTECTION", value_parser = protection)]
         fields: Vec<Protection>,
         /// The other members
         #[arg(value_name = "CLIENT")]
         members: Vec<String>,
     },
-    /// Replace the sealing key, and add or remove members. Removed members cannot read the tuples that are written afterwards
+    /// Replace the sealing key, and add or remove members. Removed members cannot read the tuples
+    /// that are written afterwards
     Replace {
         /// A new member. It can also read the existing tuples
         #[arg(long, value_name = "CLIENT")]
@@ -46,7 +49,8 @@ pub(crate) enum SealCommand {
     },
     /// Print the protection of the fields, and the members
     Show,
-    /// Let this client write plain data into the space again, unless the policy says that the space is sealed
+    /// Let this client write plain data into the space again, unless the policy says that the space
+    /// is sealed
     Forget,
 }
 

@@ -23,8 +23,8 @@ impl Ttl {
     }
 }
 
-/// Parses a value like a field of a tuple. Anything else is text, and so is a number that would be printed differently, such as
-/// 1.10.
+/// Parses a value like a field of a tuple. Anything else is text, and so is a number that would be
+/// printed differently, such as 1.10.
 pub(crate) fn parse(text: &str) -> Result<Field, String> {
     let parsed = parse_tuple(&format!("({text})")).map_or_else(|_| Vec::new(), |tuple| tuple.0);
     let is_quoted = text.starts_with(['"', 'x']) && text.ends_with('"');

@@ -1,4 +1,5 @@
-//! Traces of real processes, received by a small OTLP collector. `.ci/traces` runs this test with the feature `otel`.
+//! Traces of real processes, received by a small OTLP collector. `.ci/traces` runs this test with
+//! the feature `otel`.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -34,7 +35,8 @@ fn traces_are_sampled_as_a_whole() {
     for _ in 0..40 {
         rig.client(&["out", "(1)"]);
     }
-    // A client exports its spans before it exits, and the collector passes them on before it answers.
+    // A client exports its spans before it exits, and the collector passes them on before it
+    // answers.
     rig.spans.extend(rig.received.try_iter());
     let roots = rig.spans.iter().filter(|span| span.parent.is_empty());
     let roots: Vec<Span> = roots.cloned().collect();

@@ -1,8 +1,8 @@
 //! Operations in progress.
 //!
-//! The Python thread that wants a result polls the Rust future itself. So no result can be lost in a handoff between threads.
-//! Cancelling an operation drops its future, which puts back a taken tuple. Rust's threads never enter Python: they only wake the
-//! poller.
+//! The Python thread that wants a result polls the Rust future itself. So no result can be lost in
+//! a handoff between threads. Cancelling an operation drops its future, which puts back a taken
+//! tuple. Rust's threads never enter Python: they only wake the poller.
 
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -33,7 +33,8 @@ pub(crate) struct Output(Box<Conversion>);
 
 type Conversion = dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send;
 
-/// The thread that runs timers, workers and maps. Each process needs its own, because threads do not survive a fork.
+/// The thread that runs timers, workers and maps. Each process needs its own, because threads do
+/// not survive a fork.
 #[pyclass(frozen, from_py_object, module = "bts._native")]
 #[derive(Clone, Copy)]
 pub(crate) struct Runtime {
@@ -57,7 +58,8 @@ pub(crate) struct Stream {
     items: Arc<tokio::sync::Mutex<BoxStream<'static, Result<Output, Failure>>>>,
 }
 
-/// Tells an event loop which calls to poll: the socket becomes readable, and `take` returns their numbers.
+/// Tells an event loop which calls to poll: the socket becomes readable, and `take` returns their
+/// numbers.
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Wakeups(Arc<Channel>);
 
@@ -128,8 +130,8 @@ impl Runtime {
 
 #[pymethods]
 impl Call {
-    /// Waits for the result, and releases the GIL while it sleeps. Raises the exception of a signal handler, such as
-    /// `KeyboardInterrupt`.
+    /// Waits for the result, and releases the GIL while it sleeps. Raises the exception of a signal
+    /// handler, such as `KeyboardInterrupt`.
     fn wait(&self, py: Python<'_>) -> PyResult<Output> {
         let waker = Arc::new(Poller::Thread(thread::current())).into();
         loop {
@@ -147,8 +149,8 @@ impl Call {
         }
     }
 
-    /// Returns the result in a Python tuple, or `None` if the operation has not ended. `wakeups` then reports `number` when it is
-    /// time to poll again.
+    /// Returns the result in a Python tuple, or `None` if the operation has not ended. `wakeups`
+    /// then reports `number` when it is time to poll again.
     fn poll(&self, py: Python<'_>, wakeups: &Wakeups, number: u64) -> PyResult<Option<(Output,)>> {
         let waker = Arc::new(Poller::EventLoop(wakeups.0.clone(), number)).into();
         Ok(py
@@ -164,8 +166,8 @@ impl Call {
 }
 
 impl Call {
-    /// Makes `wait` hold the GIL while it polls. A take needs this: if its thread had to wait for the GIL after it got the tuple,
-    /// a Ctrl-C during this wait would lose the tuple.
+    /// Makes `wait` hold the GIL while it polls. A take needs this: if its thread had to wait for
+    /// the GIL after it got the tuple, a Ctrl-C during this wait would lose the tuple.
     pub(crate) fn holding_gil(self) -> Self {
         Self {
             holds_gil: true,

@@ -1,4 +1,5 @@
-//! Copies what a child process prints to the worker's own output, and to the log of the attempt that runs.
+//! Copies what a child process prints to the worker's own output, and to the log of the attempt
+//! that runs.
 //!
 //! The worker reads the pipe, because a child that crashes could not pass on its last words.
 
@@ -50,7 +51,8 @@ impl Capture {
         })
     }
 
-    /// Passes on what the child has printed so far. What it prints afterwards belongs to this attempt.
+    /// Passes on what the child has printed so far. What it prints afterwards belongs to this
+    /// attempt.
     pub(crate) async fn log_to(&self, attempt: Option<&Attempt>) {
         let reader = &self.pipe.reader;
         let mut sink = self.pipe.sink.lock().await;

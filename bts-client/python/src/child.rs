@@ -1,12 +1,14 @@
-//! A child of a worker: a process or a thread that calls Python functions. It has a socket to the worker, and no client.
+//! A child of a worker: a process or a thread that calls Python functions. It has a socket to the
+//! worker, and no client.
 //!
-//! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with one input. The child
-//! sends any number of reports and parts of its log, and then its outcome. Each of these messages begins with its length, in 8 bytes in
-//! little-endian order.
+//! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends
+//! a request with one input. The child sends any number of reports and parts of its log, and then
+//! its outcome. Each of these messages begins with its length, in 8 bytes in little-endian order.
 //!
-//! Waking the other side takes longer than a short call. So a request to a process may have further inputs, which it may begin until
-//! a deadline. The outcome after which it does so goes into a pipe, for which the worker does not wait: it reads the pipe when the socket
-//! has news, and from time to time. So it knows which input runs, also after a crash.
+//! Waking the other side takes longer than a short call. So a request to a process may have further
+//! inputs, which it may begin until a deadline. The outcome after which it does so goes into a
+//! pipe, for which the worker does not wait: it reads the pipe when the socket has news, and from
+//! time to time. So it knows which input runs, also after a crash.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, PipeReader, Read};
@@ -31,21 +33,24 @@ use tokio::time::timeout;
 use crate::capture::Capture;
 use crate::convert::Value;
 
-/// The time between SIGTERM and SIGKILL. It is shorter than the time that a worker gives a stopped attempt.
+/// The time between SIGTERM and SIGKILL. It is shorter than the time that a worker gives a stopped
+/// attempt.
 const CLEAN_UP: Duration = Duration::from_secs(3);
 /// How long the output of a dead child may wait for the reader of the worker's own.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// How often a child checks that its worker exists.
 const GUARD_INTERVAL: Duration = Duration::from_millis(200);
-/// A child that dies while it reads a longer message may have run out of memory because of this message.
+/// A child that dies while it reads a longer message may have run out of memory because of this
+/// message.
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
-/// How long a child may begin the further inputs of a request, and how often the worker reads their outcomes at least.
+/// How long a child may begin the further inputs of a request, and how often the worker reads their
+/// outcomes at least.
 const AHEAD_TIME: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The number of the attempt, the slots, whether the task is checked, its directory, the Unix time in seconds until which further
-/// inputs may begin, and the inputs with their ids.
+/// The number of the attempt, the slots, whether the task is checked, its directory, the Unix time
+/// in seconds until which further inputs may begin, and the inputs with their ids.
 type Request<V> = (
     u32,
     Vec<usize>,
@@ -99,7 +104,8 @@ pub(crate) struct Child {
     process: Option<Pid>,
 }
 
-/// Ends a child with its descendants when its worker dies. Its thread does not need the GIL, which a task may never release.
+/// Ends a child with its descendants when its worker dies. Its thread does not need the GIL, which
+/// a task may never release.
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone, Copy)]
 pub(crate) struct Guard {
@@ -138,7 +144,8 @@ impl Child {
         })
     }
 
-    /// Waits until the child is ready. The error is the child's message, which is empty if it has just ended.
+    /// Waits until the child is ready. The error is the child's message, which is empty if it has
+    /// just ended.
     pub(crate) async fn ready(&mut self) -> Result<(), String> {
         let mut message = Vec::new();
         let _ = self.socket.read_until(0, &mut message).await;
@@ -148,7 +155,8 @@ impl Child {
         }
     }
 
-    /// Runs an input, unless the child has begun it already, and lets it begin the `later` ones. Fails if the child dies meanwhile.
+    /// Runs an input, unless the child has begun it already, and lets it begin the `later` ones.
+    /// Fails if the child dies meanwhile.
     pub(crate) async fn run(
         &mut self,
         input: &Field,
@@ -158,7 +166,8 @@ impl Child {
         let mut request = Vec::new();
         if !self.is_ahead {
             self.may_go_on = !later.is_empty();
-            // The deadline must not count from the end of a wait, during which the worker may hand back the later inputs.
+            // The deadline must not count from the end of a wait, during which the worker may hand
+            // back the later inputs.
             request = request_for(input, attempt, later)?;
             self.log_to(Some(attempt)).await;
         }
@@ -236,7 +245,8 @@ impl Child {
         }
     }
 
-    /// Ends the child with its descendants, and returns the process. A thread ends only when its function returns.
+    /// Ends the child with its descendants, and returns the process. A thread ends only when its
+    /// function returns.
     pub(crate) async fn end(mut self) -> Option<Pid> {
         let Some(pid) = self.process else {
             // Forked processes may have copies of the socket.
@@ -371,7 +381,8 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Ends the process with its descendants if the worker has died. The child calls this before it exits, because the thread ends with it.
+    /// Ends the process with its descendants if the worker has died. The child calls this before it
+    /// exits, because the thread ends with it.
     fn check(&self) {
         if process::getppid() != self.parent
             || process::test_kill_process(self.worker) == Err(Errno::SRCH)

@@ -32,7 +32,8 @@ impl Client {
         named.unwrap_or_else(|| key.to_string())
     }
 
-    /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.
+    /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster
+    /// file.
     pub(crate) fn keys_of(&self, clients: &[String]) -> PyResult<Vec<PublicKey>> {
         let key_of = |text: &String| {
             self.client.public_key_of(text).ok_or_else(|| {

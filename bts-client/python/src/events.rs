@@ -1,6 +1,7 @@
 //! Passes the `tracing` events of the Rust client to Python's logger `bts`.
 //!
-//! Rust's threads never enter Python. So the events wait in a queue, which each Python thread empties while it waits for a call.
+//! Rust's threads never enter Python. So the events wait in a queue, which each Python thread
+//! empties while it waits for a call.
 
 use std::fmt::{Debug, Write};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -24,7 +25,8 @@ static LEVEL: AtomicU32 = AtomicU32::new(u32::MAX);
 static HAS_EVENTS: AtomicBool = AtomicBool::new(false);
 static FIRST_QUEUE: LazyLock<Queue> = LazyLock::new(Queue::new);
 
-/// The events of one process. A forked process needs its own, because a thread that it lacks may hold the locks of its parent's.
+/// The events of one process. A forked process needs its own, because a thread that it lacks may
+/// hold the locks of its parent's.
 struct Queue {
     process: u32,
     events: Mutex<Vec<(u32, String)>>,
@@ -35,7 +37,8 @@ struct Queue {
 
 struct ToPython;
 
-/// Adopts the current level of the logger. If `RUST_LOG` is set, the events go to standard error instead, as those of the command do.
+/// Adopts the current level of the logger. If `RUST_LOG` is set, the events go to standard error
+/// instead, as those of the command do.
 pub(crate) fn follow_logger(py: Python<'_>) -> PyResult<()> {
     static SUBSCRIBED: Once = Once::new();
     SUBSCRIBED.call_once(|| {

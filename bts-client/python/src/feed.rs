@@ -1,4 +1,5 @@
-//! The unordered map of an executor. One thread supplies the calls and reads their outcomes, but any thread may withdraw a call.
+//! The unordered map of an executor. One thread supplies the calls and reads their outcomes, but
+//! any thread may withdraw a call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,8 @@ impl Feed {
 
 #[pymethods]
 impl Feed {
-    /// Adds calls, each with the number of its series, if it may share a task. Returns their indexes.
+    /// Adds calls, each with the number of its series, if it may share a task. Returns their
+    /// indexes.
     fn send(&self, calls: Vec<(Vec<Bound<'_, Part>>, Option<u64>)>) -> Vec<u64> {
         let send = |(parts, series): (Vec<Bound<'_, Part>>, Option<u64>)| {
             let batching = series.map_or(Batching::Alone, Batching::Series);
@@ -79,8 +81,9 @@ impl Feed {
         calls.into_iter().map(send).collect()
     }
 
-    /// Waits for outcomes, for `wake`, for this time, or, if the caller `has_calls`, until the map needs some. The call returns the
-    /// outcomes with their indexes, and whether the map needs calls.
+    /// Waits for outcomes, for `wake`, for this time, or, if the caller `has_calls`, until the map
+    /// needs some. The call returns the outcomes with their indexes, and whether the map needs
+    /// calls.
     fn next(&self, has_calls: bool, time: Seconds) -> Call {
         let map = Arc::clone(&self.map);
         let inputs = self.inputs.clone();
@@ -110,7 +113,8 @@ impl Feed {
         self.woken.notify_one();
     }
 
-    /// Begins to take back a call, unless a worker has it. The call returns whether this has succeeded in time.
+    /// Begins to take back a call, unless a worker has it. The call returns whether this has
+    /// succeeded in time.
     fn withdraw(&self, index: u64) -> Call {
         let withdrawing = self.inputs.withdraw(index);
         let answer = async { Ok(timeout(ANSWER_TIME, withdrawing).await.unwrap_or(false)) };
@@ -124,8 +128,8 @@ impl Feed {
         self.runtime.call(answer)
     }
 
-    /// The call returns why calls do not run: a sentence for each cause, and whether that is the lack of workers. It returns none if
-    /// the cluster does not answer within this time.
+    /// The call returns why calls do not run: a sentence for each cause, and whether that is the
+    /// lack of workers. It returns none if the cluster does not answer within this time.
     fn holdups(&self, time: Seconds) -> Call {
         let map = Arc::clone(&self.map);
         self.runtime.call(async move {

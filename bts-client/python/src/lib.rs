@@ -1,5 +1,5 @@
-//! The module `bts._native`: the Rust client, with each operation as a [`call::Call`] that Python can wait for or cancel.
-//! The public interface is written in Python, in `bts/`.
+//! The module `bts._native`: the Rust client, with each operation as a [`call::Call`] that Python
+//! can wait for or cancel. The public interface is written in Python, in `bts/`.
 
 mod call;
 mod capture;
@@ -45,7 +45,8 @@ mod _native {
     };
 }
 
-/// Runs the command `bts`, and returns its exit code. The command starts further processes with `python -m bts`.
+/// Runs the command `bts`, and returns its exit code. The command starts further processes with
+/// `python -m bts`.
 #[pyfunction]
 fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
     bts_command::set_command(python, &["-m", "bts"]);

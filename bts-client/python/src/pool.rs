@@ -1,6 +1,8 @@
-//! The [`Runner`] of Python: each slot of a worker keeps one [child](crate::child), and replaces it when it has ended.
+//! The [`Runner`] of Python: each slot of a worker keeps one [child](crate::child), and replaces it
+//! when it has ended.
 //!
-//! Only Python can start and reap a child, so a slot asks the thread that runs `work` to do so. Tasks never pass through that thread.
+//! Only Python can start and reap a child, so a slot asks the thread that runs `work` to do so.
+//! Tasks never pass through that thread.
 
 use std::convert::Infallible;
 use std::os::fd::{IntoRawFd, RawFd};
@@ -78,7 +80,8 @@ struct Slot {
     has_process: bool,
     /// The inputs that the child may still get. It is 0 until the child is ready.
     calls_left: usize,
-    /// The inputs that go with the next request, and the number of those that the child has run of the previous one.
+    /// The inputs that go with the next request, and the number of those that the child has run of
+    /// the previous one.
     later: Vec<(Field, Attempt)>,
     ran_ahead: usize,
     /// Ends the previous child, and returns how it has ended.
@@ -121,7 +124,8 @@ impl Worker {
 
 #[pymethods]
 impl Worker {
-    /// The call returns a request, a warning, or what the worker has done once all children have ended. Later calls return `None`.
+    /// The call returns a request, a warning, or what the worker has done once all children have
+    /// ended. Later calls return `None`.
     fn next(&self) -> Call {
         let events = self.events.clone();
         self.runtime
@@ -135,7 +139,8 @@ impl Worker {
 
 #[pymethods]
 impl Vacancy {
-    /// Creates the pipe for the outcomes of a process, after `open`. Returns the child's end, which the caller then owns.
+    /// Creates the pipe for the outcomes of a process, after `open`. Returns the child's end, which
+    /// the caller then owns.
     fn open_outcomes(&self) -> PyResult<RawFd> {
         let (reader, writer) = std::io::pipe()?;
         if let Some(birth) = &mut *lock(&self.birth) {
@@ -144,14 +149,16 @@ impl Vacancy {
         Ok(writer.into_raw_fd())
     }
 
-    /// Creates the socket, and returns the child's end, which the caller then owns. No other child must inherit this end.
+    /// Creates the socket, and returns the child's end, which the caller then owns. No other child
+    /// must inherit this end.
     fn open(&self) -> PyResult<RawFd> {
         let (own, other) = UnixStream::pair()?;
         *lock(&self.birth) = Some(Birth::new(own));
         Ok(other.into_raw_fd())
     }
 
-    /// Creates pipes for the child's standard output and standard error, and returns their ends like `open`. Call that first.
+    /// Creates pipes for the child's standard output and standard error, and returns their ends
+    /// like `open`. Call that first.
     fn capture(&self) -> PyResult<(RawFd, RawFd)> {
         let (output, child_output) = std::io::pipe()?;
         let (errors, child_errors) = std::io::pipe()?;
@@ -208,7 +215,8 @@ impl Pool {
             });
     }
 
-    /// Stops the worker if the cluster refuses its client. The worker waits only for a cluster that is not up.
+    /// Stops the worker if the cluster refuses its client. The worker waits only for a cluster that
+    /// is not up.
     async fn check_admission(&self, client: Client) -> Infallible {
         let mut admission = client.connected(QUIET_TIME).await;
         if let Err(error @ Error::NoQuorum { .. }) = &admission {
@@ -305,7 +313,8 @@ impl Runner<Field, Field> for Slot {
 }
 
 impl Slot {
-    /// Returns a child that can take an input. If none can start, this stops the worker, and never returns.
+    /// Returns a child that can take an input. If none can start, this stops the worker, and never
+    /// returns.
     async fn ready_child(&mut self) -> &mut Child {
         let mut failed_starts = 0;
         while self.calls_left == 0 {
@@ -351,7 +360,8 @@ impl Slot {
         )))
     }
 
-    /// Ends the child if there is one, and returns how it has ended. If the future is dropped, the next call continues.
+    /// Ends the child if there is one, and returns how it has ended. If the future is dropped, the
+    /// next call continues.
     async fn end_child(&mut self) -> String {
         self.calls_left = 0;
         if let Some(child) = self.child.take() {

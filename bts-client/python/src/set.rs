@@ -40,7 +40,8 @@ impl TaskSet {
         let _ = self.additions.send((number, handle.task.clone()));
     }
 
-    /// The call returns the number of the next task that has finished, or `None` if the set is empty.
+    /// The call returns the number of the next task that has finished, or `None` if the set is
+    /// empty.
     fn next(&self) -> Call {
         let waits = Arc::clone(&self.waits);
         self.runtime.call(async move {

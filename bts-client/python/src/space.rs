@@ -19,7 +19,8 @@ use crate::convert::{Condition, Seconds, Ttl, Value, template, tuple};
 use crate::keys::Keys;
 use crate::tasks::{self, Queue};
 
-/// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple has neither.
+/// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple
+/// has neither.
 type Found = (Vec<Value>, Option<String>, Option<String>);
 
 #[pyclass(frozen, module = "bts._native")]
@@ -210,7 +211,8 @@ impl Space {
     fn take(&self, conditions: Vec<Condition>, wait: bool) -> Call {
         let query = template(conditions).with_author();
         call!(self, |client, space| {
-            // If Ctrl-C has arrived meanwhile, the delivery fails, and the client puts the tuple back.
+            // If Ctrl-C has arrived meanwhile, the delivery fails, and the client puts the tuple
+            // back.
             let deliver = |taken| {
                 let found = client.found(taken);
                 Python::attach(|py| py.check_signals()).map(|()| found)
@@ -270,8 +272,8 @@ impl Space {
         })
     }
 
-    /// Each item of the stream is a pair: whether the tuple was taken, and the tuple. The tuple is `None` if the watch has missed
-    /// events.
+    /// Each item of the stream is a pair: whether the tuple was taken, and the tuple. The tuple is
+    /// `None` if the watch has missed events.
     fn watch(&self, conditions: Vec<Condition>, existing: bool, taken: bool) -> Call {
         let (query, options) = (
             template(conditions).with_author(),

@@ -37,7 +37,8 @@ pub(crate) struct Handle {
     pub(crate) task: tasks::Handle<Field>,
 }
 
-/// The files that tasks bring, those that they return, and the directory in which these names begin.
+/// The files that tasks bring, those that they return, and the directory in which these names
+/// begin.
 type FileNames = (Vec<String>, Vec<String>, PathBuf);
 /// The result of a task, or else why there is none.
 type ResultOrErrors = (Option<Value>, Option<Errors>);
@@ -205,7 +206,8 @@ impl Queue {
         call!(self, |queue| queue.tasks.remove_job(&name).await?)
     }
 
-    /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced. With `only_for`, it runs only those calls.
+    /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced. With
+    /// `only_for`, it runs only those calls.
     #[expect(
         clippy::too_many_arguments,
         reason = "these are the keywords of the Python method"
@@ -397,7 +399,8 @@ impl Handle {
     }
 }
 
-/// Verifies a receipt for attesters that are given in hexadecimal. Returns those that have signed it. `scope` is JSON.
+/// Verifies a receipt for attesters that are given in hexadecimal. Returns those that have signed
+/// it. `scope` is JSON.
 #[pyfunction]
 pub(crate) fn verify(
     receipt: &[u8],
@@ -454,7 +457,8 @@ fn ended(result: Result<Field, Error>) -> Result<ResultOrErrors, Failure> {
     }
 }
 
-/// The name of a queue, its workers, its tasks in each state, its dropped results, and the tasks of each job.
+/// The name of a queue, its workers, its tasks in each state, its dropped results, and the tasks of
+/// each job.
 type Counts = (String, u64, Vec<u64>, u64, BTreeMap<String, Vec<u64>>);
 
 pub(crate) fn counts(info: QueueInfo) -> Counts {

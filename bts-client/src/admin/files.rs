@@ -1,4 +1,5 @@
-//! What operators wait for and learn about files: their copies after a change, and the lost ones.
+//! What operators wait for and learn about files: their copies after a change, and the
+//! lost ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -21,17 +22,17 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 impl Operator {
     /// Waits until the replicas have copied their files after a [repair](Self::repair), or after an
-    /// [approved](Self::approve) change of the replicas. Only then may you turn off a replica that was removed, or erase a disk.
-    /// Clients do not wait for this.
+    /// [approved](Self::approve) change of the replicas. Only then may you turn off a replica that
+    /// was removed, or erase a disk. Clients do not wait for this.
     ///
-    /// The call waits for a quorum, and for each new replica. After a repair, it waits for each replica that answers. It returns
-    /// the other replicas that have not copied all files. `show` gets the bytes that each replica has left, by its name, several
-    /// times a second.
+    /// The call waits for a quorum, and for each new replica. After a repair, it waits for each
+    /// replica that answers. It returns the other replicas that have not copied all files. `show`
+    /// gets the bytes that each replica has left, by its name, several times a second.
     ///
     /// # Errors
     ///
-    /// [`AdminError::FilesNotCopied`] if no replica makes progress within the timeout. The change stays in force, and the caller can
-    /// wait again.
+    /// [`AdminError::FilesNotCopied`] if no replica makes progress within the timeout. The change
+    /// stays in force, and the caller can wait again.
     ///
     /// # Cancel safety
     ///
@@ -90,7 +91,8 @@ impl Operator {
         self.cluster.removed().iter().map(open).collect()
     }
 
-    /// Returns the names of the files that `q` replicas report as lost, but at most about a thousand.
+    /// Returns the names of the files that `q` replicas report as lost, but at most about a
+    /// thousand.
     pub(crate) async fn lost_files(&self) -> Result<BTreeSet<Digest>, AdminError> {
         self.check_is_operator()?;
         let configuration = self.cluster.configuration();
@@ -135,7 +137,8 @@ impl Operator {
     }
 }
 
-/// Asks all replicas for their reports, and yields those that answer in time. A replica that is starting has no report.
+/// Asks all replicas for their reports, and yields those that answer in time. A replica that is
+/// starting has no report.
 fn ask_for_reports(links: &[FileLink]) -> impl Stream<Item = (PublicKey, Option<FileReport>)> {
     let answer = |(position, reply): (usize, Option<FileReply>)| {
         let report = match reply? {

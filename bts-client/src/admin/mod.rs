@@ -1,6 +1,8 @@
-//! Changes of a cluster by its operators: other replicas, another `f`, other clients or other rights.
+//! Changes of a cluster by its operators: other replicas, another `f`, other clients or other
+//! rights.
 //!
-//! Each operator approves the same change. When enough have done so, the replicas complete the change by themselves.
+//! Each operator approves the same change. When enough have done so, the replicas complete the
+//! change by themselves.
 //!
 //! ```no_run
 //! use bts_client::Config;
@@ -47,7 +49,8 @@ use crate::transitions::{Follower, Shown};
 
 /// Pause between two requests to a replica.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// How long the operator waits for further replies once it has enough. The remaining replicas may have newer information.
+/// How long the operator waits for further replies once it has enough. The remaining replicas may
+/// have newer information.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
 
 /// An operator of a cluster. Its methods need a tokio runtime.
@@ -83,7 +86,8 @@ impl Change {
         self
     }
 
-    /// Drops the tuples that a client has created and the keys that it has written last, even permanent ones.
+    /// Drops the tuples that a client has created and the keys that it has written last, even
+    /// permanent ones.
     pub fn drop_data_of(mut self, client: PublicKey) -> Self {
         self.0.drops.push(Selection::Client(client));
         self
@@ -112,7 +116,8 @@ pub struct Pending {
 pub enum ApprovalOutcome {
     /// Further operators must approve the same change.
     Pending { given: usize, needed: usize },
-    /// The cluster runs in the new configuration. After a repair or with other replicas, [wait for the files](Operator::wait_for_files).
+    /// The cluster runs in the new configuration. After a repair or with other replicas, [wait for
+    /// the files](Operator::wait_for_files).
     Done,
 }
 
@@ -142,12 +147,14 @@ pub enum AdminError {
         "start each replica that you repair first, after `bts replica prepare repair` if it does not start otherwise: {0}"
     )]
     NotRunning(Unanswered),
-    /// The call began outside a runtime of tokio, or this runtime has ended. An approval may have arrived.
+    /// The call began outside a runtime of tokio, or this runtime has ended. An approval may have
+    /// arrived.
     #[error(
         "an operator's call needs the tokio runtime in which it starts: keep this runtime running until the end"
     )]
     NoRuntime,
-    /// These replicas claim that the cluster has lost data which they still have. Nothing was approved or saved.
+    /// These replicas claim that the cluster has lost data which they still have. Nothing was
+    /// approved or saved.
     #[error("{0}. If this claim is false, go on with --overrule and the name of the replica")]
     Dissent(Unanswered),
     /// Other programs have filled the disks of the replicas. Nothing was approved.
@@ -158,7 +165,8 @@ pub enum AdminError {
         "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
     )]
     Incomplete(Unanswered),
-    /// The change is made, but these replicas may lack files. A removed replica may have the only copy.
+    /// The change is made, but these replicas may lack files. A removed replica may have the only
+    /// copy.
     #[error(
         "the change is made, but not all files are copied: keep all replicas running, also removed ones, and erase no disk until `bts status --ready` succeeds; {0}"
     )]
@@ -223,18 +231,20 @@ type Expected = fn(&ChangeReply) -> bool;
 /// The result of polling.
 enum Polled {
     Enough(Replies),
-    /// The configuration has ended with the change that has this hash. The operator has moved on to the next one.
+    /// The configuration has ended with the change that has this hash. The operator has moved on to
+    /// the next one.
     Ended(Digest),
     TimedOut(Unanswered),
 }
 
 impl Operator {
-    /// Asks the replicas for the current configuration, which may be newer than the cluster file. Any client may do this.
+    /// Asks the replicas for the current configuration, which may be newer than the cluster file.
+    /// Any client may do this.
     ///
     /// # Errors
     ///
-    /// [`AdminError::NoQuorum`] if too few replicas answer within the connect timeout, and [`AdminError::Link`] if no socket can be
-    /// opened.
+    /// [`AdminError::NoQuorum`] if too few replicas answer within the connect timeout, and
+    /// [`AdminError::Link`] if no socket can be opened.
     ///
     /// # Cancel safety
     ///
@@ -292,11 +302,13 @@ impl Operator {
         Change(self.cluster.unchanged())
     }
 
-    /// Begins a change to the replicas, clients and rights of an edited [cluster file](Self::cluster_file).
+    /// Begins a change to the replicas, clients and rights of an edited [cluster
+    /// file](Self::cluster_file).
     ///
     /// # Errors
     ///
-    /// [`AdminError::Invalid`] if the text is invalid, or if the cluster has changed since the text was read.
+    /// [`AdminError::Invalid`] if the text is invalid, or if the cluster has changed since the text
+    /// was read.
     pub fn change_to(&self, cluster_file: &str) -> Result<Change, AdminError> {
         let edited = Cluster::parse(&TomlFile::given("cluster.toml", cluster_file))?;
         let change = self.cluster.change_to(&edited);
@@ -305,8 +317,8 @@ impl Operator {
             .ok_or(InvalidChange::OtherConfiguration.into())
     }
 
-    /// Lets the replicas measure their links, and returns how long clients would wait during a change. Returns
-    /// `None` if too few answer, or if this client is no operator.
+    /// Lets the replicas measure their links, and returns how long clients would wait during a
+    /// change. Returns `None` if too few answer, or if this client is no operator.
     ///
     /// # Errors
     ///
@@ -346,8 +358,9 @@ impl Operator {
         .await
     }
 
-    /// Returns the claims, by the names of their replicas, that more than `f` others have lost records. If one is true, the cluster
-    /// gives wrong answers, and this replica may have the last copy of the data.
+    /// Returns the claims, by the names of their replicas, that more than `f` others have lost
+    /// records. If one is true, the cluster gives wrong answers, and this replica may have the last
+    /// copy of the data.
     pub fn dissents(&self) -> &BTreeMap<String, String> {
         &self.dissents
     }
@@ -361,7 +374,8 @@ impl Operator {
         names.filter(|name| !self.heard.contains(*name))
     }
 
-    /// Lets changes and backups go on although this replica [dissents](Self::dissents). The replica keeps its data.
+    /// Lets changes and backups go on although this replica [dissents](Self::dissents). The replica
+    /// keeps its data.
     ///
     /// # Errors
     ///
@@ -384,15 +398,18 @@ impl Operator {
         }
     }
 
-    /// Approves a change. If this approval is the last one that is needed, waits until the cluster runs in the new configuration.
+    /// Approves a change. If this approval is the last one that is needed, waits until the cluster
+    /// runs in the new configuration.
     ///
-    /// An approval cannot be withdrawn. It stays valid until the configuration changes, but a replica that restarts loses it.
+    /// An approval cannot be withdrawn. It stays valid until the configuration changes, but a
+    /// replica that restarts loses it.
     ///
     /// # Errors
     ///
-    /// After [`AdminError::Incomplete`], the approval may have arrived, and the change may still happen. After
-    /// [`AdminError::Superseded`], another change has come first: review the new configuration before you repeat yours.
-    /// [`AdminError::Invalid`], [`AdminError::NotAnOperator`], [`AdminError::NotStarted`], [`AdminError::Dissent`] and
+    /// After [`AdminError::Incomplete`], the approval may have arrived, and the change may still
+    /// happen. After [`AdminError::Superseded`], another change has come first: review the new
+    /// configuration before you repeat yours. [`AdminError::Invalid`],
+    /// [`AdminError::NotAnOperator`], [`AdminError::NotStarted`], [`AdminError::Dissent`] and
     /// [`AdminError::LackOfResources`] come from checks before the approval is sent.
     ///
     /// # Cancel safety
@@ -409,14 +426,16 @@ impl Operator {
         .await
     }
 
-    /// Approves a change that gives the replicas with these names a new copy of the data, because their disks are empty, old or
-    /// damaged. They must be running. Works like [`approve`](Self::approve) otherwise. Touch no further replica before
+    /// Approves a change that gives the replicas with these names a new copy of the data, because
+    /// their disks are empty, old or damaged. They must be running. Works like
+    /// [`approve`](Self::approve) otherwise. Touch no further replica before
     /// [`wait_for_files`](Self::wait_for_files) has returned.
     ///
     /// # Errors
     ///
-    /// Fails like [`approve`](Self::approve). Also fails, without approving anything, with [`AdminError::Invalid`] for an unknown
-    /// name, and with [`AdminError::NotRunning`] if a named replica does not answer within the connect timeout.
+    /// Fails like [`approve`](Self::approve). Also fails, without approving anything, with
+    /// [`AdminError::Invalid`] for an unknown name, and with [`AdminError::NotRunning`] if a named
+    /// replica does not answer within the connect timeout.
     ///
     /// # Cancel safety
     ///
@@ -520,7 +539,8 @@ impl Operator {
         }
     }
 
-    /// Returns the changes that operators have approved last, as far as the replicas remember them. All approvals are verified.
+    /// Returns the changes that operators have approved last, as far as the replicas remember them.
+    /// All approvals are verified.
     ///
     /// # Cancel safety
     ///
@@ -584,14 +604,16 @@ impl Operator {
         }
     }
 
-    /// Waits until `n-f` replicas serve a generation. No later one can have begun, so its end comes after all earlier operations.
+    /// Waits until `n-f` replicas serve a generation. No later one can have begun, so its end comes
+    /// after all earlier operations.
     pub(crate) async fn prepare_backup(&mut self) -> Result<(), AdminError> {
         self.check_is_operator()?;
         self.catch_up(self.change_timeout, is_serving).await?;
         self.check_dissents()
     }
 
-    /// Asks for a backup, and waits until the generation ends (R-9.12). Returns false if a change or a checkpoint has come first.
+    /// Asks for a backup, and waits until the generation ends (R-9.12). Returns false if a change
+    /// or a checkpoint has come first.
     pub(crate) async fn begin_backup(&mut self) -> Result<bool, AdminError> {
         let before = self.cluster.configuration().clone();
         let cluster = self.cluster.clone();
@@ -639,8 +661,9 @@ impl Operator {
             .collect()
     }
 
-    /// Checks that all new or moved replicas answer, and at least `n-f` replicas of the new configuration. Returns the hash of
-    /// the decided change if the configuration has ended meanwhile.
+    /// Checks that all new or moved replicas answer, and at least `n-f` replicas of the new
+    /// configuration. Returns the hash of the decided change if the configuration has ended
+    /// meanwhile.
     async fn probe_next_replicas(
         &mut self,
         change: &ConfigurationChange,
@@ -720,8 +743,9 @@ impl Operator {
             .await
     }
 
-    /// Sends an approval, or else asks for the status, until `needed` replicas give the expected reply, or one proves that a change
-    /// has ended the configuration. Follows checkpoints and backups.
+    /// Sends an approval, or else asks for the status, until `needed` replicas give the expected
+    /// reply, or one proves that a change has ended the configuration. Follows checkpoints and
+    /// backups.
     async fn poll(
         &mut self,
         cluster: &Cluster,
@@ -744,7 +768,8 @@ impl Operator {
         }
     }
 
-    /// Repeats a request in the current generation. Returns `None` if a checkpoint or a backup has ended it.
+    /// Repeats a request in the current generation. Returns `None` if a checkpoint or a backup has
+    /// ended it.
     async fn poll_generation(
         &mut self,
         cluster: &Cluster,
@@ -835,7 +860,8 @@ fn is_serving(reply: &ChangeReply) -> bool {
     matches!(reply, ChangeReply::Serving { .. })
 }
 
-/// Returns whether a correct replica pauses or catches up for a change. Others may be too busy to answer.
+/// Returns whether a correct replica pauses or catches up for a change. Others may be too busy to
+/// answer.
 fn is_under_way(replies: &Replies, size: ClusterSize) -> bool {
     use ChangeReply::{Approved, Stopped};
     let is_busy =

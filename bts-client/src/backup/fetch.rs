@@ -23,7 +23,8 @@ use crate::admin::Operator;
 
 /// Pause before a replica is asked for its snapshot again.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// The limits on snapshots grow each time that at most `f` replicas have delivered something in this part of the timeout.
+/// The limits on snapshots grow each time that at most `f` replicas have delivered something in
+/// this part of the timeout.
 const SILENCE_FRACTION: u32 = 8;
 
 /// One replica, and the file that it delivers.
@@ -32,11 +33,13 @@ struct Source {
     poller: Poller,
     download: Option<Download>,
     part_length: PartLength,
-    /// Whether a file has had the wrong hash or length. Only complete files count as progress from then on.
+    /// Whether a file has had the wrong hash or length. Only complete files count as progress from
+    /// then on.
     has_failed: bool,
 }
 
-/// Who has delivered something, and when. Faulty replicas can always deliver a little, so they must not decide when limits grow.
+/// Who has delivered something, and when. Faulty replicas can always deliver a little, so they must
+/// not decide when limits grow.
 struct Progress {
     timeout: Duration,
     faults: usize,
@@ -57,8 +60,9 @@ enum Arrived {
     File(FileId, Vec<u8>),
 }
 
-/// Stores the initial state of the backup with which the operator's generation began. Fails if nothing arrives for the timeout,
-/// and with [`BackupError::Interrupted`] if a new backup could succeed.
+/// Stores the initial state of the backup with which the operator's generation began. Fails if
+/// nothing arrives for the timeout, and with [`BackupError::Interrupted`] if a new backup could
+/// succeed.
 pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genesis, BackupError> {
     let next = operator.cluster().configuration();
     let mut merge = BackupMerge::new(next);
@@ -146,7 +150,8 @@ impl Progress {
         now - self.heard_at > self.timeout
     }
 
-    /// Ends the period if it is over. Returns how many replicas have delivered in it, if these are at most `f`.
+    /// Ends the period if it is over. Returns how many replicas have delivered in it, if these are
+    /// at most `f`.
     fn stall(&mut self, now: Instant) -> Option<usize> {
         if now - self.period_began <= self.timeout / SILENCE_FRACTION {
             return None;

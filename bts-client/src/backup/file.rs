@@ -1,7 +1,8 @@
-//! The file of a backup: a line that names the format, and then parts. Each part has its hash (32 bytes), its length (8 bytes,
-//! big-endian) and its bytes. The first part is the header. Then come the large values, each with its name in place of a hash, and
-//! the manifest and the chunks of an initial state. The part of a lost value that the operator has left out is empty. A rescue
-//! from too few directories adds the part [`DOUBTS`].
+//! The file of a backup: a line that names the format, and then parts. Each part has its hash (32
+//! bytes), its length (8 bytes, big-endian) and its bytes. The first part is the header. Then come
+//! the large values, each with its name in place of a hash, and the manifest and the chunks of an
+//! initial state. The part of a lost value that the operator has left out is empty. A rescue from
+//! too few directories adds the part [`DOUBTS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -22,7 +23,8 @@ use super::lost::{LostFile, describe, stored_files};
 use super::scratch::Scratch;
 use crate::scratch::directory_of;
 
-/// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names the state.
+/// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names
+/// the state.
 type Header = (u64, String);
 
 /// The first line of a backup of any version begins so. The version follows.
@@ -36,7 +38,8 @@ pub enum IfLost {
     /// It fails with [`BackupError::FilesLost`].
     #[default]
     Fail,
-    /// It saves everything else. After a restore, the tuples that refer to these files are unreadable.
+    /// It saves everything else. After a restore, the tuples that refer to these files are
+    /// unreadable.
     Omit,
 }
 
@@ -68,7 +71,8 @@ impl Writer {
         Ok(Self { file, path })
     }
 
-    /// Writes the header for a state in `scratch`. Returns the large values that the caller must add.
+    /// Writes the header for a state in `scratch`. Returns the large values that the caller must
+    /// add.
     pub(super) fn begin(
         &mut self,
         made_at_ms: u64,
@@ -105,7 +109,8 @@ impl Writer {
             .map_err(failed(&self.path))
     }
 
-    /// Replaces the last part, which begins at `start`, by the note that the backup lacks this value.
+    /// Replaces the last part, which begins at `start`, by the note that the backup lacks this
+    /// value.
     pub(super) fn omit_value(&mut self, file: &FileRef, start: u64) -> Result<(), BackupError> {
         let cut = self.file.as_file().set_len(start);
         let moved = cut.and_then(|()| self.file.seek(SeekFrom::Start(start)));
@@ -113,7 +118,8 @@ impl Writer {
         self.add(omission_of(file), &[])
     }
 
-    /// Adds the state, and makes the file durable under its name. The state comes last, so that a restore notices a truncated backup.
+    /// Adds the state, and makes the file durable under its name. The state comes last, so that a
+    /// restore notices a truncated backup.
     pub(super) fn finish(
         mut self,
         saved: &Cluster,
@@ -167,8 +173,9 @@ impl Backup {
     ///
     /// # Errors
     ///
-    /// [`BackupError::File`] if the file cannot be read, [`BackupError::NotABackup`] if it is truncated or has no valid header, and
-    /// [`BackupError::OtherVersion`] if it has another data version.
+    /// [`BackupError::File`] if the file cannot be read, [`BackupError::NotABackup`] if it is
+    /// truncated or has no valid header, and [`BackupError::OtherVersion`] if it has another data
+    /// version.
     pub fn open(path: &Path) -> Result<Self, BackupError> {
         let file = File::open(path).map_err(failed(path))?;
         let invalid = || BackupError::NotABackup(path.into());
@@ -221,8 +228,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Returns when the backup was made, by the clock of the operator's computer. For a rescue, this is the time up to which it
-    /// is complete, or `None` if its directories proved none.
+    /// Returns when the backup was made, by the clock of the operator's computer. For a rescue,
+    /// this is the time up to which it is complete, or `None` if its directories proved none.
     pub fn made_at(&self) -> Option<SystemTime> {
         let made_at = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.made_at_ms));
         made_at.filter(|_| self.made_at_ms > 0)
@@ -277,7 +284,8 @@ fn omission_of(value: &FileRef) -> FileId {
     }
 }
 
-/// Reads the first line, and returns the version that it names. Returns `None` if the file is no backup.
+/// Reads the first line, and returns the version that it names. Returns `None` if the file is no
+/// backup.
 fn read_version(mut file: &File) -> io::Result<Option<u16>> {
     let mut line = Vec::new();
     BufReader::new(file.take(FIRST_LINE_BYTES_MAX)).read_until(b'\n', &mut line)?;

@@ -31,7 +31,8 @@ pub struct LostFile {
     pub author: String,
     /// Its length.
     pub bytes: u64,
-    /// The tuples and tasks that refer to it, such as `the tuple ("scan", 17, "...")` or `the task "a" of the queue "ocr"`.
+    /// The tuples and tasks that refer to it, such as `the tuple ("scan", 17, "...")` or
+    /// `the task "a" of the queue "ocr"`.
     pub parents: Vec<String>,
 }
 

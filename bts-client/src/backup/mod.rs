@@ -1,7 +1,9 @@
-//! Backups. A backup is the state of a cluster at one instant, on which the replicas have agreed. [`save`] fetches
-//! and merges their snapshots, and `bts restore` turns the result into the state with which the cluster starts again.
+//! Backups. A backup is the state of a cluster at one instant, on which the
+//! replicas have agreed. [`save`] fetches and merges their snapshots, and `bts restore` turns the
+//! result into the state with which the cluster starts again.
 //!
-//! `save` blocks the calling thread while it accesses files. `docs/operations.md` has the procedure.
+//! `save` blocks the calling thread while it accesses files. `docs/operations.md` has the
+//! procedure.
 
 mod error;
 mod fetch;
@@ -35,7 +37,8 @@ use crate::admin::{AdminError, Operator, in_runtime};
 
 /// The clock of a restore may be this far behind that of the backup.
 const CLOCK_SKEW_MS: u64 = 60_000;
-/// A backup begins again at most this often. Each attempt fetches only the tuples that have changed, but all files.
+/// A backup begins again at most this often. Each attempt fetches only the tuples that have
+/// changed, but all files.
 const RETRIES_MAX: usize = 8;
 
 /// The result of [`lost_files`].
@@ -43,24 +46,29 @@ const RETRIES_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub struct Losses {
     pub files: Vec<LostFile>,
-    /// The names of the present and removed replicas that may have one of the files, because they have not answered.
+    /// The names of the present and removed replicas that may have one of the files, because they
+    /// have not answered.
     pub silent: BTreeSet<String>,
 }
 
-/// Saves the cluster in a new file. The backup has the effects of all operations that ended before the call, with all their files.
-/// Clients keep working. The directory of the file needs about twice its length meanwhile.
+/// Saves the cluster in a new file. The backup has the effects of all operations that ended before
+/// the call, with all their files. Clients keep working. The directory of the file needs about
+/// twice its length meanwhile.
 ///
-/// If a change, a checkpoint or restarts make the replicas drop what the call still needs, it begins again.
+/// If a change, a checkpoint or restarts make the replicas drop what the call still needs, it
+/// begins again.
 ///
 /// # Errors
 ///
 /// An error leaves no file.
 ///
 /// - [`BackupError::Exists`] or [`BackupError::File`] if the file exists or cannot be written.
-/// - [`BackupError::Unavailable`] or [`BackupError::FilesUnavailable`] if nothing arrives within the operator's timeout, and
-///   [`BackupError::Interrupted`] if the replicas have dropped each attempt. Try again later.
+/// - [`BackupError::Unavailable`] or [`BackupError::FilesUnavailable`] if nothing arrives within
+///   the operator's timeout, and [`BackupError::Interrupted`] if the replicas have dropped each
+///   attempt. Try again later.
 /// - [`BackupError::FilesLost`] if files of large values are lost, unless `if_lost` allows that.
-/// - [`BackupError::Admin`] if the caller is not an operator, or if the replicas do not agree on a backup in time.
+/// - [`BackupError::Admin`] if the caller is not an operator, or if the replicas do not agree on a
+///   backup in time.
 ///
 /// # Cancel safety
 ///
@@ -96,8 +104,9 @@ pub async fn save(
     .await
 }
 
-/// Returns the files that `q` replicas report as lost, and that the operator cannot read either: at most about a thousand. Only a
-/// backup shows an operator all tuples, so the call fetches one, without its files, into the directory for temporary files.
+/// Returns the files that `q` replicas report as lost, and that the operator cannot read either: at
+/// most about a thousand. Only a backup shows an operator all tuples, so the call fetches one,
+/// without its files, into the directory for temporary files.
 ///
 /// # Cancel safety
 ///
@@ -171,8 +180,9 @@ impl Backup {
         Ok(described.map_err(RestoreError::from)?)
     }
 
-    /// Returns the files to which tuples or tasks refer, but which the cluster did not store, for example after operators dropped them.
-    /// The call does not see references within sealed tuples or within other files.
+    /// Returns the files to which tuples or tasks refer, but which the cluster did not store, for
+    /// example after operators dropped them. The call does not see references within sealed tuples
+    /// or within other files.
     ///
     /// # Errors
     ///
@@ -181,12 +191,13 @@ impl Backup {
         Ok(describe_unanchored(&self.cluster, self).map_err(RestoreError::from)?)
     }
 
-    /// Passes each large value to `target`, with the bytes that a replica stores. `bts_replica::restore_file` is such a target.
+    /// Passes each large value to `target`, with the bytes that a replica stores.
+    /// `bts_replica::restore_file` is such a target.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Restore`] if the backup is damaged. The inner error is the first one of `target`. In both cases, `target` may
-    /// have received some of the values.
+    /// [`BackupError::Restore`] if the backup is damaged. The inner error is the first one of
+    /// `target`. In both cases, `target` may have received some of the values.
     pub fn restore_files<E>(
         &self,
         mut target: impl FnMut(&FileRef, &mut dyn Read) -> Result<(), E>,
@@ -201,14 +212,15 @@ impl Backup {
         Ok(Ok(()))
     }
 
-    /// Writes the initial state of the restored cluster to `target`, and returns its cluster file. `new` says which replicas and which
-    /// policy it has: read it from a cluster file with `bts_link::cluster::Cluster::load`. `bts_replica::RestoredDir` provides a target.
+    /// Writes the initial state of the restored cluster to `target`, and returns its cluster file.
+    /// `new` says which replicas and which policy it has: read it from a cluster file with
+    /// `bts_link::cluster::Cluster::load`. `bts_replica::RestoredDir` provides a target.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Restore`] if the backup is damaged, if `target` cannot be written, or if the clock of this machine is behind the
-    /// time of the backup. [`BackupError::Admin`] if `new` gives no valid cluster. After an error, `target` may hold a part of the
-    /// state.
+    /// [`BackupError::Restore`] if the backup is damaged, if `target` cannot be written, or if the
+    /// clock of this machine is behind the time of the backup. [`BackupError::Admin`] if `new`
+    /// gives no valid cluster. After an error, `target` may hold a part of the state.
     pub fn restore(&self, new: &Cluster, target: &dyn Files) -> Result<Cluster, BackupError> {
         if now_ms().saturating_add(CLOCK_SKEW_MS) < self.made_at_ms {
             return Err(RestoreError::Clock.into());

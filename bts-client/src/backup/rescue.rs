@@ -25,7 +25,8 @@ pub struct KnownCluster {
 }
 
 impl KnownCluster {
-    /// Starts from the `named` cluster file, or else from that of the operator's `own` client. Returns `None` without both.
+    /// Starts from the `named` cluster file, or else from that of the operator's `own` client.
+    /// Returns `None` without both.
     pub fn new(own: Option<&Config>, named: Option<Cluster>) -> Option<Self> {
         let remembered = own.and_then(|own| own.transitions.as_ref());
         let first = remembered.map(|remembered| &remembered.given);
@@ -46,8 +47,8 @@ impl KnownCluster {
     }
 }
 
-/// Saves the newest state that the directories prove in a new file. `report` gets the newest configuration, and what the directories
-/// have shown. Blocks. An error leaves no file.
+/// Saves the newest state that the directories prove in a new file. `report` gets the newest
+/// configuration, and what the directories have shown. Blocks. An error leaves no file.
 #[doc(hidden)]
 pub fn rescue(
     known: &KnownCluster,
@@ -87,7 +88,8 @@ pub fn rescue(
     file.finish(&saved, &scratch, &lost, if_lost)
 }
 
-/// Adds a large value, with each block from any directory that has it undamaged. Returns false if none has one of the blocks.
+/// Adds a large value, with each block from any directory that has it undamaged. Returns false if
+/// none has one of the blocks.
 fn copy_value(
     value: &FileRef,
     directories: &[SourcedDirectory<'_>],

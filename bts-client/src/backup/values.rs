@@ -1,4 +1,5 @@
-//! Copies the files of a backup. The replicas keep them meanwhile, although clients may remove their tuples.
+//! Copies the files of a backup. The replicas keep them meanwhile, although clients may remove
+//! their tuples.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -23,7 +24,8 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Number of files that are requested at the same time, so that a short one does not cost a round trip.
+/// Number of files that are requested at the same time, so that a short one does not cost a round
+/// trip.
 const FILES_AT_ONCE: usize = 32;
 
 /// The connections on which the replicas have pinned their files.
@@ -88,7 +90,8 @@ impl Pins {
         self.is_done_by_enough(&FileRequest::Unpin).await;
     }
 
-    /// Adds stored files to the backup. Returns the lost ones, for which the backup notes that it lacks them.
+    /// Adds stored files to the backup. Returns the lost ones, for which the backup notes that it
+    /// lacks them.
     pub(super) async fn copy_all(
         &self,
         files: Vec<FileRef>,
@@ -115,7 +118,8 @@ impl Pins {
         Ok(lost)
     }
 
-    /// Reads stored files, also from `removed` replicas. Returns the lost ones, each with the names of the replicas that may have it.
+    /// Reads stored files, also from `removed` replicas. Returns the lost ones, each with the names
+    /// of the replicas that may have it.
     pub(super) async fn find_lost(
         &self,
         files: Vec<FileRef>,
@@ -150,8 +154,9 @@ impl Pins {
         Download::new(file.clone(), Chain::new(file.root), self.links.clone())
     }
 
-    /// Fails if the next block is not lost, but no block of any file arrives within the timeout. A replica that has restarted has lost
-    /// its pin, and calls the file absent once its tuple is removed. The backup must then begin again.
+    /// Fails if the next block is not lost, but no block of any file arrives within the timeout. A
+    /// replica that has restarted has lost its pin, and calls the file absent once its tuple is
+    /// removed. The backup must then begin again.
     async fn next(&self, download: &mut Download) -> Result<Next, BackupError> {
         if download.chain().is_complete() {
             return Ok(Next::End);

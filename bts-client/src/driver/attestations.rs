@@ -1,4 +1,5 @@
-//! What the replicas have attested about their pause, and for how long this protects a lease.
+//! What the replicas have attested about their pause, and for how long this protects a lease
+//!
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,8 +66,9 @@ impl Attestations {
         self.latest.insert(from, attested);
     }
 
-    /// Returns a time at which a quorum of replicas had not served since before `deadline`. So they have announced no lease that
-    /// lasts until then, and their graces begin after the returned time.
+    /// Returns a time at which a quorum of replicas had not served since before `deadline`. So they
+    /// have announced no lease that lasts until then, and their graces begin after the returned
+    /// time.
     pub(crate) fn paused_at(&self, deadline: Duration) -> Option<Duration> {
         let in_time = self.latest.values().filter(|one| one.stopped_by < deadline);
         reached_by(self.quorum, in_time.map(|one| one.not_before))

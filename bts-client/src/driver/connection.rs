@@ -30,11 +30,13 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const QUESTION_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The first pause before a reconnect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause before a reconnect, without jitter. A connection that lasts longer than this resets the backoff.
+/// The longest pause before a reconnect, without jitter. A connection that lasts longer than this
+/// resets the backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Replies are passed to the driver in batches of about this size.
 const BATCH_BYTES: usize = 64 << 10;
-/// Each reply counts as at least this many bytes of a batch, because small replies grow when they are decoded.
+/// Each reply counts as at least this many bytes of a batch, because small replies grow when they
+/// are decoded.
 const REPLY_BYTES_MIN: usize = 1 << 10;
 /// Maximum number of characters that `printable` keeps of a replica's text, before it escapes them.
 const REASON_CHARS_MAX: usize = 500;
@@ -72,7 +74,8 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Begins to connect to the replicas in the table. Must be called within the runtime of the driver.
+    /// Begins to connect to the replicas in the table. Must be called within the runtime of the
+    /// driver.
     pub(crate) fn open(
         identity: &LocalIdentity,
         table: &Arc<ConnectionTable>,
@@ -93,8 +96,8 @@ impl Connections {
         })
     }
 
-    /// Connects to the replicas of the next configuration instead. The events of the old connections are dropped with their
-    /// channel. After an error, nothing has changed.
+    /// Connects to the replicas of the next configuration instead. The events of the old
+    /// connections are dropped with their channel. After an error, nothing has changed.
     pub(crate) fn reopen(
         &mut self,
         identity: &LocalIdentity,
@@ -244,7 +247,8 @@ impl Connection {
         }
     }
 
-    /// Waits for 0.5 to 1.5 times this pause, or until another replica accepts the client. Returns the next pause.
+    /// Waits for 0.5 to 1.5 times this pause, or until another replica accepts the client. Returns
+    /// the next pause.
     async fn back_off(&self, pause: Duration) -> Duration {
         tokio::select! {
             () = sleep(pause.mul_f64(rand::random_range(0.5..1.5))) => (pause * 2).min(PAUSE_MAX),
@@ -332,7 +336,8 @@ impl Connection {
         Ok(Shown { transition, next })
     }
 
-    /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver has ended.
+    /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver
+    /// has ended.
     async fn serve(&self, mut reader: FrameReader, writer: FrameWriter) -> Option<String> {
         tracing::info!(replica = %self.info.name, address = self.info.address, "connected");
         self.table.set_state(self.replica, LinkState::Connected);
@@ -365,7 +370,8 @@ enum Decoded {
     Partly,
 }
 
-/// Decodes replies that have arrived, up to the size of a batch. Returns an error if the connection cannot be used any more.
+/// Decodes replies that have arrived, up to the size of a batch. Returns an error if the connection
+/// cannot be used any more.
 fn decode_arrived(
     reader: &mut FrameReader,
     replies: &mut Vec<Reply>,
@@ -385,7 +391,8 @@ fn decode_arrived(
     Ok(Decoded::Partly)
 }
 
-/// Shortens a replica's text, and escapes characters that could manipulate a terminal or a log file.
+/// Shortens a replica's text, and escapes characters that could manipulate a terminal or a log
+/// file.
 pub(crate) fn printable(text: &str) -> String {
     let shown = |c: char| match c {
         '"' | '\'' | '\\' => c.to_string(),

@@ -1,6 +1,6 @@
-//! The driver, which owns the client's state machine. It passes commands of callers and replies of replicas to the machine, and
-//! executes the outputs. The driver runs on a thread of the library. So callers can use any async runtime, and a busy program
-//! does not delay the protocol.
+//! The driver, which owns the client's state machine. It passes commands of callers and replies of
+//! replicas to the machine, and executes the outputs. The driver runs on a thread of the library.
+//! So callers can use any async runtime, and a busy program does not delay the protocol.
 
 pub(crate) mod attestations;
 pub(crate) mod connection;
@@ -41,11 +41,14 @@ use pacer::Pacer;
 use replicas::ConnectionTable;
 use spans::Spans;
 
-/// Maximum number of further commands, and of further events, that the driver handles after it wakes and before it flushes.
+/// Maximum number of further commands, and of further events, that the driver handles after it
+/// wakes and before it flushes.
 const BATCH_MAX: usize = 64;
-/// How long a closing client waits for operations that continue in the background, such as cancelled takes.
+/// How long a closing client waits for operations that continue in the background, such as
+/// cancelled takes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum time between two log lines about faults of one replica, because a faulty replica could flood the log output.
+/// Minimum time between two log lines about faults of one replica, because a faulty replica could
+/// flood the log output.
 const FAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the replicas may take to acknowledge the last watermark.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -126,7 +129,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Creates the driver, and begins to connect. Must be called within the runtime that will run the driver.
+    /// Creates the driver, and begins to connect. Must be called within the runtime that will run
+    /// the driver.
     pub(crate) fn new(
         identity: LocalIdentity,
         session: Session,
@@ -160,12 +164,14 @@ impl Driver {
         })
     }
 
-    /// Runs until the client is closed, or until its last handle is dropped. Then finishes the background work.
+    /// Runs until the client is closed, or until its last handle is dropped. Then finishes the
+    /// background work.
     pub(crate) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         let mut listening = true;
         let mut timer = pin!(sleep_until(self.next_wakeup()));
         while !self.is_finished() {
-            // Sets the timer again only if it must fire earlier, or has fired. A timer that fires too early is harmless.
+            // Sets the timer again only if it must fire earlier, or has fired. A timer that fires
+            // too early is harmless.
             let wakeup = self.next_wakeup();
             if wakeup < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wakeup);
@@ -212,7 +218,8 @@ impl Driver {
         match command {
             Command::Invoke(invocation) => self.invoke(invocation),
             Command::Cancel(handle) => {
-                // If the operation has already taken a tuple, the delivery fails, and the driver puts the tuple back.
+                // If the operation has already taken a tuple, the delivery fails, and the driver
+                // puts the tuple back.
                 self.deliver();
                 self.remove_call(handle, &Completion::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
@@ -365,7 +372,8 @@ impl Driver {
         }
     }
 
-    /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended it.
+    /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended
+    /// it.
     fn cancel(&mut self, handle: Handle) -> Option<Completion> {
         if self.pacer.holds(handle) {
             return Some(Completion::Closed(Effect::None));
@@ -396,8 +404,9 @@ impl Driver {
         waiting.extend(closed);
     }
 
-    /// Sends the last watermark when the client closes and its background work is done. The replicas can then collect the
-    /// decisions that it has won. Does nothing if the session has sent no take request, or if no quorum is connected.
+    /// Sends the last watermark when the client closes and its background work is done. The
+    /// replicas can then collect the decisions that it has won. Does nothing if the session has
+    /// sent no take request, or if no quorum is connected.
     fn settle(&mut self) {
         let now = self.now();
         let is_wanted = !self.settling && self.machine.has_sent_take();
@@ -413,7 +422,8 @@ impl Driver {
         self.input(Input::Background(Op::Settle));
     }
 
-    /// Logs that a limit holds up an operation without a timeout, whose caller would otherwise never learn of it.
+    /// Logs that a limit holds up an operation without a timeout, whose caller would otherwise
+    /// never learn of it.
     fn warn_if_held_up(&mut self, replica: ReplicaId, reply: &Reply) {
         let ReplyBody::Refused(Refused::Limit(reason) | Refused::DiskFull(reason)) = &reply.body
         else {
@@ -459,7 +469,8 @@ impl Driver {
         }
     }
 
-    /// Delivers outcomes and sends requests. If the state machine is batching, the requests wait for later ones.
+    /// Delivers outcomes and sends requests. If the state machine is batching, the requests wait
+    /// for later ones.
     fn flush(&mut self) {
         self.deliver();
         self.begin_paced();
@@ -473,7 +484,8 @@ impl Driver {
     fn send(&mut self) {
         self.machine.sign(self.now(), &mut self.outputs);
         while !self.outputs.done.is_empty() {
-            // Delivery may put back the tuples of dropped takes, and these writes need a signature too.
+            // Delivery may put back the tuples of dropped takes, and these writes need a signature
+            // too.
             self.deliver();
             self.begin_paced();
             self.machine.sign(self.now(), &mut self.outputs);
@@ -518,8 +530,8 @@ impl Driver {
         }
     }
 
-    /// Writes a taken tuple again, because its caller dropped the future before it received the tuple. `space/take.rs` lists
-    /// the other cases in which a tuple goes back.
+    /// Writes a taken tuple again, because its caller dropped the future before it received the
+    /// tuple. `space/take.rs` lists the other cases in which a tuple goes back.
     fn put_back(&mut self, taken: FoundVersion) {
         self.input(Input::Background(Op::put_back(taken)));
     }
@@ -542,8 +554,8 @@ impl Driver {
         closing.is_some_and(|(until, _)| self.machine.is_idle() || *until <= self.now())
     }
 
-    /// Closes the connections gracefully. Dropping a writer ends its stream, and the replica ends its own side when it has
-    /// received all messages.
+    /// Closes the connections gracefully. Dropping a writer ends its stream, and the replica ends
+    /// its own side when it has received all messages.
     async fn disconnect(mut self) {
         let events = &mut self.connections.events;
         self.table.close();
@@ -559,7 +571,8 @@ impl Driver {
             };
         }
         self.connections.close(CLOSE_REASON);
-        // Yields to the tasks that send the last packets. They are queued before this task on the same thread.
+        // Yields to the tasks that send the last packets. They are queued before this task on the
+        // same thread.
         yield_now().await;
         if let Some(spans) = self.spans {
             spans.tracer.close().await;
@@ -567,7 +580,8 @@ impl Driver {
         for closed in self.closing.into_iter().flat_map(|(_, waiting)| waiting) {
             let _ = closed.send(());
         }
-        // QUIC keeps a closed connection for three probe timeouts, to answer late packets. The caller need not wait for that.
+        // QUIC keeps a closed connection for three probe timeouts, to answer late packets. The
+        // caller need not wait for that.
         self.connections.shutdown(CLOSE_REASON).await;
     }
 

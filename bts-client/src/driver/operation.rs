@@ -1,5 +1,5 @@
-//! The caller's handle to an operation in progress. Dropping it cancels the operation. If the operation has already taken a
-//! tuple, the client puts the tuple back.
+//! The caller's handle to an operation in progress. Dropping it cancels the operation. If the
+//! operation has already taken a tuple, the client puts the tuple back.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -28,7 +28,8 @@ pub(crate) enum Command {
     PutBack(FoundVersion),
     /// Asks why work in the background has not ended within this time. The work continues.
     Explain(CallState, Duration, oneshot::Sender<Overdue>),
-    /// Waits for the connections to a quorum, at most for the time `within`, or for `in_a_pause` while the cluster pauses.
+    /// Waits for the connections to a quorum, at most for the time `within`, or for `in_a_pause`
+    /// while the cluster pauses.
     Ready {
         within: Duration,
         in_a_pause: Duration,
@@ -49,7 +50,8 @@ pub(crate) struct Invocation {
     pub(crate) events: Option<WatchEvents>,
 }
 
-/// The channel for the events of a watch. It is unbounded, because the state machine limits the number of unconsumed events.
+/// The channel for the events of a watch. It is unbounded, because the state machine limits the
+/// number of unconsumed events.
 pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 
 /// How an operation ended.
@@ -104,7 +106,8 @@ impl Commands {
         }
     }
 
-    /// Sends a command to the driver. Returns the command if the driver has ended, or if this is a forked process.
+    /// Sends a command to the driver. Returns the command if the driver has ended, or if this is a
+    /// forked process.
     pub(crate) fn send(&self, command: Command) -> Option<Command> {
         match &self.sender {
             Some(sender) if self.check_process().is_ok() => {
@@ -132,7 +135,8 @@ impl Commands {
 
 impl Drop for Commands {
     fn drop(&mut self) {
-        // Dropping the last sender wakes the driver. In a forked process, this could wait forever for a mutex inside the runtime.
+        // Dropping the last sender wakes the driver. In a forked process, this could wait forever
+        // for a mutex inside the runtime.
         if self.check_process().is_err() {
             std::mem::forget(self.sender.take());
         }
@@ -203,7 +207,8 @@ impl Drop for Operation {
         if self.ended {
             return;
         }
-        // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
+        // Closing the channel makes later answers fail in the driver. An earlier answer may still
+        // be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
             Ok(Completion::Outcome(Outcome::Taken(found))) => Command::PutBack(found),
@@ -325,7 +330,8 @@ mod tests {
         assert!(commands.try_recv().is_err());
     }
 
-    /// A forked process has no driver. Operations of its parent's client fail instead of waiting forever.
+    /// A forked process has no driver. Operations of its parent's client fail instead of waiting
+    /// forever.
     #[tokio::test]
     async fn call_in_a_forked_process_fails_at_once() {
         let (mut commands, mut received) = Commands::channel();

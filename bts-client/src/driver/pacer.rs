@@ -1,8 +1,9 @@
 //! Keeps bulk data from filling the links to the replicas, without I/O.
 //!
-//! A link delivers in order, so whatever waits in it delays all later requests, among them the renewals of leases and claims. So writes
-//! wait here instead, and begin only while the bytes under way fit into a *window*. The window grows while they
-//! end quickly, and shrinks otherwise. This is delay-based congestion control, as in LEDBAT (RFC 6817).
+//! A link delivers in order, so whatever waits in it delays all later requests, among them the
+//! renewals of leases and claims. So writes wait here instead, and begin only while the bytes under
+//! way fit into a *window*. The window grows while they end quickly, and shrinks otherwise. This is
+//! delay-based congestion control, as in LEDBAT (RFC 6817).
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,8 @@ impl Default for Pacer {
 }
 
 impl Pacer {
-    /// Keeps an operation until [`next`](Self::next) returns it. Returns it at once if it is no bulk data.
+    /// Keeps an operation until [`next`](Self::next) returns it. Returns it at once if it is no
+    /// bulk data.
     pub(super) fn hold(&mut self, handle: Handle, op: Op) -> Option<Op> {
         let written = |new: &NewTuple| encoded_len(&new.tuple) + OVERHEAD_BYTES;
         let bytes = match &op {
@@ -81,8 +83,8 @@ impl Pacer {
         Some((handle, op))
     }
 
-    /// Notes that an operation has its outcome. Within one round trip, the window at most doubles or halves. It grows only while it
-    /// holds operations back.
+    /// Notes that an operation has its outcome. Within one round trip, the window at most doubles
+    /// or halves. It grows only while it holds operations back.
     pub(super) fn on_done(&mut self, handle: Handle, now: Time) {
         let Some((began, bytes)) = self.end(handle) else {
             return;
@@ -122,7 +124,8 @@ mod tests {
 
     const TUPLE_BYTES: u64 = 60_000;
 
-    /// Writes 200 tuples through a link with a round trip of 80 ms. Returns the longest time of one, and that of all, in ms.
+    /// Writes 200 tuples through a link with a round trip of 80 ms. Returns the longest time of
+    /// one, and that of all, in ms.
     fn upload(bytes_per_ms: u64) -> (u64, u64) {
         let mut pacer = Pacer::default();
         for number in 0..200 {

@@ -1,7 +1,8 @@
 //! The state that the clients of one process share.
 //!
-//! A forked process has a copy of its parent's memory, but not the threads of the clients. One of these threads may have held a
-//! lock on the shared state during the fork, so each process creates its own state.
+//! A forked process has a copy of its parent's memory, but not the threads of the clients. One of
+//! these threads may have held a lock on the shared state during the fork, so each process creates
+//! its own state.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -12,8 +13,8 @@ use tokio::sync::Semaphore;
 use super::threads::Threads;
 use crate::mutex::lock;
 
-/// Maximum number of attempts of one process to connect to one address at the same time. Without a limit, the handshakes of many
-/// clients delay each other until all of them time out.
+/// Maximum number of attempts of one process to connect to one address at the same time. Without a
+/// limit, the handshakes of many clients delay each other until all of them time out.
 const HANDSHAKES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -44,7 +45,8 @@ impl Process {
         Arc::clone(all.entry(address.into()).or_insert_with(new))
     }
 
-    /// Returns the state of the process with this id. The states form a list, to which each forked process adds its own.
+    /// Returns the state of the process with this id. The states form a list, to which each forked
+    /// process adds its own.
     fn of(id: u32, first: &'static Next) -> &'static Self {
         let mut next = first;
         loop {
@@ -66,7 +68,8 @@ impl Process {
 mod tests {
     use super::*;
 
-    /// Clients of a forked process start their own threads, because those of its parent do not exist there.
+    /// Clients of a forked process start their own threads, because those of its parent do not
+    /// exist there.
     #[test]
     fn process_shares_nothing_with_the_one_it_was_forked_from() {
         static FIRST: Next = Next::new();

@@ -1,4 +1,5 @@
-//! The state of the connections to all replicas. Connections update it, and errors and status reports read it.
+//! The state of the connections to all replicas. Connections update it, and errors and status
+//! reports read it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,10 +20,11 @@ use crate::config::Timeout;
 use crate::error::{self, LinkState, MissingAnswer, ReplicaAnswers};
 use crate::mutex::lock;
 
-/// Number of consecutive refusals after which the client considers a replica's refusal persistent. A replica that is starting may
-/// refuse once.
+/// Number of consecutive refusals after which the client considers a replica's refusal persistent.
+/// A replica that is starting may refuse once.
 const PERSISTENT_REFUSALS_MIN: u32 = 2;
-/// After a sleep of this length, the connections prove nothing about the configuration. A generation lasts longer.
+/// After a sleep of this length, the connections prove nothing about the configuration. A
+/// generation lasts longer.
 const SLEEP_MIN: Duration = Duration::from_secs(3);
 /// How often the client asks about a pause, unless it holds a short lease.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +73,8 @@ impl ConnectionTable {
         Arc::clone(&lock(&self.cluster))
     }
 
-    /// Returns whether the client has been awake, and connected to a quorum, since replicas last confirmed its configuration.
+    /// Returns whether the client has been awake, and connected to a quorum, since replicas last
+    /// confirmed its configuration.
     pub(crate) fn is_current(&self) -> bool {
         uptime() < *lock(&self.current_until)
     }
@@ -82,7 +85,8 @@ impl ConnectionTable {
         *until = (at + SLEEP_MIN).max(*until);
     }
 
-    /// Notes that the client is awake and connected. After a sleep, only [`confirm`](Self::confirm) makes the configuration current again.
+    /// Notes that the client is awake and connected. After a sleep, only [`confirm`](Self::confirm)
+    /// makes the configuration current again.
     pub(crate) fn stay_current(&self) {
         let now = uptime();
         let mut until = lock(&self.current_until);
@@ -135,8 +139,8 @@ impl ConnectionTable {
         link.route.filter(|_| link.state == LinkState::Connected)
     }
 
-    /// Waits until a replica accepts the client. Other replicas may then be reachable again as well, for example after a power
-    /// cut.
+    /// Waits until a replica accepts the client. Other replicas may then be reachable again as
+    /// well, for example after a power cut.
     pub(crate) async fn any_reconnects(&self) {
         self.reconnected.notified().await;
     }
@@ -160,8 +164,8 @@ impl ConnectionTable {
         self.closing.load(Ordering::Relaxed)
     }
 
-    /// Returns how many replicas have refused the client, or had the wrong identity, at least twice in a row. Further attempts
-    /// are probably useless until an operator changes something.
+    /// Returns how many replicas have refused the client, or had the wrong identity, at least twice
+    /// in a row. Further attempts are probably useless until an operator changes something.
     pub(crate) fn persistent_refusals(&self) -> usize {
         let links = lock(&self.links);
         links
@@ -170,7 +174,8 @@ impl ConnectionTable {
             .count()
     }
 
-    /// Notes the reply of a replica that pauses, to a question that was sent at this uptime or later.
+    /// Notes the reply of a replica that pauses, to a question that was sent at this uptime or
+    /// later.
     pub(crate) fn on_paused(
         &self,
         replica: ReplicaId,
@@ -211,7 +216,8 @@ impl ConnectionTable {
         Some(left.max(self.left_after_pause(timeout)))
     }
 
-    /// A timeout that the program has not chosen begins anew when a pause ends. Returns how much is left of it then.
+    /// A timeout that the program has not chosen begins anew when a pause ends. Returns how much is
+    /// left of it then.
     pub(crate) fn left_after_pause(&self, timeout: Timeout) -> Duration {
         match (timeout, *lock(&self.paused_at)) {
             (Timeout::ExceptWaiting(total) | Timeout::ExceptPauses(total), Some(at)) => {
@@ -221,7 +227,8 @@ impl ConnectionTable {
         }
     }
 
-    /// Returns the pause of the cluster, if `f+1` replicas pause, and a quorum answers. Such a pause ends by itself.
+    /// Returns the pause of the cluster, if `f+1` replicas pause, and a quorum answers. Such a
+    /// pause ends by itself.
     pub(crate) fn pause(&self) -> Option<Pause> {
         let size = self.cluster().configuration().size();
         let states = self.states();

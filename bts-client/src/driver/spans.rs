@@ -1,5 +1,5 @@
-//! Records a span for each traced operation, in the trace of its first request. Each further request gets a span in its own trace,
-//! which also ends with the operation.
+//! Records a span for each traced operation, in the trace of its first request. Each further
+//! request gets a span in its own trace, which also ends with the operation.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

@@ -1,8 +1,9 @@
-//! The threads on which the clients of this process communicate with replicas. Many clients share few threads. A thread
-//! that handles several waiting messages at once needs less CPU time than several threads that wake for one message each.
+//! The threads on which the clients of this process communicate with replicas. Many clients share
+//! few threads. A thread that handles several waiting messages at once needs less CPU time than
+//! several threads that wake for one message each.
 //!
-//! A thread starts with its first client, and ends with its last one. Each client is a separate task, so a panic ends only one
-//! client.
+//! A thread starts with its first client, and ends with its last one. Each client is a separate
+//! task, so a panic ends only one client.
 
 use std::io;
 use std::sync::{Arc, Mutex, Weak, mpsc};
@@ -26,8 +27,9 @@ pub(crate) struct Thread {
 }
 
 impl Threads {
-    /// Assigns a client to the thread with the fewest clients. First starts a new thread if there are fewer threads than half the
-    /// number of processors. The other processors are left to the program.
+    /// Assigns a client to the thread with the fewest clients. First starts a new thread if there
+    /// are fewer threads than half the number of processors. The other processors are left to the
+    /// program.
     pub(crate) fn assign(&self) -> io::Result<Arc<Thread>> {
         self.assign_among(available_parallelism().map_or(1, usize::from).div_ceil(2))
     }
@@ -56,7 +58,8 @@ impl Thread {
         });
     }
 
-    /// Starts a thread, which creates its own runtime. The caller may be async code, where a runtime must not be dropped.
+    /// Starts a thread, which creates its own runtime. The caller may be async code, where a
+    /// runtime must not be dropped.
     fn start() -> io::Result<Self> {
         let (ending, ended) = oneshot::channel();
         let (report, started) = mpsc::sync_channel(1);

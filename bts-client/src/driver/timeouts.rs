@@ -62,8 +62,9 @@ impl Driver {
         self.writers.len() >= self.size.quorum()
     }
 
-    /// Extends the deadline of an operation whose call has made progress, or that only waits for a match. Such a wait ends if no
-    /// quorum has answered the operation, or if none was connected for the whole timeout. Returns false if the time is over.
+    /// Extends the deadline of an operation whose call has made progress, or that only waits for a
+    /// match. Such a wait ends if no quorum has answered the operation, or if none was connected
+    /// for the whole timeout. Returns false if the time is over.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
         let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
         let now = self.now();
@@ -89,8 +90,8 @@ impl Driver {
         may_wait
     }
 
-    /// Restarts the timeouts of the operations that wait for a match, so that the replicas of a new configuration have time to
-    /// answer.
+    /// Restarts the timeouts of the operations that wait for a match, so that the replicas of a new
+    /// configuration have time to answer.
     pub(super) fn restart_timeouts(&mut self) {
         let now = self.now();
         for (handle, waiting) in &mut self.calls {
@@ -105,7 +106,8 @@ impl Driver {
         }
     }
 
-    /// Ends an operation at once. The caller gets the result if there is one, and otherwise a timeout.
+    /// Ends an operation at once. The caller gets the result if there is one, and otherwise a
+    /// timeout.
     pub(super) fn end_now(&mut self, handle: Handle) {
         let waiting = self.calls.get(&handle);
         let after = waiting.and_then(|waiting| waiting.timeout.duration());
@@ -154,8 +156,8 @@ impl Driver {
         }
     }
 
-    /// Answers the callers that wait for a quorum. Their wait ends when a quorum is connected, when too many replicas refuse the
-    /// client, or after the timeout.
+    /// Answers the callers that wait for a quorum. Their wait ends when a quorum is connected, when
+    /// too many replicas refuse the client, or after the timeout.
     pub(super) fn answer_quorum_waiters(&mut self) {
         if self.quorum_waiters.is_empty() {
             return;

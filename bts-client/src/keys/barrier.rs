@@ -1,4 +1,5 @@
-//! Barriers. Each party adds 1 to a counter, and waits until the count reaches the next multiple of the number of parties.
+//! Barriers. Each party adds 1 to a counter, and waits until the count reaches the next multiple of
+//! the number of parties.
 
 use super::counter::Counter;
 use super::group::KeyGroup;
@@ -7,8 +8,8 @@ use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
 
-/// A point at which a number of processes wait for each other, returned by [`Space::barrier`](crate::Space::barrier). A barrier
-/// is reusable.
+/// A point at which a number of processes wait for each other, returned by
+/// [`Space::barrier`](crate::Space::barrier). A barrier is reusable.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     keys: KeyGroup,
@@ -32,9 +33,9 @@ impl Barrier {
     ///
     /// # Errors
     ///
-    /// Fails like a [wait for other clients](crate::Error#keys-and-locks). The client then withdraws its arrival, so that the caller
-    /// can try again. If the replicas do not confirm this within 2 seconds, the error reports
-    /// [`Effect::Possible`](crate::Effect::Possible).
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks). The client then
+    /// withdraws its arrival, so that the caller can try again. If the replicas do not confirm this
+    /// within 2 seconds, the error reports [`Effect::Possible`](crate::Effect::Possible).
     ///
     /// # Cancel safety
     ///

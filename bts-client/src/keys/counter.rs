@@ -9,7 +9,8 @@ use crate::config::Timeout;
 use crate::entries::Entries;
 use crate::error::Error;
 
-/// An integer that clients change atomically, returned by [`Space::counter`](crate::Space::counter). It starts at 0.
+/// An integer that clients change atomically, returned by
+/// [`Space::counter`](crate::Space::counter). It starts at 0.
 #[derive(Clone, Debug)]
 pub struct Counter(pub(super) Key);
 
@@ -22,7 +23,8 @@ impl Counter {
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value of the key is not an `i64`.
+    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value of the key
+    /// is not an `i64`.
     ///
     /// # Cancel safety
     ///
@@ -31,12 +33,14 @@ impl Counter {
         Ok(self.0.get().await?.value.unwrap_or(0))
     }
 
-    /// Adds a number, which may be negative. Returns the new count. Concurrent additions of one client share a version of the key.
+    /// Adds a number, which may be negative. Returns the new count. Concurrent additions of one
+    /// client share a version of the key.
     ///
     /// # Errors
     ///
-    /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value of the key or the sum is
-    /// not an `i64`. After an error with a [possible effect](crate::Error::effect), a second call may add the number twice.
+    /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if
+    /// the value of the key or the sum is not an `i64`. After an error with a [possible
+    /// effect](crate::Error::effect), a second call may add the number twice.
     ///
     /// # Cancel safety
     ///

@@ -13,7 +13,8 @@ use crate::error::Error;
 use crate::lease::Lease;
 use crate::stream::ResultStream;
 
-/// An election with at most one leader at a time, returned by [`Space::election`](crate::Space::election).
+/// An election with at most one leader at a time, returned by
+/// [`Space::election`](crate::Space::election).
 #[derive(Clone, Debug)]
 pub struct Election(Key);
 
@@ -22,11 +23,13 @@ impl Election {
         Self(Key(KeyGroup::new(entries, "election", name)))
     }
 
-    /// Waits until this process is the leader, and publishes a value, such as its address. Release the lease to resign.
+    /// Waits until this process is the leader, and publishes a value, such as its address. Release
+    /// the lease to resign.
     ///
     /// # Errors
     ///
-    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with
+    /// [`Error::BadValue`] if the value cannot be stored.
     ///
     /// # Cancel safety
     ///
@@ -39,7 +42,8 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the leader's value is not a `T`.
+    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the leader's value
+    /// is not a `T`.
     ///
     /// # Cancel safety
     ///
@@ -48,13 +52,13 @@ impl Election {
         Ok(self.0.get().await?.value)
     }
 
-    /// Returns a stream of the current [`leader`](Self::leader) and of each change. A slow reader may miss leaders, but always
-    /// gets the latest one.
+    /// Returns a stream of the current [`leader`](Self::leader) and of each change. A slow reader
+    /// may miss leaders, but always gets the latest one.
     ///
     /// # Errors
     ///
-    /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
-    /// that a leader's value is not a `T`.
+    /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after
+    /// [`Error::BadValue`], which means that a leader's value is not a `T`.
     ///
     /// # Cancel safety
     ///

@@ -1,5 +1,5 @@
-//! The keys that make up one primitive, such as a lock or a log. They share a name and differ in an index, so one watch covers
-//! all of them.
+//! The keys that make up one primitive, such as a lock or a log. They share a name and differ in an
+//! index, so one watch covers all of them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -176,7 +176,8 @@ impl KeyGroup {
         }
     }
 
-    /// Fails if the replicas would refuse to replace this version. Unlike their refusal, this error names the key.
+    /// Fails if the replicas would refuse to replace this version. Unlike their refusal, this error
+    /// names the key.
     pub(super) fn check_writable(&self, current: &KeyVersion) -> Result<(), Error> {
         let me = self.entries.shared.public_key();
         let attributes = current
@@ -229,7 +230,8 @@ impl KeyGroup {
     }
 }
 
-/// Wakes an operation that waits for a change of some keys. The watch starts only if the operation has to wait.
+/// Wakes an operation that waits for a change of some keys. The watch starts only if the operation
+/// has to wait.
 #[derive(Debug)]
 pub(super) struct Changes {
     keys: KeyGroup,
@@ -237,8 +239,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Waits until the caller should read the keys again. `is_relevant` gets the index of a key that changed, and whether the key
-    /// has a value.
+    /// Waits until the caller should read the keys again. `is_relevant` gets the index of a key
+    /// that changed, and whether the key has a value.
     pub(super) async fn wait(
         &mut self,
         is_relevant: impl Fn(u64, bool) -> bool,

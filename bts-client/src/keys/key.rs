@@ -36,8 +36,8 @@ pub struct Key(pub(super) KeyGroup);
 pub struct Versioned<T> {
     /// The value, unless the key was never set, was deleted, or has expired.
     pub value: Option<T>,
-    /// Each change, including a deletion, adds one. The version of a key without a value may also jump ahead, when the replicas
-    /// forget deleted keys. It never decreases.
+    /// Each change, including a deletion, adds one. The version of a key without a value may also
+    /// jump ahead, when the replicas forget deleted keys. It never decreases.
     pub version: u64,
 }
 
@@ -47,7 +47,8 @@ pub struct Versioned<T> {
 pub struct KeyChange<T> {
     /// The new value, or `None` if the key has none.
     pub value: Option<T>,
-    /// The new version. The renewals of a [held](Key::hold) key also count as versions, but a watch does not report them.
+    /// The new version. The renewals of a [held](Key::hold) key also count as versions, but a watch
+    /// does not report them.
     pub version: u64,
     /// The number of versions that the watch skipped just before this one, because it fell behind.
     pub missed: u64,
@@ -67,7 +68,8 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value is not a `T`.
+    /// Fails like a [read](crate::Error#reads), or with [`Error::BadValue`] if the value is not a
+    /// `T`.
     ///
     /// # Cancel safety
     ///
@@ -97,12 +99,13 @@ impl Key {
         })
     }
 
-    /// Sets the value, and returns the new version. The value expires if the handle of the space has a
-    /// [TTL](crate::Space::with_ttl).
+    /// Sets the value, and returns the new version. The value expires if the handle of the space
+    /// has a [TTL](crate::Space::with_ttl).
     ///
     /// # Errors
     ///
-    /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
+    /// Fails like a [change of a key](crate::Error#keys-and-locks), or with [`Error::BadValue`] if
+    /// the value cannot be stored.
     ///
     /// # Cancel safety
     ///
@@ -113,14 +116,17 @@ impl Key {
             .await
     }
 
-    /// Sets the value only if the key has this version. Returns the new version if the value was set.
+    /// Sets the value only if the key has this version. Returns the new version if the value was
+    /// set.
     ///
-    /// Version 0 also stands for a key of which the replicas know nothing: it was never set, or was deleted and then forgotten.
+    /// Version 0 also stands for a key of which the replicas know nothing: it was never set, or was
+    /// deleted and then forgotten.
     ///
     /// # Errors
     ///
-    /// Fails like [`set`](Self::set). Another version is no error. After an error with a [possible effect](crate::Error::effect), a
-    /// second call may return `None` because the first one has set the value.
+    /// Fails like [`set`](Self::set). Another version is no error. After an error with a [possible
+    /// effect](crate::Error::effect), a second call may return `None` because the first one has set
+    /// the value.
     ///
     /// # Cancel safety
     ///
@@ -153,13 +159,15 @@ impl Key {
         .await
     }
 
-    /// Sets a permanent value, unless the key already has a permanent one. Returns the permanent value, which is the same for
-    /// all clients. Nobody can change or delete it, and it does not expire.
+    /// Sets a permanent value, unless the key already has a permanent one. Returns the permanent
+    /// value, which is the same for all clients. Nobody can change or delete it, and it does not
+    /// expire.
     ///
     /// # Errors
     ///
-    /// Fails like a [change of a key](crate::Error#keys-and-locks), but never with [`Error::Permanent`]. [`Error::BadValue`] means
-    /// that the value cannot be stored, or that the permanent value is not a `T`. The call is safe to repeat.
+    /// Fails like a [change of a key](crate::Error#keys-and-locks), but never with
+    /// [`Error::Permanent`]. [`Error::BadValue`] means that the value cannot be stored, or that the
+    /// permanent value is not a `T`. The call is safe to repeat.
     ///
     /// # Cancel safety
     ///
@@ -169,8 +177,8 @@ impl Key {
         // Nobody could correct an unreadable value.
         self.0.decode::<T>(&own)?;
         let first = self.update(|current| {
-            // The client overwrites a value that is not permanent. Making the value of another client permanent would use this
-            // client's quota forever.
+            // The client overwrites a value that is not permanent. Making the value of another
+            // client permanent would use this client's quota forever.
             if let Some(first) = current.value().filter(|_| current.is_permanent()) {
                 return Ok((None, first.clone()));
             }
@@ -181,7 +189,8 @@ impl Key {
         self.0.decode(&first.await?)
     }
 
-    /// Deletes the value. Returns whether there was one. The replicas forget the key some time later.
+    /// Deletes the value. Returns whether there was one. The replicas forget the key some time
+    /// later.
     ///
     /// # Errors
     ///
@@ -198,12 +207,13 @@ impl Key {
         .await
     }
 
-    /// Waits until the key has no value. Then sets a value that stays while the returned [`Lease`] is held. Waiting clients
-    /// are served in the order of their arrival.
+    /// Waits until the key has no value. Then sets a value that stays while the returned [`Lease`]
+    /// is held. Waiting clients are served in the order of their arrival.
     ///
     /// # Errors
     ///
-    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::BadValue`] if the value cannot be stored.
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with
+    /// [`Error::BadValue`] if the value cannot be stored.
     ///
     /// # Cancel safety
     ///
@@ -213,7 +223,8 @@ impl Key {
         calls::run(self.0.hold(1, &value)).await
     }
 
-    /// Returns a stream of versions in order, starting with the current one. [`KeyChange::missed`] counts skipped versions.
+    /// Returns a stream of versions in order, starting with the current one. [`KeyChange::missed`]
+    /// counts skipped versions.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -231,8 +242,8 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after [`Error::BadValue`], which means
-    /// that one value is not a `T`.
+    /// The call and the stream fail like a [read](crate::Error#reads). The stream continues after
+    /// [`Error::BadValue`], which means that one value is not a `T`.
     ///
     /// # Cancel safety
     ///
@@ -276,7 +287,8 @@ impl Key {
         .await
     }
 
-    /// Changes the key atomically. `change` returns the new content, if any, and the result. It runs once for each attempt.
+    /// Changes the key atomically. `change` returns the new content, if any, and the result. It
+    /// runs once for each attempt.
     pub(super) async fn update<R>(
         &self,
         mut change: impl FnMut(&KeyVersion) -> Result<(Option<NewTuple>, R), Error>,

@@ -98,7 +98,8 @@ pub(crate) async fn locks(entries: &Entries) -> Result<Vec<LockInfo>, Error> {
     .await
 }
 
-/// Returns the sorted results of `describe` for the keys that have a value. It gets the id, the name, the signer and the author.
+/// Returns the sorted results of `describe` for the keys that have a value. It gets the id, the
+/// name, the signer and the author.
 async fn list<T: Ord>(
     entries: &Entries,
     describe: impl Fn(&VersionId, &str, PublicKey, Option<PublicKey>) -> Option<T>,

@@ -1,8 +1,8 @@
 //! Mutexes, read-write locks and semaphores. Each holder has a lease on one key of the lock.
 //!
-//! A writer holds the writer's key, and then waits until all readers have left. A reader holds the writer's key only while it
-//! acquires its own key. So no reader can enter while a writer holds the writer's key. Readers and writers join the same wait queue
-//! for it.
+//! A writer holds the writer's key, and then waits until all readers have left. A reader holds the
+//! writer's key only while it acquires its own key. So no reader can enter while a writer holds the
+//! writer's key. Readers and writers join the same wait queue for it.
 
 use std::pin::pin;
 
@@ -26,14 +26,16 @@ const ENTERING: Field = Field::Bool(false);
 #[derive(Clone, Debug)]
 pub struct Mutex(RwLock);
 
-/// A lock for one writer or any number of readers, returned by [`Space::rw_lock`](crate::Space::rw_lock).
+/// A lock for one writer or any number of readers, returned by
+/// [`Space::rw_lock`](crate::Space::rw_lock).
 #[derive(Clone, Debug)]
 pub struct RwLock {
     writer: KeyGroup,
     readers: KeyGroup,
 }
 
-/// A lock with a limited number of holders, returned by [`Space::semaphore`](crate::Space::semaphore).
+/// A lock with a limited number of holders, returned by
+/// [`Space::semaphore`](crate::Space::semaphore).
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     keys: KeyGroup,
@@ -45,7 +47,8 @@ impl Mutex {
         Self(RwLock::new(entries, name))
     }
 
-    /// Waits for the lock, behind those who already wait. [`Space::with_timeout`](crate::Space::with_timeout) limits the wait.
+    /// Waits for the lock, behind those who already wait.
+    /// [`Space::with_timeout`](crate::Space::with_timeout) limits the wait.
     ///
     /// # Errors
     ///
@@ -58,11 +61,13 @@ impl Mutex {
         self.0.write().await
     }
 
-    /// Acquires the lock if it is free, and otherwise returns `None`. It waits only for the replicas, and may overtake waiting clients.
+    /// Acquires the lock if it is free, and otherwise returns `None`. It waits only for the
+    /// replicas, and may overtake waiting clients.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes). If the call still wins the lock afterwards, the client releases it.
+    /// Fails like a [write](crate::Error#writes). If the call still wins the lock afterwards, the
+    /// client releases it.
     ///
     /// # Cancel safety
     ///
@@ -102,8 +107,8 @@ impl RwLock {
         .await
     }
 
-    /// Works like [`read`](Self::read), but returns `None` if a writer holds the lock, or is next. It waits only for the replicas,
-    /// and for readers that are just entering.
+    /// Works like [`read`](Self::read), but returns `None` if a writer holds the lock, or is next.
+    /// It waits only for the replicas, and for readers that are just entering.
     ///
     /// # Errors
     ///
@@ -150,7 +155,8 @@ impl RwLock {
                 if current.value().is_some() || self.find_reader(0).await?.is_some() {
                     return Ok(None);
                 }
-                // If this client replaces the free version, no reader has entered since it was written.
+                // If this client replaces the free version, no reader has entered since it was
+                // written.
                 if let Some(lease) = self.writer.acquire(current, &holder).await? {
                     return Ok(Some(lease));
                 }
@@ -173,7 +179,8 @@ impl RwLock {
             let (holder, place) = (holder(&self.writer), Place::last());
             loop {
                 let free = self.writer.await_free(1, place).await?;
-                // The two steps can overlap: if this client replaces the free version, no reader has entered since it was written.
+                // The two steps can overlap: if this client replaces the free version, no reader
+                // has entered since it was written.
                 let acquiring = self.writer.acquire(free, &holder);
                 if let (Some(lease), reader) = try_join(acquiring, self.find_reader(0)).await? {
                     if let Err(error) = self.wait_for_readers(reader).await {
@@ -189,7 +196,8 @@ impl RwLock {
         .await
     }
 
-    /// Exchanges the writer's key for that of a reader. Returns `None` if a writer may have entered meanwhile.
+    /// Exchanges the writer's key for that of a reader. Returns `None` if a writer may have entered
+    /// meanwhile.
     async fn enter(&self, entering: Lease) -> Result<Option<Lease>, Error> {
         let lease = self.add_reader(&holder(&self.writer)).await?;
         match entering.end(None, self.writer.entries.timeout).await {
@@ -199,7 +207,8 @@ impl RwLock {
         }
     }
 
-    /// Holds the first key of a reader that has no value. All keys before it are written, because a writer searches no further.
+    /// Holds the first key of a reader that has no value. All keys before it are written, because a
+    /// writer searches no further.
     async fn add_reader(&self, holder: &Field) -> Result<Lease, Error> {
         let shared = &self.readers.entries.shared;
         let (mut index, mut generation) = (0, shared.generation());
@@ -211,14 +220,15 @@ impl RwLock {
                 if index == 0 || generation == shared.generation() {
                     return Ok(lease);
                 }
-                // The replicas may have forgotten a key that this client has passed. The dropped lease is released.
+                // The replicas may have forgotten a key that this client has passed. The
+                // dropped lease is released.
                 (index, generation) = (0, shared.generation());
             }
         }
     }
 
-    /// Returns the index of the first reader from this index on. Readers take the lowest free index, so the scan stops at the first
-    /// unwritten key.
+    /// Returns the index of the first reader from this index on. Readers take the lowest free
+    /// index, so the scan stops at the first unwritten key.
     async fn find_reader(&self, mut first: u64) -> Result<Option<u64>, Error> {
         let (keys, mut count) = (&self.readers, 1);
         loop {
@@ -256,7 +266,8 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with [`Error::Invalid`] if there are no permits.
+    /// Fails like a [wait for other clients](crate::Error#keys-and-locks), or with
+    /// [`Error::Invalid`] if there are no permits.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,8 @@
-//! Logs: one permanent key for each index. Replicas accept an index only after the previous one, so a binary search finds the end.
+//! Logs: one permanent key for each index. Replicas accept an index only after the previous one, so
+//! a binary search finds the end.
 //!
-//! Clients that append at the same time take turns. They join the wait queue of a further key, whose value is the length of the log.
-//! That key is only a hint.
+//! Clients that append at the same time take turns. They join the wait queue of a further key,
+//! whose value is the length of the log. That key is only a hint.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -27,15 +28,18 @@ use crate::template::Authored;
 
 /// Number of values that a reader requests at the same time.
 const READ_AHEAD: usize = 32;
-/// Number of indexes that a client tries in its turn after one search for the end. A client outside the wait queue may append during the
-/// search. If this client searched again after each lost index, it might never catch up.
+/// Number of indexes that a client tries in its turn after one search for the end. A client outside
+/// the wait queue may append during the search. If this client searched again after each lost
+/// index, it might never catch up.
 const INDEXES_PER_ATTEMPT: u64 = 4;
-/// Time after which a client begins no further append in its turn. Replicas reserve a key for twice as long, by default.
+/// Time after which a client begins no further append in its turn. Replicas reserve a key for twice
+/// as long, by default.
 const TURN: Duration = Duration::from_millis(25);
 
-/// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes start at 0 and have no gaps.
-/// No client can change or remove a value, and all readers see the same order. Operators can drop values, for example to trim
-/// the log. Readers skip these, and their indexes are never used again.
+/// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes
+/// start at 0 and have no gaps. No client can change or remove a value, and all readers see the
+/// same order. Operators can drop values, for example to trim the log. Readers skip these, and
+/// their indexes are never used again.
 #[derive(Clone, Debug)]
 pub struct Log {
     keys: KeyGroup,
@@ -54,14 +58,14 @@ impl Log {
         }
     }
 
-    /// Appends a value, and returns its index. Any number of clients may append at the same time. The appends of one
-    /// client happen in the order in which they begin.
+    /// Appends a value, and returns its index. Any number of clients may append at the same time.
+    /// The appends of one client happen in the order in which they begin.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), with [`Error::Contended`] if other clients keep appending first, or with
-    /// [`Error::BadValue`] if the value cannot be stored. After an error with a [possible effect](crate::Error::effect), a second call
-    /// may append the value twice.
+    /// Fails like a [write](crate::Error#writes), with [`Error::Contended`] if other clients keep
+    /// appending first, or with [`Error::BadValue`] if the value cannot be stored. After an error
+    /// with a [possible effect](crate::Error::effect), a second call may append the value twice.
     ///
     /// # Cancel safety
     ///
@@ -91,7 +95,8 @@ impl Log {
         }
     }
 
-    /// Answers at least one append in one turn, unless no caller waits any more. Fails only while no value is being appended.
+    /// Answers at least one append in one turn, unless no caller waits any more. Fails only while
+    /// no value is being appended.
     async fn take_turn(&self, queue: &mut Queue<NewTuple, u64>) -> Result<(), Error> {
         let (wait_queue, place) = (&self.appenders, Place::last());
         let mut turn = None;
@@ -138,7 +143,8 @@ impl Log {
         Ok(())
     }
 
-    /// Joins the wait queue. Creates the key of the wait queue if necessary, because all clients would get its version 0 at once.
+    /// Joins the wait queue. Creates the key of the wait queue if necessary, because all clients
+    /// would get its version 0 at once.
     async fn await_turn(&self, place: Place) -> Result<KeyVersion, Error> {
         let wait_queue = &self.appenders;
         loop {
@@ -152,7 +158,8 @@ impl Log {
         }
     }
 
-    /// Raises `known_len` to the probable end of the log. The last client in the wait queue has left a hint, which may be a lie.
+    /// Raises `known_len` to the probable end of the log. The last client in the wait queue has
+    /// left a hint, which may be a lie.
     async fn find_end(&self, turn: Option<&KeyVersion>) -> Result<(), Error> {
         let known = self.known_len.load(Ordering::Relaxed);
         let hint = turn.and_then(KeyVersion::value);
@@ -165,7 +172,8 @@ impl Log {
         Ok(())
     }
 
-    /// Appends a value at one of the next indexes. Returns `None` if other clients were faster, or if the call has ended.
+    /// Appends a value at one of the next indexes. Returns `None` if other clients were faster, or
+    /// if the call has ended.
     async fn try_append(
         &self,
         write: &Write<NewTuple, u64>,
@@ -206,8 +214,8 @@ impl Log {
     pub async fn next_index(&self) -> Result<u64, Error> {
         calls::run(async {
             let mut len = self.known_len.load(Ordering::Relaxed);
-            // An exponential search. The upper bound stays fixed once it is past the end, so concurrent appends cannot starve the
-            // search.
+            // An exponential search. The upper bound stays fixed once it is past the end, so
+            // concurrent appends cannot starve the search.
             let mut step = 1;
             while self.has_index(len + step - 1).await? {
                 (len, step) = (len + step, step * 2);
@@ -224,17 +232,19 @@ impl Log {
         .await
     }
 
-    /// Returns a stream of the values from this index to the current end of the log, each with its index.
+    /// Returns a stream of the values from this index to the current end of the log, each with its
+    /// index.
     ///
     /// # Errors
     ///
-    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::BadValue`], which means that one value is not a
-    /// `T`.
+    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::BadValue`],
+    /// which means that one value is not a `T`.
     pub fn read_from<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
         without_authors(self.read_with_authors(index, false))
     }
 
-    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. The stream skips only dropped values.
+    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. The
+    /// stream skips only dropped values.
     ///
     /// # Errors
     ///
@@ -243,8 +253,8 @@ impl Log {
         without_authors(self.read_with_authors(index, true))
     }
 
-    /// Returns a stream like [`read_from`](Self::read_from), or like [`follow`](Self::follow), with the client that appended
-    /// each value.
+    /// Returns a stream like [`read_from`](Self::read_from), or like [`follow`](Self::follow), with
+    /// the client that appended each value.
     ///
     /// # Errors
     ///

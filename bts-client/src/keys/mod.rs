@@ -1,10 +1,12 @@
-//! Keys, and the coordination primitives that are built on them: counters, logs, locks, barriers and elections.
+//! Keys, and the coordination primitives that are built on them: counters, logs, locks, barriers
+//! and elections.
 //!
-//! Methods of [`Space`](crate::Space), such as [`key`](crate::Space::key) and [`mutex`](crate::Space::mutex), return the handles.
-//! Handles are cheap to clone, and nothing needs to be created first. Writers need the rights to insert, read and take.
+//! Methods of [`Space`](crate::Space), such as [`key`](crate::Space::key) and
+//! [`mutex`](crate::Space::mutex), return the handles. Handles are cheap to clone, and nothing
+//! needs to be created first. Writers need the rights to insert, read and take.
 //!
-//! The guide has examples of [keys](crate::guide::keys) and [locks](crate::guide::locks), and lists the guarantees against
-//! malicious replicas and clients.
+//! The guide has examples of [keys](crate::guide::keys) and [locks](crate::guide::locks), and lists
+//! the guarantees against malicious replicas and clients.
 
 mod barrier;
 mod counter;

@@ -1,5 +1,6 @@
-//! The wait queues of keys. The replicas offer each new version of a key to the client that has waited longest. So
-//! clients neither compete nor starve, and a release wakes one waiter. Safety does not depend on the wait queue.
+//! The wait queues of keys. The replicas offer each new version of a key to the client
+//! that has waited longest. So clients neither compete nor starve, and a release wakes one waiter.
+//! Safety does not depend on the wait queue.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +18,8 @@ use crate::lease::Lease;
 
 /// Number of keys that the search for an unwritten one reads at the same time.
 const READS_AT_ONCE: usize = 8;
-/// How often a waiting writer checks whether it may still write the key. Otherwise the replicas would never offer it a version.
+/// How often a waiting writer checks whether it may still write the key. Otherwise the replicas
+/// would never offer it a version.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The place of an operation in a wait queue. It keeps the place if it has to try again.
@@ -44,7 +46,8 @@ impl KeyGroup {
         }
     }
 
-    /// Stays in the wait queue until one of the first `keys` keys has no value, and returns its version.
+    /// Stays in the wait queue until one of the first `keys` keys has no value, and returns its
+    /// version.
     pub(super) async fn await_free(&self, keys: u64, place: Place) -> Result<KeyVersion, Error> {
         let template = self.tuple(None).into();
         let offered = self
@@ -58,7 +61,8 @@ impl KeyGroup {
         free.map_err(|error| self.after_waiting(error))
     }
 
-    /// Waits for an unwritten key, which the replicas do not offer. Each generation may forget deleted keys.
+    /// Waits for an unwritten key, which the replicas do not offer. Each generation may forget
+    /// deleted keys.
     async fn find_unwritten(&self, keys: u64) -> Result<KeyVersion, Error> {
         loop {
             let generation = self.entries.shared.generation();
@@ -77,8 +81,8 @@ impl KeyGroup {
         }
     }
 
-    /// Returns whether a writer should join the wait queue: it has lost to another client, and others have written between its own writes
-    /// since.
+    /// Returns whether a writer should join the wait queue: it has lost to another client, and
+    /// others have written between its own writes since.
     pub(super) fn is_contended(&self) -> bool {
         self.seen.is_contended.load(Relaxed)
     }
@@ -97,7 +101,8 @@ impl KeyGroup {
         }
     }
 
-    /// Joins the wait queue to replace the first key, and returns its version. If the client may not replace it, returns it at once.
+    /// Joins the wait queue to replace the first key, and returns its version. If the client may
+    /// not replace it, returns it at once.
     pub(super) async fn await_turn(&self, place: Place) -> Result<KeyVersion, Error> {
         let wait_queue = self.with_timeout(self.entries.timeout.including_waits());
         let offered = wait_queue
@@ -127,7 +132,8 @@ impl KeyGroup {
         }
     }
 
-    /// Replaces a version of the first key, which passes the turn on. Returns false if another client was faster.
+    /// Replaces a version of the first key, which passes the turn on. Returns false if another
+    /// client was faster.
     pub(super) async fn write(&self, current: &KeyVersion, new: NewTuple) -> Result<bool, Error> {
         let has_won = self.replace(current, new).await?;
         if has_won {

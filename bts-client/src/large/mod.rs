@@ -1,9 +1,11 @@
-//! Large values. The client stores such a value as a file on the replicas' disks, and leaves a reference in the tuple.
+//! Large values. The client stores such a value as a file on the replicas' disks, and
+//! leaves a reference in the tuple.
 //!
-//! A file stays for as long as a small tuple in the space `NAME#files` names it, its *anchor*. No client has to clean up, because the
-//! TTL of an entry can start when another entry, its *parent*, is removed. During the upload, the anchor is a lease, which
-//! expires if the writer dies. Afterwards it has the signatures of the replicas that have stored the file, and its parent is the tuple
-//! with the reference.
+//! A file stays for as long as a small tuple in the space `NAME#files` names it, its *anchor*. No
+//! client has to clean up, because the TTL of an entry can start when another entry, its *parent*,
+//! is removed. During the upload, the anchor is a lease, which expires if the writer dies.
+//! Afterwards it has the signatures of the replicas that have stored the file, and its parent is
+//! the tuple with the reference.
 
 pub(crate) mod reference;
 pub(crate) mod source;
@@ -34,10 +36,11 @@ use transfer::{Reader, Stored, Unread};
 
 /// Number of anchors of one tuple that the client changes at the same time.
 const CONCURRENT: usize = 16;
-/// How long the replicas keep a file after its writer has died or its tuple was removed, unless the handle has its own TTL for
-/// leases. Placeholders have the same TTL.
+/// How long the replicas keep a file after its writer has died or its tuple was removed, unless the
+/// handle has its own TTL for leases. Placeholders have the same TTL.
 const FILE_TTL: Duration = Duration::from_secs(30);
-/// The upload of a long file outlasts a longer interruption: a further second for each of these bytes.
+/// The upload of a long file outlasts a longer interruption: a further second for each of these
+/// bytes.
 const BYTES_PER_SECOND_OF_TTL: u64 = 1 << 20;
 /// How long an upload waits for room. This suffices for the files of removed tuples to go.
 const ROOM_WAIT: Duration = Duration::from_secs(45);
@@ -54,7 +57,8 @@ pub(crate) struct Upload {
     lease_ttl: Option<Duration>,
 }
 
-/// The lease of an upload in progress, and the anchor that it leaves when it is dropped. So an interrupted upload can resume.
+/// The lease of an upload in progress, and the anchor that it leaves when it is dropped. So an
+/// interrupted upload can resume.
 struct Unfinished(Option<(Lease, NewTuple)>);
 
 /// An anchor. Once it has a parent, the file stays until this parent is removed.
@@ -92,7 +96,8 @@ impl From<Unread> for Unusable<Defect> {
     }
 }
 
-/// Stores a text or bytes field as a file that these clients may read. Replaces the field by a reference.
+/// Stores a text or bytes field as a file that these clients may read. Replaces the field by a
+/// reference.
 pub(crate) async fn upload(
     entries: &Entries,
     field: &mut Field,
@@ -109,7 +114,8 @@ pub(crate) async fn upload(
     upload_source(entries, &source, readers).await
 }
 
-/// Stores a file that these clients may read. It must not be empty. Waits for a while if the replicas have no room.
+/// Stores a file that these clients may read. It must not be empty. Waits for a while if the
+/// replicas have no room.
 pub(crate) async fn upload_source(
     entries: &Entries,
     source: &Arc<Source>,
@@ -128,7 +134,8 @@ pub(crate) async fn upload_source(
     });
     let mut waited = Duration::ZERO;
     loop {
-        // An upload that waited with its anchor would keep its room at some replicas, and could block another one forever.
+        // An upload that waited with its anchor would keep its room at some replicas, and could
+        // block another one forever.
         let uploaded = try_upload(&space, entries.lease_ttl, source, first.is_none()).await;
         let left = |timeout| CallState::current().left_of(timeout);
         let left = entries.timeout.duration().map_or(Duration::MAX, left);
@@ -228,7 +235,8 @@ pub(crate) async fn read_whole(entries: &Entries, reference: Reference) -> Resul
     Ok(value)
 }
 
-/// Writes a tuple that refers to these uploads. The files stay as long as this version, so that no other client can keep them.
+/// Writes a tuple that refers to these uploads. The files stay as long as this version, so that no
+/// other client can keep them.
 pub(crate) async fn write(
     entries: &Entries,
     new: NewTuple,
@@ -240,7 +248,8 @@ pub(crate) async fn write(
     write_through_placeholder(entries, uploads, |entry| (new, entry.next())).await
 }
 
-/// Works like [`write`], but the files stay as long as the entry, because the steps of a task keep the references.
+/// Works like [`write`], but the files stay as long as the entry, because the steps of a task keep
+/// the references.
 pub(crate) async fn write_task(
     entries: &Entries,
     draft: Draft,
@@ -253,8 +262,9 @@ pub(crate) async fn write_task(
     write_through_placeholder(entries, uploads, finish).await
 }
 
-/// The anchors need a parent before the tuple exists. So a placeholder creates the entry, and expires if the client dies. `finish`
-/// returns the tuple for this entry, and the parent of the anchors.
+/// The anchors need a parent before the tuple exists. So a placeholder creates the entry, and
+/// expires if the client dies. `finish` returns the tuple for this entry, and the parent of the
+/// anchors.
 async fn write_through_placeholder(
     entries: &Entries,
     uploads: Vec<Upload>,
@@ -278,8 +288,8 @@ async fn write_through_placeholder(
     }
 }
 
-/// Replaces a version by a tuple that refers to these uploads. Their files then stay until the version `parent` is removed.
-/// Returns false if another client was faster.
+/// Replaces a version by a tuple that refers to these uploads. Their files then stay until the
+/// version `parent` is removed. Returns false if another client was faster.
 pub(crate) async fn swap(
     entries: &Entries,
     id: &VersionId,
@@ -315,7 +325,8 @@ fn anchors_of(entries: &Entries) -> Entries {
     space
 }
 
-/// Returns the options of an anchor that nobody renews. Its TTL begins when its parent is removed, or else at once.
+/// Returns the options of an anchor that nobody renews. Its TTL begins when its parent is removed,
+/// or else at once.
 fn anchor_options(space: &Entries, parent: Option<VersionId>) -> WriteOptions {
     WriteOptions {
         access: Access {
@@ -341,13 +352,15 @@ impl Upload {
         self.anchor.root
     }
 
-    /// Lets the file go together with its parent. This suits files that nobody reads after the removal.
+    /// Lets the file go together with its parent. This suits files that nobody reads after the
+    /// removal.
     pub(crate) fn ending_with_parent(mut self) -> Self {
         self.anchor.space.lease_ttl = Some(Duration::ZERO);
         self
     }
 
-    /// Keeps the file until this version of an entry is removed. Success proves that the file is stored.
+    /// Keeps the file until this version of an entry is removed. Success proves that the file is
+    /// stored.
     pub(crate) async fn attach(mut self, parent: VersionId) -> Result<Attached, Error> {
         loop {
             let space = &self.anchor.space;
@@ -361,7 +374,8 @@ impl Upload {
             if !is_outdated || !matches!(error, Error::Refused { .. }) {
                 return Err(stalled(error));
             }
-            // A checkpoint or a change has voided the signatures. The replicas that hold the file only sign again.
+            // A checkpoint or a change has voided the signatures. The replicas that hold the file
+            // only sign again.
             let repeated = try_upload(space, self.lease_ttl, &self.source, true);
             let repeated = Box::pin(repeated).await?;
             self.anchor.discard_in_background();
@@ -381,7 +395,8 @@ impl Attached {
         });
     }
 
-    /// Removes an anchor to which no tuple will refer. If this fails, it disappears with its parent.
+    /// Removes an anchor to which no tuple will refer. If this fails, it disappears with its
+    /// parent.
     pub(crate) async fn discard(self) {
         let anchor = Template::new(vec![Pattern::Any; Anchor::FIELDS]);
         let anchor = anchor.with_origin(Origin::Entry(Box::new(self.entry.at(0))));
@@ -389,8 +404,8 @@ impl Attached {
     }
 }
 
-/// Returns the position of the next field to store as a file: the longest field while the tuple is too large, and then those that
-/// look like references. Skips the positions in `moved`.
+/// Returns the position of the next field to store as a file: the longest field while the tuple is
+/// too large, and then those that look like references. Skips the positions in `moved`.
 pub(crate) fn next_field_to_move(tuple: &Tuple, moved: &[usize]) -> Option<usize> {
     let others = tuple
         .fields()

@@ -1,7 +1,8 @@
-//! References to large values. A stored tuple has a reference in place of each value that is stored as a file.
+//! References to large values. A stored tuple has a reference in place of each value that is stored
+//! as a file.
 //!
-//! A reference is text or bytes, like its value, so that templates can match it by type. A caller's field that begins like a
-//! reference is also stored as a file. So callers can store every value.
+//! A reference is text or bytes, like its value, so that templates can match it by type. A caller's
+//! field that begins like a reference is also stored as a file. So callers can store every value.
 
 use bts_core::file::Root;
 use bts_core::hash::Digest;
@@ -76,7 +77,8 @@ pub(crate) fn begins_like_reference(bytes: &[u8]) -> bool {
     bytes.starts_with(PREFIX.as_bytes())
 }
 
-/// Returns whether a version refers to a value that neither its signer nor the creator of its entry has uploaded.
+/// Returns whether a version refers to a value that neither its signer nor the creator of its entry
+/// has uploaded.
 pub(crate) fn has_foreign_reference(tuple: &Tuple, id: &VersionId, signer: PublicKey) -> bool {
     let mut references = tuple.fields().iter().filter_map(Reference::parse);
     references

@@ -15,14 +15,16 @@ use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
 
-/// Encrypts one file. The file needs no tag, because its root always travels with this key in an authenticated value.
+/// Encrypts one file. The file needs no tag, because its root always travels with this key in an
+/// authenticated value.
 pub(crate) type FileKey = [u8; 32];
 
 /// Where the bytes are.
 #[derive(Debug)]
 pub(crate) enum Bytes {
     Memory(Vec<u8>),
-    /// The client opens the file for each block, so that many waiting tasks need no file descriptors.
+    /// The client opens the file for each block, so that many waiting tasks need no file
+    /// descriptors.
     Path(PathBuf),
     /// With the name for error messages.
     Open(Mutex<File>, PathBuf),
@@ -41,7 +43,8 @@ pub(crate) struct Source {
     bytes: Arc<Bytes>,
     pub(crate) key: Option<FileKey>,
     links: Links,
-    /// Whether an upload has succeeded. The first upload holds the lock, so that the bytes travel only once.
+    /// Whether an upload has succeeded. The first upload holds the lock, so that the bytes travel
+    /// only once.
     pub(super) was_sent: tokio::sync::Mutex<bool>,
 }
 
@@ -77,7 +80,8 @@ impl Bytes {
 }
 
 impl Source {
-    /// Reads and hashes all bytes, and also shows them to `observe`. With a key, the replicas get only ciphertext. Blocks.
+    /// Reads and hashes all bytes, and also shows them to `observe`. With a key, the replicas get
+    /// only ciphertext. Blocks.
     pub(crate) fn scan(
         bytes: impl Into<Arc<Bytes>>,
         key: Option<FileKey>,

@@ -1,5 +1,6 @@
-//! Sends files to the replicas, and reads them. Transfers run on the driver's thread. They continue where they were
-//! when a connection ends or the replicas change, and each block restarts their timeout.
+//! Sends files to the replicas, and reads them. Transfers run on the driver's
+//! thread. They continue where they were when a connection ends or the replicas change, and each
+//! block restarts their timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -42,7 +43,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How often an upload looks at its progress.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// How long the client waits for the reports of the replicas before it asks again, and how long it relies on its quota.
+/// How long the client waits for the reports of the replicas before it asks again, and how long it
+/// relies on its quota.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const QUOTA_KNOWN_FOR: Duration = Duration::from_secs(60);
 /// Number of blocks that wait for the reader.
@@ -52,7 +54,8 @@ const BLOCKS_AHEAD: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileUsage {
-    /// The bytes that are charged to this client, if any are. Operators see all clients, or the 256 with the most bytes.
+    /// The bytes that are charged to this client, if any are. Operators see all clients, or the 256
+    /// with the most bytes.
     pub clients: BTreeMap<PublicKey, u64>,
     /// The bytes that each client may use in each zone.
     pub quota_bytes: u64,
@@ -95,7 +98,8 @@ impl From<Error> for Unread {
     }
 }
 
-/// Returns the current configuration, and a link to each of its replicas. Must be called on the driver's thread.
+/// Returns the current configuration, and a link to each of its replicas. Must be called on the
+/// driver's thread.
 fn links(shared: &Shared) -> (Arc<Cluster>, Vec<FileLink>) {
     let cluster = shared.cluster();
     let number = cluster.configuration().number();
@@ -252,7 +256,8 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
     }))
 }
 
-/// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them is then correct.
+/// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them
+/// is then correct.
 fn check_refusals(answers: &[FileAnswer], spare: usize) -> Result<(), Error> {
     let reason = |of: fn(&FileRefusal) -> bool| {
         let mut refusals = answers.iter().filter_map(|answer| match answer {
@@ -387,7 +392,8 @@ async fn receive(
     Ok(())
 }
 
-/// Writes a stored file into a local one, whose name is for error messages. Also adds the bytes to `hash`, and returns both.
+/// Writes a stored file into a local one, whose name is for error messages. Also adds the bytes to
+/// `hash`, and returns both.
 pub(crate) async fn save(
     entries: &Entries,
     reference: Reference,
@@ -435,7 +441,8 @@ pub(crate) async fn usage(entries: &Entries) -> Result<FileUsage, Error> {
     run(&entries.shared, asking).await
 }
 
-/// Each number of the result lies between those of two correct replicas, if these are the reports of a quorum.
+/// Each number of the result lies between those of two correct replicas, if these are the reports
+/// of a quorum.
 fn median_of(reports: Vec<FileReport>) -> FileUsage {
     let half = reports.len().div_ceil(2);
     let quota_bytes =

@@ -6,9 +6,10 @@
 //! | matchable | its type, and the HMAC-SHA-256 of the space, its position, its type and its value |
 //! | secret | its type |
 //!
-//! One more field follows, the *envelope*: the number of the sealing key, a random nonce, and the XChaCha20-Poly1305 encryption of
-//! all hidden values. The envelope authenticates the space, the author and all other stored fields. So nobody without the sealing
-//! key can move a value to another position, tuple or author.
+//! One more field follows, the *envelope*: the number of the sealing key, a random nonce, and the
+//! XChaCha20-Poly1305 encryption of all hidden values. The envelope authenticates the space, the
+//! author and all other stored fields. So nobody without the sealing key can move a value to
+//! another position, tuple or author.
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, SpaceName};
@@ -33,9 +34,11 @@ pub(crate) type SymmetricKey = [u8; 32];
 pub enum Protection {
     /// Replicas see the value.
     Open,
-    /// Replicas see a keyed hash of the value. Templates can match the value, and replicas see which values are equal.
+    /// Replicas see a keyed hash of the value. Templates can match the value, and replicas see
+    /// which values are equal.
     Matchable,
-    /// Replicas see only the total length of all hidden values of the tuple. Templates can match only the type.
+    /// Replicas see only the total length of all hidden values of the tuple. Templates can match
+    /// only the type.
     Secret,
 }
 
@@ -80,7 +83,8 @@ impl Cipher<'_> {
         Ok(stored)
     }
 
-    /// Returns the template that matches the sealed tuples. It cannot tell signed from unsigned integers.
+    /// Returns the template that matches the sealed tuples. It cannot tell signed from unsigned
+    /// integers.
     pub(crate) fn seal_template(&self, template: &Template) -> Result<Template, Error> {
         let mut stored = Vec::new();
         for (position, pattern) in template.patterns().iter().enumerate() {
@@ -113,7 +117,8 @@ impl Cipher<'_> {
         Ok(Template::new(stored).with_origin(template.origin.clone()))
     }
 
-    /// Returns the tuple, unless it was altered, or was not sealed by this author with one of the sealing keys.
+    /// Returns the tuple, unless it was altered, or was not sealed by this author with one of the
+    /// sealing keys.
     pub(crate) fn open(&self, mut stored: Tuple, author: PublicKey) -> Option<Tuple> {
         let key = self.keys.get(key_number(&stored)?)?;
         let envelope = stored.0.pop()?;
@@ -141,8 +146,8 @@ impl Cipher<'_> {
             .unwrap_or(Protection::Secret)
     }
 
-    /// Hashes a matchable field. The hash always uses the first sealing key, so that a template also finds the tuples of later
-    /// ones.
+    /// Hashes a matchable field. The hash always uses the first sealing key, so that a template
+    /// also finds the tuples of later ones.
     fn hash(&self, position: usize, field: &Field) -> Field {
         let key = derive(&self.keys[0], b"BTS matchable field");
         let hmac = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts keys of any length");
@@ -197,7 +202,8 @@ fn tag(field_type: FieldType) -> Field {
     }
 }
 
-/// Appends the length and the bytes of a value. Numbers have a fixed length, which hides their magnitude.
+/// Appends the length and the bytes of a value. Numbers have a fixed length, which hides their
+/// magnitude.
 fn append_value(field: &Field, hidden: &mut Vec<u8>) {
     let bytes = match field {
         Field::Int(int) => &i128::from(*int).to_le_bytes()[..],

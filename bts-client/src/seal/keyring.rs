@@ -1,12 +1,15 @@
-//! The current and earlier sealing keys of a space, and the signed records by which members share them.
+//! The current and earlier sealing keys of a space, and the signed records by which members share
+//! them.
 //!
-//! Each record contains a new sealing key, encrypted for each member with HPKE (RFC 9180), and all earlier ones. A record counts
-//! only if it names the previous one, and a member of the previous one has signed it. The founder signs the first. So neither
-//! other clients nor any number of replicas can inject a sealing key of their own.
+//! Each record contains a new sealing key, encrypted for each member with HPKE (RFC 9180), and all
+//! earlier ones. A record counts only if it names the previous one, and a member of the previous
+//! one has signed it. The founder signs the first. So neither other clients nor any number of
+//! replicas can inject a sealing key of their own.
 //!
-//! Each record has a log of its own, in which the first valid value counts. Only the founder may write the first log. The
-//! name of each further log follows from the sealing key before it, whose record publishes only the hash of this name. So all
-//! clients can read the log, but only members can write junk into it before the record. A faulty replica learns the name from the
+//! Each record has a log of its own, in which the first valid value counts. Only the founder may
+//! write the first log. The name of each further log follows from the sealing key before
+//! it, whose record publishes only the hash of this name. So all clients can read the log, but only
+//! members can write junk into it before the record. A faulty replica learns the name from the
 //! request that writes the record, and can then try to be faster.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +33,8 @@ use crate::tuple::Tuple;
 
 /// The prefix of the signed bytes. It separates records from everything else that a client signs.
 const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
-/// The associated data of the earlier sealing keys. The associated data of a tuple has a different prefix.
+/// The associated data of the earlier sealing keys. The associated data of a tuple has a different
+/// prefix.
 const EARLIER_KEYS: &[u8] = b"earlier keys";
 
 /// A part of the name of each log with records.
@@ -54,7 +58,8 @@ struct State {
     next_slot: Slot,
     /// Where the valid records are.
     slots: Vec<Slot>,
-    /// The hash of the last valid record. Before the first record, the hash of the cluster, the space and the founder.
+    /// The hash of the last valid record. Before the first record, the hash of the cluster, the
+    /// space and the founder.
     last_hash: [u8; 32],
     /// The members in the last valid record. Empty before the first one.
     members: BTreeSet<PublicKey>,
@@ -114,7 +119,8 @@ impl Keyring {
         key::log_id_by_hash(&self.space, log, index)
     }
 
-    /// Returns the name of the log for the next record. It is right only if this client is a member, or there is no record yet.
+    /// Returns the name of the log for the next record. It is right only if this client is a
+    /// member, or there is no record yet.
     pub(crate) fn next_log(&self) -> String {
         let first = || key::owned(&self.founder, LOG_NAME);
         lock(&self.state).keys.last().map_or_else(first, log_after)
@@ -137,8 +143,8 @@ impl Keyring {
         self.state_as_member().map(drop)
     }
 
-    /// Applies a value. The caller knows that the earlier values of its log are no valid records. Returns whether the value is the
-    /// next record.
+    /// Applies a value. The caller knows that the earlier values of its log are no valid records.
+    /// Returns whether the value is the next record.
     pub(crate) fn apply(&self, (log, index): Slot, value: &[u8]) -> bool {
         let mut state = lock(&self.state);
         if log != state.next_slot.0 || index < state.next_slot.1 {

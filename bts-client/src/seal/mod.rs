@@ -24,13 +24,14 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Replicas cannot see the sign of a hidden integer. So `?u64` also finds negative integers, and the read then fails: use `?i64`
-//! if a field may be negative. A sealing key can have about 500 members. With fewer than 250 members, it can be replaced
-//! about 1,000 times.
+//! Replicas cannot see the sign of a hidden integer. So `?u64` also finds negative integers, and
+//! the read then fails: use `?i64` if a field may be negative. A sealing key can have about 500
+//! members. With fewer than 250 members, it can be replaced about 1,000 times.
 //!
 //! The [guide](crate::guide::sealed) says what replicas and former members can still learn.
 //!
-//! The three protections are the public, comparable and private fields of DepSpace (Bessani et al., EuroSys 2008).
+//! The three protections are the public, comparable and private fields of DepSpace (Bessani et al.,
+//! EuroSys 2008).
 
 pub(crate) mod cipher;
 pub(crate) mod keyring;
@@ -59,11 +60,11 @@ const READ_AHEAD: usize = 32;
 /// How long a member that loads a sealing key tries to write its marker. Its quota may be full.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The secret that the members of a sealed space share. Cheap to clone. If another member replaces the sealing key, this handle
-/// switches to the new one.
+/// The secret that the members of a sealed space share. Cheap to clone. If another member replaces
+/// the sealing key, this handle switches to the new one.
 ///
-/// The sealing key is stored in its space, encrypted for the public key of each member. So a member needs no file besides its
-/// certificate and its private key.
+/// The sealing key is stored in its space, encrypted for the public key of each member. So a member
+/// needs no file besides its certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct SealingKey {
     entries: Entries,
@@ -114,8 +115,9 @@ impl SealingKey {
         Ok(())
     }
 
-    /// Marks the space as sealed for all processes with this client key. The marker says where the records are, so that the next
-    /// process reads them all at once, and skips any junk between them.
+    /// Marks the space as sealed for all processes with this client key. The marker says where the
+    /// records are, so that the next process reads them all at once, and skips any junk between
+    /// them.
     async fn mark(&self, timeout: Timeout) -> Result<(), Error> {
         let entries = self.entries.with_timeout(timeout);
         entries.shared.sealed.set(entries.name.keys(), true);
@@ -123,13 +125,15 @@ impl SealingKey {
         marker(&entries).set(slots).await.map(drop)
     }
 
-    /// Replaces the sealing key by a new one, and adds and removes members. Every member may do this. All writes that begin
-    /// afterwards use the new sealing key. New members can also read the existing tuples.
+    /// Replaces the sealing key by a new one, and adds and removes members. Every member may do
+    /// this. All writes that begin afterwards use the new sealing key. New members can also read
+    /// the existing tuples.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), or without effect with [`Error::SealingKey`]: this client is not a member, `add` has
-    /// an invalid public key, or `remove` has this client or a client that is not a member.
+    /// Fails like a [write](crate::Error#writes), or without effect with [`Error::SealingKey`]:
+    /// this client is not a member, `add` has an invalid public key, or `remove` has this client or
+    /// a client that is not a member.
     ///
     /// # Cancel safety
     ///
@@ -179,12 +183,14 @@ impl SealingKey {
         }
     }
 
-    /// Writes the next record. If another member is faster, computes a record that follows that one.
+    /// Writes the next record. If another member is faster, computes a record that follows that
+    /// one.
     async fn append(
         &self,
         record: impl Fn(&Keyring) -> Result<Vec<u8>, SealingKeyError>,
     ) -> Result<(), Error> {
-        // Uses a private keyring, because another operation could apply the record to the shared one first.
+        // Uses a private keyring, because another operation could apply the record to the shared
+        // one first.
         let own = Self::empty(&self.entries, self.keyring.founder).keyring;
         let entries = &self.entries;
         apply_known(entries, &own, self.keyring.slots()).await?;

@@ -20,13 +20,15 @@ use crate::stream::ResultStream;
 use crate::template::{Query, Template};
 use crate::tuple::{ToTupleError, Tuple, to_tuple};
 
-/// Number of tuples that `out_all` writes at the same time. Concurrent writes share signatures and disk syncs.
+/// Number of tuples that `out_all` writes at the same time. Concurrent writes share signatures and
+/// disk syncs.
 const CONCURRENT_WRITES: usize = 128;
 /// Number of tuples that `take_up_to` takes at the same time.
 const CONCURRENT_TAKES: usize = 16;
 
 impl<M: Mode> Space<M> {
-    /// Writes many tuples, much faster than one after the other. Returns their ids, in the same order.
+    /// Writes many tuples, much faster than one after the other. Returns their ids, in the same
+    /// order.
     ///
     /// The tuples appear one by one, in any order.
     ///
@@ -43,7 +45,8 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like [`out`](Self::out), at the first error. Any subset of the tuples may then be in the space.
+    /// Fails like [`out`](Self::out), at the first error. Any subset of the tuples may then be in
+    /// the space.
     ///
     /// # Cancel safety
     ///
@@ -80,18 +83,22 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant, if a
-    /// take failed, or if the tuples exceed the [size limit](Self::with_size_limit).
+    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if
+    /// nothing matched at some instant, if a take failed, or if the tuples exceed the [size
+    /// limit](Self::with_size_limit).
     ///
-    /// Each tuple is taken on its own. If the process crashes during the call, up to `limit` tuples may be lost.
+    /// Each tuple is taken on its own. If the process crashes during the call, up to `limit` tuples
+    /// may be lost.
     ///
     /// # Errors
     ///
-    /// Fails like [`inp`](Self::inp), but only if the call has taken nothing. So an error never loses a tuple.
+    /// Fails like [`inp`](Self::inp), but only if the call has taken nothing. So an error never
+    /// loses a tuple.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to
+    /// insert, these tuples are lost.
     pub async fn take_up_to<Q: Query>(
         &self,
         limit: usize,
@@ -104,12 +111,13 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Works like [`take_up_to`](Self::take_up_to), but passes each tuple to `consume`. Puts back those for which `consume` fails, as
-    /// [`take_and_consume`](Self::take_and_consume) does.
+    /// Works like [`take_up_to`](Self::take_up_to), but passes each tuple to `consume`. Puts back
+    /// those for which `consume` fails, as [`take_and_consume`](Self::take_and_consume) does.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to
+    /// insert, these tuples are lost.
     #[doc(hidden)]
     pub async fn take_up_to_and_consume<Q: Query, E>(
         &self,
@@ -167,14 +175,16 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
-    /// taken during the call. If a match is swapped for another match meanwhile, the result contains at least one of the two.
+    /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack
+    /// tuples that are written or taken during the call. If a match is swapped for another match
+    /// meanwhile, the result contains at least one of the two.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), with [`Error::WrongType`] if any match has another type, or with [`Error::Unreadable`]
-    /// if the large tuples together exceed the [size limit](Self::with_size_limit). [`rd_all_stream`](Self::rd_all_stream) can read
-    /// the other matches in both cases.
+    /// Fails like a [read](crate::Error#reads), with [`Error::WrongType`] if any match has another
+    /// type, or with [`Error::Unreadable`] if the large tuples together exceed the [size
+    /// limit](Self::with_size_limit). [`rd_all_stream`](Self::rd_all_stream) can read the other
+    /// matches in both cases.
     ///
     /// # Cancel safety
     ///
@@ -215,8 +225,9 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Reads the same tuples as [`rd_all`](Self::rd_all), but keeps only a few hundred of them in memory. The client requests
-    /// further tuples while the program reads the stream. The timeout applies to each request.
+    /// Reads the same tuples as [`rd_all`](Self::rd_all), but keeps only a few hundred of them in
+    /// memory. The client requests further tuples while the program reads the stream. The timeout
+    /// applies to each request.
     ///
     /// ```
     /// use bts_client::template;
@@ -234,8 +245,8 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::WrongType`] and [`Error::Unreadable`], which
-    /// concern only one tuple.
+    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::WrongType`]
+    /// and [`Error::Unreadable`], which concern only one tuple.
     pub fn rd_all_stream<Q: Query + 'static>(&self, query: Q) -> ResultStream<Q::Found> {
         ResultStream::new(
             self.list_and_decode(query.template())
@@ -243,9 +254,10 @@ impl<M: Mode> Space<M> {
         )
     }
 
-    /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this client cannot convert or
-    /// decode. The client checks each tuple, so faulty replicas can neither invent tuples nor hide those that are present
-    /// throughout the call. The call therefore takes time in proportion to the count.
+    /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this
+    /// client cannot convert or decode. The client checks each tuple, so faulty replicas can
+    /// neither invent tuples nor hide those that are present throughout the call. The call
+    /// therefore takes time in proportion to the count.
     ///
     /// # Errors
     ///
@@ -266,12 +278,13 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their number. Tuples that exceed the size limit
-    /// stay. This reads all matching tuples.
+    /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their
+    /// number. Tuples that exceed the size limit stay. This reads all matching tuples.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes). Some tuples may be removed by then. The call is safe to repeat.
+    /// Fails like a [write](crate::Error#writes). Some tuples may be removed by then. The call is
+    /// safe to repeat.
     ///
     /// # Cancel safety
     ///

@@ -1,4 +1,5 @@
-//! Converts tuples to the caller's types, and passes failures of the caller's code from the driver's thread to the caller.
+//! Converts tuples to the caller's types, and passes failures of the caller's code from the
+//! driver's thread to the caller.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -27,18 +28,21 @@ pub(super) fn read_tuple<Q: Query>(
     })
 }
 
-/// Why the caller's code cannot use a tuple. The operation then declines the tuple, so that nothing is taken.
+/// Why the caller's code cannot use a tuple. The operation then declines the tuple, so that nothing
+/// is taken.
 enum UnusableTuple {
     Failed(Error),
     Panicked(Box<dyn Any + Send>),
 }
 
-/// The failure of a callback's last run, if any. The driver's thread stores it, and the caller's task reads it.
+/// The failure of a callback's last run, if any. The driver's thread stores it, and the caller's
+/// task reads it.
 #[derive(Clone, Default)]
 pub(super) struct CallbackFailure(Arc<Mutex<Option<UnusableTuple>>>);
 
 impl CallbackFailure {
-    /// Runs the caller's code, and remembers how it failed. This runs on the driver's thread, so it catches panics.
+    /// Runs the caller's code, and remembers how it failed. This runs on the driver's thread, so it
+    /// catches panics.
     pub(super) fn catch<T>(&self, code: impl FnOnce() -> Result<Option<T>, Error>) -> Option<T> {
         let (value, failure) = match catch_unwind(AssertUnwindSafe(code)) {
             Ok(Ok(value)) => (value, None),

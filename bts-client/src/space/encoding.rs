@@ -1,8 +1,9 @@
-//! Converts the tuples of callers to those that replicas store, and back. A writer first seals a tuple, and then moves its long
-//! fields into files. A reader does the opposite. A field that is a stream becomes a file first, which is encrypted if the space is sealed.
+//! Converts the tuples of callers to those that replicas store, and back. A writer first seals a
+//! tuple, and then moves its long fields into files. A reader does the opposite. A field that is a
+//! stream becomes a file first, which is encrypted if the space is sealed.
 //!
-//! The futures of these rare steps are boxed. Otherwise the futures of all operations would be large, and could overflow the
-//! stack.
+//! The futures of these rare steps are boxed. Otherwise the futures of all operations would be
+//! large, and could overflow the stack.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -98,8 +99,9 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Decodes a match that the replicas have chosen. If it cannot be read, searches another one, because otherwise one malicious
-    /// tuple could hide all others. With `to_take`, the other one is a tuple that this client may take.
+    /// Decodes a match that the replicas have chosen. If it cannot be read, searches another one,
+    /// because otherwise one malicious tuple could hide all others. With `to_take`, the other one
+    /// is a tuple that this client may take.
     pub(super) async fn decode_any(
         &self,
         found: FoundVersion,
@@ -179,8 +181,8 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Works like [`decode`](Self::decode), but also returns `None` for an unreadable tuple. Only the first attempt to read such a
-    /// tuple costs time, and logs a warning.
+    /// Works like [`decode`](Self::decode), but also returns `None` for an unreadable tuple. Only
+    /// the first attempt to read such a tuple costs time, and logs a warning.
     pub(super) async fn decode_or_skip(
         &self,
         mut found: FoundVersion,
@@ -189,9 +191,9 @@ impl<M: Mode> Space<M> {
         if self.encoding.leaves_unchanged(&found.tuple) {
             return Ok(Some(found));
         }
-        // A malicious client could make many small tuples cost the same download.
-        // But whoever puts a tuple back has not chosen its references. Nor has a worker, whose claims must not cast suspicion on its
-        // tuples of other lengths.
+        // A malicious client could make many small tuples cost the same download. But whoever puts
+        // a tuple back has not chosen its references. Nor has a worker, whose claims must not cast
+        // suspicion on its tuples of other lengths.
         let fields = found.tuple.fields();
         let references = fields.iter().filter_map(Reference::parse);
         let uploads = references.filter_map(|reference| {
@@ -301,7 +303,8 @@ impl<M: Mode> Space<M> {
         large::download(&self.entries, fields, self.size_limit()).await
     }
 
-    /// Returns the reference in the field of a decoded tuple that this handle reads as a stream, if there is one.
+    /// Returns the reference in the field of a decoded tuple that this handle reads as a stream, if
+    /// there is one.
     pub(super) fn streamed_reference(&self, tuple: &Tuple) -> Option<(usize, Reference)> {
         let position = self
             .streamed
@@ -309,7 +312,8 @@ impl<M: Mode> Space<M> {
         Some((position, Reference::parse(tuple.0.get(position)?)?))
     }
 
-    /// Replaces the references in a version by their values. For the one at the position `kept`, only checks that its file exists.
+    /// Replaces the references in a version by their values. For the one at the position `kept`,
+    /// only checks that its file exists.
     async fn resolve(
         &self,
         tuple: &mut Tuple,
@@ -351,8 +355,8 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Returns the caller's form of a match for this template. Returns `None` if the tuple was removed before the client had read
-    /// its files.
+    /// Returns the caller's form of a match for this template. Returns `None` if the tuple was
+    /// removed before the client had read its files.
     pub(super) async fn decode(
         &self,
         mut found: FoundVersion,

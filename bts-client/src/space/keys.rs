@@ -19,8 +19,9 @@ impl Space {
         Key::new(&self.entries, name)
     }
 
-    /// Lists the keys and counters that have a value and whose names begin with `prefix`, sorted by name. The result has all those
-    /// that have a value throughout the call. The call reads all keys, logs and locks of the space.
+    /// Lists the keys and counters that have a value and whose names begin with `prefix`, sorted by
+    /// name. The result has all those that have a value throughout the call. The call reads all
+    /// keys, logs and locks of the space.
     ///
     /// # Errors
     ///
@@ -33,8 +34,8 @@ impl Space {
         calls::run(list::keys(&self.entries, prefix)).await
     }
 
-    /// Lists the holders of all mutexes, read-write locks, semaphores and elections, sorted by name. It costs as much as
-    /// [`keys`](Self::keys), and has the same guarantee.
+    /// Lists the holders of all mutexes, read-write locks, semaphores and elections, sorted by
+    /// name. It costs as much as [`keys`](Self::keys), and has the same guarantee.
     ///
     /// # Errors
     ///
@@ -47,7 +48,8 @@ impl Space {
         calls::run(list::locks(&self.entries)).await
     }
 
-    /// Returns the counter that the [key](Self::key) with this name stores. Use the key to watch or reset the counter.
+    /// Returns the counter that the [key](Self::key) with this name stores. Use the key to watch or
+    /// reset the counter.
     pub fn counter(&self, name: &str) -> Counter {
         Counter::new(&self.entries, name)
     }
@@ -70,7 +72,8 @@ impl Space {
         Log::new(&self.entries, name)
     }
 
-    /// Returns the mutex with this name. It is the write lock of the [`rw_lock`](Self::rw_lock) with the same name.
+    /// Returns the mutex with this name. It is the write lock of the [`rw_lock`](Self::rw_lock)
+    /// with the same name.
     pub fn mutex(&self, name: &str) -> Mutex {
         Mutex::new(&self.entries, name)
     }
@@ -85,7 +88,8 @@ impl Space {
         Semaphore::new(&self.entries, name, permits)
     }
 
-    /// Returns the barrier with this name. All processes must pass the same number of parties. 0 counts as 1.
+    /// Returns the barrier with this name. All processes must pass the same number of parties. 0
+    /// counts as 1.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -113,7 +117,8 @@ impl Space {
         Election::new(&self.entries, name)
     }
 
-    /// Returns the same space with another TTL for leases. The TTL is clamped to [`Lease::TTL_MIN`] and [`Lease::TTL_MAX`].
+    /// Returns the same space with another TTL for leases. The TTL is clamped to [`Lease::TTL_MIN`]
+    /// and [`Lease::TTL_MAX`].
     #[must_use]
     pub fn with_lease_ttl(&self, ttl: Duration) -> Self {
         let mut space = self.clone();
@@ -121,8 +126,8 @@ impl Space {
         space
     }
 
-    /// Writes a tuple that stays in the space while the returned [`Lease`] is held, for example to announce that this process is
-    /// alive. Watches do not report its renewals.
+    /// Writes a tuple that stays in the space while the returned [`Lease`] is held, for example to
+    /// announce that this process is alive. Watches do not report its renewals.
     ///
     /// ```
     /// use bts_client::template;
@@ -138,8 +143,9 @@ impl Space {
     ///
     /// # Errors
     ///
-    /// Fails like [`out`](Self::out), with [`Error::Malformed`] if the tuple has large values, or with [`Error::LeaseLost`] if the
-    /// tuple expires before its first renewal. If the call still writes the tuple after an error, the client removes it.
+    /// Fails like [`out`](Self::out), with [`Error::Malformed`] if the tuple has large values, or
+    /// with [`Error::LeaseLost`] if the tuple expires before its first renewal. If the call still
+    /// writes the tuple after an error, the client removes it.
     ///
     /// # Cancel safety
     ///

@@ -1,4 +1,5 @@
-//! [`Space`], the API of one tuple space. It converts between the caller's values and the entries that replicas store.
+//! [`Space`], the API of one tuple space. It converts between the caller's values and the entries
+//! that replicas store.
 
 mod batch;
 mod convert;
@@ -57,19 +58,24 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 ///
 /// Linda's `in` is called `take`, because `in` is a keyword in Rust.
 ///
-/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take), [`swap`](Self::swap) and watches wait for a match for as long as a quorum
-/// can be reached. The other operations in the table fail after the timeout in the client's settings. [`with_timeout`] also
-/// limits the wait for a match, and [`without_timeout`] removes all limits.
+/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take), [`swap`](Self::swap) and watches wait for a
+/// match for as long as a quorum can be reached. The other operations in the table fail after the
+/// timeout in the client's settings. [`with_timeout`] also limits the wait for a match, and
+/// [`without_timeout`] removes all limits.
 ///
-/// **Large tuples.** Texts and bytes may have any size, but readers refuse more than 1 GiB per tuple by default. If a tuple
-/// exceeds 64 KiB, the client stores its longest fields as files. Templates then match these fields only by type, and the
-/// timeout restarts after each 64 KiB. [`out_file`](Self::out_file) and [`read_stream`](Self::read_stream) need little memory for any size.
+/// **Large tuples.** Texts and bytes may have any size, but readers refuse more than 1 GiB per
+/// tuple by default. If a tuple exceeds 64 KiB, the client stores its longest fields as files.
+/// Templates then match these fields only by type, and the timeout restarts after each 64 KiB.
+/// [`out_file`](Self::out_file) and [`read_stream`](Self::read_stream) need little memory for any
+/// size.
 ///
-/// **Unreadable tuples.** A malicious client can write tuples with missing files or invalid seals. Operations skip them, and those
-/// above the size limit, and log a warning. Among such tuples, `None` means that no readable one matched throughout the operation.
+/// **Unreadable tuples.** A malicious client can write tuples with missing files or invalid seals.
+/// Operations skip them, and those above the size limit, and log a warning. Among such tuples,
+/// `None` means that no readable one matched throughout the operation.
 ///
-/// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still removes a
-/// tuple, the client puts the tuple back, which needs the right to insert. The tuple then has no [author](crate::Authored).
+/// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a
+/// cancelled take still removes a tuple, the client puts the tuple back, which needs the right to
+/// insert. The tuple then has no [author](crate::Authored).
 ///
 /// [`with_timeout`]: Self::with_timeout
 /// [`without_timeout`]: Self::without_timeout
@@ -101,7 +107,8 @@ pub trait Mode: Clone + Debug + Send + Sync + Unpin + 'static {}
 #[derive(Clone, Debug)]
 pub enum Plain {}
 
-/// Marks a [`Space`] whose tuples are [sealed](crate::seal). It has no tasks, keys or locks, because these are not encrypted.
+/// Marks a [`Space`] whose tuples are [sealed](crate::seal). It has no tasks, keys or locks,
+/// because these are not encrypted.
 #[cfg(feature = "seal")]
 #[derive(Clone, Debug)]
 pub enum Sealed {}
@@ -111,7 +118,8 @@ impl Mode for Plain {}
 impl Mode for Sealed {}
 
 impl Client {
-    /// Returns the space with this name. You need not create it: a space exists as soon as a program uses it.
+    /// Returns the space with this name. You need not create it: a space exists as soon as a
+    /// program uses it.
     ///
     /// # Errors
     ///
@@ -141,11 +149,12 @@ impl Client {
 }
 
 impl Space {
-    /// Returns whether the space is sealed: the policy says so, or this client key has created or loaded a sealing key here. No
-    /// other client can change the result.
+    /// Returns whether the space is sealed: the policy says so, or this client key has created or
+    /// loaded a sealing key here. No other client can change the result.
     ///
-    /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to write tuples, tasks,
-    /// keys and logs, with [`Error::Sealed`]. A client checks its own mark only before its first write, and in this call.
+    /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to write
+    /// tuples, tasks, keys and logs, with [`Error::Sealed`]. A client checks its own mark only
+    /// before its first write, and in this call.
     ///
     /// # Errors
     ///
@@ -167,8 +176,9 @@ impl Space {
 }
 
 impl<M: Mode> Space<M> {
-    /// Returns the same space with a timeout for each call, however many steps it has. The timeout also limits the wait for a
-    /// match. It restarts whenever a transfer, a listing or a call on many tuples makes progress.
+    /// Returns the same space with a timeout for each call, however many steps it has. The timeout
+    /// also limits the wait for a match. It restarts whenever a transfer, a listing or a call on
+    /// many tuples makes progress.
     ///
     /// ```
     /// use bts_client::{Error, template};
@@ -192,7 +202,8 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Returns the same space without any timeout. Operations then continue even if no quorum can be reached.
+    /// Returns the same space without any timeout. Operations then continue even if no quorum can
+    /// be reached.
     #[must_use]
     pub fn without_timeout(&self) -> Self {
         Self {
@@ -201,12 +212,12 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Returns the same space with access lists. Only the clients on these lists may read or take the tuples that are written
-    /// through this handle, and only if the policy of the space allows it too. `once`, logs and barriers ignore the lists, and
-    /// leases ignore the list `take`.
+    /// Returns the same space with access lists. Only the clients on these lists may read or take
+    /// the tuples that are written through this handle, and only if the policy of the space allows
+    /// it too. `once`, logs and barriers ignore the lists, and leases ignore the list `take`.
     ///
-    /// This client is always on the lists, so that it can find and free what its quota pays for. The exception is an empty list
-    /// `take`, which makes tuples permanent.
+    /// This client is always on the lists, so that it can find and free what its quota pays for.
+    /// The exception is an empty list `take`, which makes tuples permanent.
     #[must_use]
     pub fn with_access(&self, mut access: Access) -> Self {
         let me = self.entries.shared.public_key();
@@ -219,9 +230,10 @@ impl<M: Mode> Space<M> {
         space
     }
 
-    /// Returns the same space with a time to live. Tuples and values of keys that are written through this handle expire after
-    /// this time, unless a client replaces them first. `once`, logs and barriers ignore this TTL. Leases use
-    /// [`with_lease_ttl`](Self::with_lease_ttl) instead.
+    /// Returns the same space with a time to live. Tuples and values of keys that are written
+    /// through this handle expire after this time, unless a client replaces them first. `once`,
+    /// logs and barriers ignore this TTL. Leases use [`with_lease_ttl`](Self::with_lease_ttl)
+    /// instead.
     #[must_use]
     pub fn with_ttl(&self, ttl: Duration) -> Self {
         let mut space = self.clone();
@@ -229,8 +241,9 @@ impl<M: Mode> Space<M> {
         space
     }
 
-    /// Returns the same space with a limit on the size of the large values in one tuple. The limit also applies to all large tuples
-    /// of one `rd_all` together. The default is 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
+    /// Returns the same space with a limit on the size of the large values in one tuple. The limit
+    /// also applies to all large tuples of one `rd_all` together. The default is 1 GiB. The limit
+    /// keeps a malicious writer from filling the memory of readers.
     ///
     /// The files of a task go to the disk, so they have no default limit but the quota.
     #[must_use]
@@ -247,8 +260,9 @@ impl<M: Mode> Space<M> {
         self.chosen_size_limit.unwrap_or(SIZE_LIMIT)
     }
 
-    /// Returns a handle that sees the tuples as replicas store them: sealed, and with references instead of large values. A large
-    /// value disappears with its original tuple, even if another tuple has a copy of the reference.
+    /// Returns a handle that sees the tuples as replicas store them: sealed, and with references
+    /// instead of large values. A large value disappears with its original tuple, even if another
+    /// tuple has a copy of the reference.
     pub fn raw(&self) -> Space {
         self.with_encoding(Encoding::Raw)
     }
@@ -268,8 +282,8 @@ impl<M: Mode> Space<M> {
         self.entries.name.as_str()
     }
 
-    /// Writes a tuple, and returns its id. Once this returns, every client that may read the tuple can find it, until it is taken
-    /// or expires.
+    /// Writes a tuple, and returns its id. Once this returns, every client that may read the tuple
+    /// can find it, until it is taken or expires.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -279,8 +293,9 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), or with [`Error::NotATuple`] if the value cannot be converted. After an error with a
-    /// [possible effect](crate::Error::effect), a second call may write the tuple twice.
+    /// Fails like a [write](crate::Error#writes), or with [`Error::NotATuple`] if the value cannot
+    /// be converted. After an error with a [possible effect](crate::Error::effect), a second call
+    /// may write the tuple twice.
     ///
     /// # Cancel safety
     ///
@@ -292,7 +307,8 @@ impl<M: Mode> Space<M> {
             .map(TupleId)
     }
 
-    /// Reads a matching tuple, if there is one. `None` means that at one instant during this operation nothing matched.
+    /// Reads a matching tuple, if there is one. `None` means that at one instant during this
+    /// operation nothing matched.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -320,8 +336,8 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like a [search for a match](crate::Error#matches). If nothing matches within the time of
-    /// [`with_timeout`](Self::with_timeout), the error is [`Error::Timeout`].
+    /// Fails like a [search for a match](crate::Error#matches). If nothing matches within the time
+    /// of [`with_timeout`](Self::with_timeout), the error is [`Error::Timeout`].
     ///
     /// # Cancel safety
     ///
@@ -332,23 +348,26 @@ impl<M: Mode> Space<M> {
         ))
     }
 
-    /// Takes a matching tuple, if there is one. No other take gets this tuple. `None` means the same as for [`rdp`](Self::rdp).
+    /// Takes a matching tuple, if there is one. No other take gets this tuple. `None` means the
+    /// same as for [`rdp`](Self::rdp).
     ///
     /// # Errors
     ///
-    /// Fails like a [search for a match](crate::Error#matches), and like a [write](crate::Error#writes). If the call still takes a
-    /// tuple after an error, the client puts the tuple back.
+    /// Fails like a [search for a match](crate::Error#matches), and like a
+    /// [write](crate::Error#writes). If the call still takes a tuple after an error, the client
+    /// puts the tuple back.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to
+    /// insert, these tuples are lost.
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let taken = calls::run(self.take_one::<Q>(query.template(), false)).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
     }
 
-    /// Takes a matching tuple, waiting for one. No other take gets this tuple. If the process crashes during the call, one tuple
-    /// may be lost.
+    /// Takes a matching tuple, waiting for one. No other take gets this tuple. If the process
+    /// crashes during the call, one tuple may be lost.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -360,24 +379,28 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like [`inp`](Self::inp). If nothing matches within the time of [`with_timeout`](Self::with_timeout), the error is
-    /// [`Error::Timeout`].
+    /// Fails like [`inp`](Self::inp). If nothing matches within the time of
+    /// [`with_timeout`](Self::with_timeout), the error is [`Error::Timeout`].
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to
+    /// insert, these tuples are lost.
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(calls::run(self.take_one::<Q>(query.template(), true)).await?).keep())
     }
 
-    /// Replaces a matching tuple by another one in a single atomic step, waiting for a match. Returns the old tuple. For example,
-    /// a worker can mark a task as claimed, so that the task stays in the space if the worker crashes.
+    /// Replaces a matching tuple by another one in a single atomic step, waiting for a match.
+    /// Returns the old tuple. For example, a worker can mark a task as claimed, so that the task
+    /// stays in the space if the worker crashes.
     ///
-    /// The function gets the matching tuple and returns the tuple that replaces it. If another client takes the tuple first, the
-    /// function is called again with another match. The function may also be called twice for one tuple. If the function panics
-    /// or returns an invalid tuple, the old tuple stays, and the call panics or fails as well.
+    /// The function gets the matching tuple and returns the tuple that replaces it. If another
+    /// client takes the tuple first, the function is called again with another match. The function
+    /// may also be called twice for one tuple. If the function panics or returns an invalid tuple,
+    /// the old tuple stays, and the call panics or fails as well.
     ///
-    /// The function may run on the client's network thread, so it must not block. [`try_swap`](Self::try_swap) allows blocking.
+    /// The function may run on the client's network thread, so it must not block.
+    /// [`try_swap`](Self::try_swap) allows blocking.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space, me: String) -> Result<(), bts_client::Error> {
@@ -392,8 +415,9 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like [`rd`](Self::rd) for the old tuple, and like [`out`](Self::out) for the new one. After an error with a
-    /// [possible effect](crate::Error::effect), the swap may have happened, or may still happen.
+    /// Fails like [`rd`](Self::rd) for the old tuple, and like [`out`](Self::out) for the new one.
+    /// After an error with a [possible effect](crate::Error::effect), the swap may have happened,
+    /// or may still happen.
     ///
     /// # Cancel safety
     ///
@@ -409,7 +433,8 @@ impl<M: Mode> Space<M> {
         ))
     }
 
-    /// Replaces a matching tuple like [`swap`](Self::swap), if there is one. `None` means the same as for [`rdp`](Self::rdp).
+    /// Replaces a matching tuple like [`swap`](Self::swap), if there is one. `None` means the same
+    /// as for [`rdp`](Self::rdp).
     ///
     /// # Errors
     ///

@@ -25,16 +25,18 @@ const LISTINGS_AT_ONCE: usize = 8;
 const REMOVALS_AT_ONCE: usize = 64;
 
 impl Space {
-    /// Removes all tuples, tasks, results and large values that this client key has written last, and deletes the values of such
-    /// keys. Tasks that others have written since lose this client's files. Permanent data stays, and so do locks and other leases,
-    /// on which running processes may rely. Returns the number of removed items.
+    /// Removes all tuples, tasks, results and large values that this client key has written last,
+    /// and deletes the values of such keys. Tasks that others have written since lose this client's
+    /// files. Permanent data stays, and so do locks and other leases, on which running processes
+    /// may rely. Returns the number of removed items.
     ///
-    /// Use this if [`Client::spaces`](crate::Client::spaces) shows that the space fills the client's quota. The call needs the rights
-    /// to read and to take, and reads the whole space.
+    /// Use this if [`Client::spaces`](crate::Client::spaces) shows that the space fills the
+    /// client's quota. The call needs the rights to read and to take, and reads the whole space.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes). Some items may be removed by then. The call is safe to repeat.
+    /// Fails like a [write](crate::Error#writes). Some items may be removed by then. The call is
+    /// safe to repeat.
     ///
     /// # Cancel safety
     ///
@@ -43,7 +45,8 @@ impl Space {
         calls::run(async {
             let of = |name| self.entries.unrestricted(name).even_if_sealed();
             let (name, me) = (&self.entries.name, self.entries.shared.public_key());
-            // The anchors come first, because the listing of tuples may lack the tuple of a later upload.
+            // The anchors come first, because the listing of tuples may lack the tuple of a later
+            // upload.
             let anchors = of(name.files());
             let mut parents = HashMap::new();
             let mut all = pin!(anchors.list(Template::new(vec![Pattern::Any; Anchor::FIELDS])));
@@ -52,7 +55,8 @@ impl Space {
                 parents.extend(parent.map(|parent| (parent, false)));
             }
             let note_uploads = |found: &FoundVersion| {
-                // Only this client's own data keeps a file. Otherwise another client could keep it for good, by a swap.
+                // Only this client's own data keeps a file. Otherwise another client could keep it
+                // for good, by a swap.
                 if let Some(is_needed) = parents.get_mut(&found.id.at(0)) {
                     *is_needed = found.signer == me;
                 }
@@ -76,7 +80,8 @@ impl Space {
     }
 }
 
-/// Removes the entries of these lengths that this client has signed and may take. `is_kept` sees all entries.
+/// Removes the entries of these lengths that this client has signed and may take. `is_kept` sees
+/// all entries.
 async fn remove_own(
     entries: Entries,
     lengths: RangeInclusive<usize>,
@@ -118,7 +123,8 @@ fn parent_of(anchor: &FoundVersion) -> Option<VersionId> {
     expiry.parent.as_ref().map(|parent| parent.at(0))
 }
 
-/// Returns whether only its signer may take a version, which expires soon unless the signer renews it.
+/// Returns whether only its signer may take a version, which expires soon unless the signer renews
+/// it.
 fn is_lease(found: &FoundVersion) -> bool {
     found.attributes.as_ref().is_some_and(|attributes| {
         let is_short = |expiry: &Expiry| {

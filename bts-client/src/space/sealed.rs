@@ -11,19 +11,23 @@ use crate::error::Error;
 use crate::seal::{Protection, SealingKey};
 
 impl Space {
-    /// Creates a sealing key for this space, and shares it with these members. This client becomes its *founder*, and a member too.
+    /// Creates a sealing key for this space, and shares it with these members. This client becomes
+    /// its *founder*, and a member too.
     ///
-    /// `layout` says how the first fields of each tuple are protected. All further fields are secret.
+    /// `layout` says how the first fields of each tuple are protected. All further fields are
+    /// secret.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), or with [`Error::SealingKey`] if a member's public key is invalid, or if this client
-    /// has already created a sealing key here. [Load](Self::load_sealing_key) the sealing key in the last case, which can also follow
-    /// an error with a [possible effect](crate::Error::effect).
+    /// Fails like a [write](crate::Error#writes), or with [`Error::SealingKey`] if a member's
+    /// public key is invalid, or if this client has already created a sealing key here.
+    /// [Load](Self::load_sealing_key) the sealing key in the last case, which can also follow an
+    /// error with a [possible effect](crate::Error::effect).
     ///
     /// # Cancel safety
     ///
-    /// After the future is dropped, the key may exist although the space is not marked as sealed. Loading the key completes that.
+    /// After the future is dropped, the key may exist although the space is not marked as sealed.
+    /// Loading the key completes that.
     pub async fn create_sealing_key(
         &self,
         layout: &[Protection],
@@ -34,21 +38,24 @@ impl Space {
 
     /// Returns the sealing key that this founder has created for the space.
     ///
-    /// Any client can create a sealing key, and make you a member. So get the founder's public key from a source that you trust.
+    /// Any client can create a sealing key, and make you a member. So get the founder's public key
+    /// from a source that you trust.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::SealingKey`] if the founder has created no sealing key here, or if
-    /// this client is not a member.
+    /// Fails like a [read](crate::Error#reads), or with [`Error::SealingKey`] if the founder has
+    /// created no sealing key here, or if this client is not a member.
     ///
     /// # Cancel safety
     ///
-    /// The call may still mark the space as sealed after the future is dropped. It is safe to repeat.
+    /// The call may still mark the space as sealed after the future is dropped. It is safe to
+    /// repeat.
     pub async fn load_sealing_key(&self, founder: PublicKey) -> Result<SealingKey, Error> {
         calls::run(SealingKey::load(&self.entries, founder)).await
     }
 
-    /// Lets this client key write plain data here again, unless the policy says that the space is sealed. The sealing key stays.
+    /// Lets this client key write plain data here again, unless the policy says that the space is
+    /// sealed. The sealing key stays.
     ///
     /// # Errors
     ///

@@ -51,8 +51,8 @@ trait Undelivered: Send + Sync {
 }
 
 impl<M: Mode> Space<M> {
-    /// Writes a tuple, with the bytes of a file as a further last field. The file must not change meanwhile. An interrupted
-    /// transfer resumes, also in a second call soon after.
+    /// Writes a tuple, with the bytes of a file as a further last field. The file must not change
+    /// meanwhile. An interrupted transfer resumes, also in a second call soon after.
     ///
     /// ```no_run
     /// # async fn f(scans: bts_client::Space) -> Result<(), Box<dyn std::error::Error>> {
@@ -70,8 +70,8 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like [`out`](Self::out), with [`Error::File`] if the file cannot be read, or with [`Error::Invalid`] if it is too large
-    /// or changes during the call.
+    /// Fails like [`out`](Self::out), with [`Error::File`] if the file cannot be read, or with
+    /// [`Error::Invalid`] if it is too large or changes during the call.
     ///
     /// # Cancel safety
     ///
@@ -92,12 +92,13 @@ impl<M: Mode> Space<M> {
         self.out_with(to_tuple(&tuple)?, open).await
     }
 
-    /// Works like [`out_file`](Self::out_file), with all bytes of a reader. The client first copies them to a temporary file.
+    /// Works like [`out_file`](Self::out_file), with all bytes of a reader. The client first copies
+    /// them to a temporary file.
     ///
     /// # Errors
     ///
-    /// Fails like [`out_file`](Self::out_file). [`Error::File`] means that the reader has failed, or that the temporary file cannot be
-    /// written.
+    /// Fails like [`out_file`](Self::out_file). [`Error::File`] means that the reader has failed,
+    /// or that the temporary file cannot be written.
     ///
     /// # Cancel safety
     ///
@@ -111,12 +112,14 @@ impl<M: Mode> Space<M> {
         self.out_with(to_tuple(&tuple)?, open).await
     }
 
-    /// Reads a matching tuple, and returns its field at `position` as a stream, whatever the size limit. Waits for a match if `wait`
-    /// is set. Returns `None` if nothing matches. The stream fails if another client removes the tuple long before the end.
+    /// Reads a matching tuple, and returns its field at `position` as a stream, whatever the size
+    /// limit. Waits for a match if `wait` is set. Returns `None` if nothing matches. The stream
+    /// fails if another client removes the tuple long before the end.
     ///
     /// # Errors
     ///
-    /// Fails like [`rd`](Self::rd), or with [`Error::Invalid`] if the template has no field at `position`, which counts from 0.
+    /// Fails like [`rd`](Self::rd), or with [`Error::Invalid`] if the template has no field at
+    /// `position`, which counts from 0.
     ///
     /// # Cancel safety
     ///
@@ -141,17 +144,20 @@ impl<M: Mode> Space<M> {
         Ok(Some(space.streamed(found.tuple, rest)))
     }
 
-    /// Takes a matching tuple like [`read_stream`](Self::read_stream) reads one. The client first copies a large field to a temporary
-    /// file. If you drop the result before the end of its stream, the client puts the tuple back.
+    /// Takes a matching tuple like [`read_stream`](Self::read_stream) reads one. The client first
+    /// copies a large field to a temporary file. If you drop the result before the end of its
+    /// stream, the client puts the tuple back.
     ///
     /// # Errors
     ///
-    /// Fails like [`take`](Self::take), with [`Error::Invalid`] if the template has no field at `position`, which counts from 0, or
-    /// with [`Error::File`] if the temporary file cannot be written.
+    /// Fails like [`take`](Self::take), with [`Error::Invalid`] if the template has no field at
+    /// `position`, which counts from 0, or with [`Error::File`] if the temporary file cannot be
+    /// written.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to
+    /// insert, these tuples are lost.
     pub async fn take_stream(
         &self,
         query: impl Query,
@@ -168,8 +174,8 @@ impl<M: Mode> Space<M> {
         Ok(Some(streamed))
     }
 
-    /// Returns a handle that calls `show` while it transfers a large value, with the bytes so far and in total. The function must not
-    /// block.
+    /// Returns a handle that calls `show` while it transfers a large value, with the bytes so far
+    /// and in total. The function must not block.
     #[must_use]
     pub fn with_progress(&self, show: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
         let mut space = self.clone();
@@ -253,8 +259,9 @@ impl Streamed {
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), with [`Error::BadValue`] if the tuple was removed before the end or its file is lost,
-    /// or with [`Error::File`] if the temporary file of a take cannot be read.
+    /// Fails like a [read](crate::Error#reads), with [`Error::BadValue`] if the tuple was removed
+    /// before the end or its file is lost, or with [`Error::File`] if the temporary file of a take
+    /// cannot be read.
     ///
     /// # Cancel safety
     ///
@@ -290,13 +297,13 @@ impl Streamed {
         Ok(bytes)
     }
 
-    /// Puts a taken tuple back, with its access lists and TTL, but without an author. This needs the right to insert. Does nothing
-    /// after the end of the stream.
+    /// Puts a taken tuple back, with its access lists and TTL, but without an author. This needs
+    /// the right to insert. Does nothing after the end of the stream.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes). The tuple may still return after a timeout, because the write continues in the
-    /// background.
+    /// Fails like a [write](crate::Error#writes). The tuple may still return after a timeout,
+    /// because the write continues in the background.
     ///
     /// # Cancel safety
     ///

@@ -1,11 +1,12 @@
 //! Takes and swaps.
 //!
-//! Before the driver takes a tuple, a callback checks that the caller can read the tuple, or computes its replacement. The
-//! callback runs on the driver's thread, because asking the caller's task would need a second operation, and so one more round
-//! trip.
+//! Before the driver takes a tuple, a callback checks that the caller can read the tuple, or
+//! computes its replacement. The callback runs on the driver's thread, because asking the caller's
+//! task would need a second operation, and so one more round trip.
 //!
-//! Decoding a sealed or large tuple needs further requests, which a callback cannot make. So the callback declines such a tuple.
-//! The caller's task then decodes the tuple, and takes exactly this version. Either way, an unreadable tuple stays in the space.
+//! Decoding a sealed or large tuple needs further requests, which a callback cannot make. So the
+//! callback declines such a tuple. The caller's task then decodes the tuple, and takes exactly this
+//! version. Either way, an unreadable tuple stays in the space.
 //!
 //! If the caller drops its future, the current holder of the taken tuple puts it back:
 //!
@@ -47,8 +48,8 @@ pub(super) struct Taken<M: Mode> {
     undelivered: TaskTrackerToken,
 }
 
-/// The attempts of one take or swap. A further attempt is needed if the callback declines a tuple, and another client takes this
-/// tuple before the caller's task does.
+/// The attempts of one take or swap. A further attempt is needed if the callback declines a tuple,
+/// and another client takes this tuple before the caller's task does.
 struct Attempts<'a, M: Mode> {
     space: &'a Space<M>,
     template: Template,
@@ -58,16 +59,17 @@ struct Attempts<'a, M: Mode> {
 }
 
 impl<M: Mode> Space<M> {
-    /// Takes a matching tuple, and passes it to `consume`. If `consume` fails, the client puts the tuple back, with its access
-    /// lists and TTL, but without an author. Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if
-    /// nothing matches.
+    /// Takes a matching tuple, and passes it to `consume`. If `consume` fails, the client puts the
+    /// tuple back, with its access lists and TTL, but without an author. Waits for a match if
+    /// `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
     ///
-    /// Putting the tuple back needs the right to insert. Without this right, the call fails with [`Error::Incomplete`], and the tuple
-    /// is lost.
+    /// Putting the tuple back needs the right to insert. Without this right, the call fails with
+    /// [`Error::Incomplete`], and the tuple is lost.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the client puts back what it has taken. Without the right to insert, these tuples are lost.
+    /// If the future is dropped, the client puts back what it has taken. Without the right to
+    /// insert, these tuples are lost.
     #[doc(hidden)]
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
@@ -95,9 +97,10 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore
-    /// block or fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a
-    /// match if `wait` is set. Returns the old tuple or the function's error, or `None` if nothing matches.
+    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task.
+    /// The function may therefore block or fail. For a small tuple, this costs one more round trip.
+    /// If the function fails, the tuple stays. Waits for a match if `wait` is set. Returns the old
+    /// tuple or the function's error, or `None` if nothing matches.
     ///
     /// # Errors
     ///
@@ -230,10 +233,11 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the caller stops waiting and the
-    /// take still wins, the client puts the tuple back.
+    /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the
+    /// caller stops waiting and the take still wins, the client puts the tuple back.
     async fn take_version(&self, found: FoundVersion) -> Result<Option<Taken<M>>, Error> {
-        // A former member of a sealed space can open an old tuple, but could not seal it again to put it back.
+        // A former member of a sealed space can open an old tuple, but could not seal it again to
+        // put it back.
         self.check_member().await?;
         // The file goes with the tuple, so the client needs its own copy first.
         let stream = match self.streamed_reference(&found.tuple) {
@@ -257,7 +261,8 @@ impl<M: Mode> Space<M> {
 }
 
 impl<M: Mode> Attempts<'_, M> {
-    /// Runs one take or swap in the driver. If the callback declines a tuple, returns its decoded form.
+    /// Runs one take or swap in the driver. If the callback declines a tuple, returns its decoded
+    /// form.
     async fn next(
         &mut self,
         callback: impl Fn(CallbackFailure) -> TakeCallback,

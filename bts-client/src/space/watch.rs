@@ -13,24 +13,30 @@ use crate::watch::{Observed, Watch, WatchOptions};
 /// An event of [`Space::watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<T> {
-    /// A client wrote this tuple, by `out` or by a swap. The renewal of a [held](Space::hold) tuple is no event.
+    /// A client wrote this tuple, by `out` or by a swap. The renewal of a [held](Space::hold) tuple
+    /// is no event.
     Written(T),
-    /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
+    /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`]
+    /// report this.
     Taken(T),
-    /// The watch may have skipped events, for example because it fell too far behind. The watch continues.
+    /// The watch may have skipped events, for example because it fell too far behind. The watch
+    /// continues.
     Missed,
 }
 
 impl<M: Mode> Space<M> {
-    /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
+    /// Returns a stream of the matching tuples that clients write from now on, even if others take
+    /// them at once.
     ///
-    /// With rare exceptions, the stream delivers each tuple only once, even across lost connections and restarts of replicas. If the
-    /// stream may have skipped events, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops
-    /// fetching events. `docs/guide/watches.md` has the exact guarantees.
+    /// With rare exceptions, the stream delivers each tuple only once, even across lost connections
+    /// and restarts of replicas. If the stream may have skipped events, it delivers
+    /// [`Event::Missed`]. While the program does not read the stream, the client stops fetching
+    /// events. `docs/guide/watches.md` has the exact guarantees.
     ///
     /// # Errors
     ///
-    /// The call and the stream fail like [`rd`](Self::rd). The stream continues after [errors that concern one tuple](ResultStream).
+    /// The call and the stream fail like [`rd`](Self::rd). The stream continues after [errors that
+    /// concern one tuple](ResultStream).
     ///
     /// # Cancel safety
     ///
@@ -82,7 +88,8 @@ impl<M: Mode> Space<M> {
             }
         };
         let author = event.author();
-        // If a large tuple was taken long before the program reads the event, the replicas have removed its files.
+        // If a large tuple was taken long before the program reads the event, the replicas have
+        // removed its files.
         let Some(tuple) = self
             .decode_tuple(&event.id, event.tuple, event.signer, template)
             .await?

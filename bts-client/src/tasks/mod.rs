@@ -1,4 +1,5 @@
-//! Task queues that lose no task if workers crash or some replicas are malicious. Their methods need a tokio runtime.
+//! Task queues that lose no task if workers crash or some replicas are malicious. Their methods
+//! need a tokio runtime.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -16,28 +17,34 @@
 //!
 //! # Guarantees
 //!
-//! These hold while at most `f` replicas are faulty, even if worker processes crash, freeze or lose their connection:
+//! These hold while at most `f` replicas are faulty, even if worker processes crash, freeze or lose
+//! their connection:
 //!
-//! - Each task ends with exactly one result or failure, unless a client retries it. A task may run more than once: make its side
-//!   effects idempotent.
-//! - If a worker stops responding, the replicas return its tasks to the queue after the [TTL](Worker::claim_ttl) of its claims.
-//! - Once another worker has claimed a task, the earlier one cannot deliver a result ([`Error::ClaimLost`](crate::Error::ClaimLost)).
+//! - Each task ends with exactly one result or failure, unless a client retries it. A task may run
+//!   more than once: make its side effects idempotent.
+//! - If a worker stops responding, the replicas return its tasks to the queue after the
+//!   [TTL](Worker::claim_ttl) of its claims.
+//! - Once another worker has claimed a task, the earlier one cannot deliver a result
+//!   ([`Error::ClaimLost`](crate::Error::ClaimLost)).
 //!
-//! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add its own tasks, remove
-//! others, and deliver wrong results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights
-//! for each space. With [`Tasks::trust`], other clients can still stop tasks, but cannot forge results. With [`Tasks::checked`],
-//! several attesters run each task, and you need to trust none of them alone.
+//! For ordinary tasks, you must trust all clients that may write to the space. A malicious client
+//! can add its own tasks, remove others, and deliver wrong results. Give untrusted clients a space
+//! of their own: the policy in the cluster file sets the rights for each space. With
+//! [`Tasks::trust`], other clients can still stop tasks, but cannot forge results. With
+//! [`Tasks::checked`], several attesters run each task, and you need to trust none of them alone.
 //!
 //! # Submitters
 //!
-//! Nobody can submit in another's name. The *submitter* of a task is the client that has created its entry, and has signed the task
-//! for this entry, with its access lists. Every other tuple is *junk*, also a copy of a task. No call fails because of junk: readers
-//! skip it, and log a warning with its number. Workers remove it.
+//! Nobody can submit in another's name. The *submitter* of a task is the client that has created
+//! its entry, and has signed the task for this entry, with its access lists. Every other tuple is
+//! *junk*, also a copy of a task. No call fails because of junk: readers skip it, and log a warning
+//! with its number. Workers remove it.
 //!
 //! # Structure
 //!
-//! A task is one entry from its push until its result is dropped. Each step of the task is a swap, and each timer is the expiry
-//! of a version (R-8.10). So no process has to watch another one. docs/tasks.md has the table of the steps.
+//! A task is one entry from its push until its result is dropped. Each step of the task is a swap,
+//! and each timer is the expiry of a version (R-8.10). So no process has to watch another one.
+//! docs/tasks.md has the table of the steps.
 
 // From the bottom up: what a task is, and the I/O for its entry.
 mod record;

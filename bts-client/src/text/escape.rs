@@ -1,14 +1,15 @@
-//! Escapes for output that people read on a terminal. Tuples and messages from other processes may contain characters that erase,
-//! hide or reorder the text beside them.
+//! Escapes for output that people read on a terminal. Tuples and messages from other processes may
+//! contain characters that erase, hide or reorder the text beside them.
 
-/// Escapes control and format characters as `\u{202e}`. Format characters include those that change the direction of text. The
-/// result is one line.
+/// Escapes control and format characters as `\u{202e}`. Format characters include those that change
+/// the direction of text. The result is one line.
 #[doc(hidden)]
 pub fn escape(text: &str) -> String {
     escape_with(text, |c| c.escape_unicode().collect())
 }
 
-/// Escapes the same characters in JSON as `\u202e`. In JSON they occur only in strings, except for line feeds, which stay.
+/// Escapes the same characters in JSON as `\u202e`. In JSON they occur only in strings, except for
+/// line feeds, which stay.
 #[doc(hidden)]
 pub fn escape_json(json: &str) -> String {
     let escaped = |c: char| {
@@ -31,7 +32,8 @@ fn escape_with(text: &str, escaped: impl Fn(char) -> String) -> String {
     shown
 }
 
-/// Returns whether Unicode calls this a format character, or a separator of lines or paragraphs (categories Cf, Zl and Zp).
+/// Returns whether Unicode calls this a format character, or a separator of lines or paragraphs
+/// (categories Cf, Zl and Zp).
 fn is_format(c: char) -> bool {
     matches!(
         u32::from(c),
@@ -77,7 +79,8 @@ mod tests {
         assert_eq!(read(&escaped), read(json));
     }
 
-    /// `show_tuple` writes text as Rust's `Debug` does, which must escape at least the same characters.
+    /// `show_tuple` writes text as Rust's `Debug` does, which must escape at least the same
+    /// characters.
     #[test]
     fn escape_finds_nothing_in_quoted_text() {
         let all = (0..=0x10_ffff).filter_map(char::from_u32);

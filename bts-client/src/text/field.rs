@@ -1,4 +1,5 @@
-//! The fields of tuples, templates and replacements. All three have the same syntax, but each allows different kinds of fields.
+//! The fields of tuples, templates and replacements. All three have the same syntax, but each
+//! allows different kinds of fields.
 
 use thiserror::Error;
 

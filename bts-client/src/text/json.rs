@@ -1,4 +1,5 @@
-//! Tuples and templates as JSON lists. Bytes and some floats, which JSON lacks, are written as objects.
+//! Tuples and templates as JSON lists. Bytes and some floats, which JSON lacks, are written as
+//! objects.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseErro
 ///
 /// # Errors
 ///
-/// [`ParseError::Json`] if the text is not a JSON list of lists. [`ParseError::Tuple`] names the first invalid tuple.
+/// [`ParseError::Json`] if the text is not a JSON list of lists. [`ParseError::Tuple`] names the
+/// first invalid tuple.
 pub fn parse_tuples(text: &str) -> Result<Vec<Tuple>, ParseError> {
     let lists: Vec<Vec<Value>> = parse(text)?;
     let tuple = |(index, list)| {
@@ -48,7 +50,8 @@ fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
     parse_list(list, Role::Tuple).and_then(field::tuple)
 }
 
-/// Parses JSON, and refuses what serde_json would change silently: numbers that no field can hold, and repeated keys.
+/// Parses JSON, and refuses what serde_json would change silently: numbers that no field can hold,
+/// and repeated keys.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ParseError> {
     let value = serde_json::from_str(text).map_err(not_json)?;
     check_tokens(text).map_err(ParseError::Json)?;

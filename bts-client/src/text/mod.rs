@@ -22,9 +22,10 @@
 //! | any of a type | `int` (in templates), also `uint` `float` `bool` `string` `bytes` | `{"type": "int"}` |
 //! | anything | `_` (in templates) | `null` |
 //!
-//! In templates, `int` matches integers that fit into an `i64`, and `uint` those that fit into a `u64`. A NaN with unusual bits
-//! is written as `nan:7ff8000000000001`. Text that starts with `[` is JSON. Parsing a printed tuple or template returns the
-//! original. Parsing is safe for untrusted text of any length.
+//! In templates, `int` matches integers that fit into an `i64`, and `uint` those that fit into a
+//! `u64`. A NaN with unusual bits is written as `nan:7ff8000000000001`. Text that starts with `[`
+//! is JSON. Parsing a printed tuple or template returns the original. Parsing is safe for untrusted
+//! text of any length.
 
 mod escape;
 mod field;
@@ -75,7 +76,8 @@ pub enum ParseError {
 ///
 /// # Errors
 ///
-/// Fails if the text is not a valid tuple, for example because it has a wildcard or more than 64 fields.
+/// Fails if the text is not a valid tuple, for example because it has a wildcard or more than 64
+/// fields.
 pub fn parse_tuple(text: &str) -> Result<Tuple, ParseError> {
     field::tuple(fields(text, Role::Tuple)?)
 }
@@ -84,13 +86,14 @@ pub fn parse_tuple(text: &str) -> Result<Tuple, ParseError> {
 ///
 /// # Errors
 ///
-/// Fails if the text is not a valid template. [`ParseError::TooLarge`] means that it has more than 64 fields, or too many bytes.
+/// Fails if the text is not a valid template. [`ParseError::TooLarge`] means that it has more than
+/// 64 fields, or too many bytes.
 pub fn parse_template(text: &str) -> Result<Template, ParseError> {
     field::template(fields(text, Role::Template)?)
 }
 
-/// Parses the tuple that a swap puts in place of the taken one, in either syntax. `$0`, `$1`, ... stand for the fields of the
-/// taken tuple.
+/// Parses the tuple that a swap puts in place of the taken one, in either syntax. `$0`, `$1`, ...
+/// stand for the fields of the taken tuple.
 #[doc(hidden)]
 pub fn parse_replacement(text: &str) -> Result<SwapTuple, ParseError> {
     Ok(SwapTuple::new(fields(text, Role::SwapTuple)?))

@@ -1,5 +1,5 @@
-//! The parser of the plain syntax, such as `("task", 17, _)`. It needs one pass and no recursion, and stops at the maximum number
-//! of fields.
+//! The parser of the plain syntax, such as `("task", 17, _)`. It needs one pass and no recursion,
+//! and stops at the maximum number of fields.
 
 use bts_core::limits::FIELDS_MAX;
 

@@ -1,5 +1,5 @@
-//! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples may come from malicious
-//! clients.
+//! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples
+//! may come from malicious clients.
 
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple, type_name};
@@ -18,7 +18,8 @@ pub fn show_template(template: &Template) -> String {
     }))
 }
 
-/// Returns an infinity or a NaN as text, which [`super::parse::special_float`] parses. `None` for finite numbers.
+/// Returns an infinity or a NaN as text, which [`super::parse::special_float`] parses. `None` for
+/// finite numbers.
 pub(super) fn show_special_float(float: f64) -> Option<String> {
     if float.is_nan() && float.to_bits() != f64::NAN.to_bits() {
         return Some(format!("nan:{:016x}", float.to_bits()));

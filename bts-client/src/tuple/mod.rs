@@ -1,6 +1,7 @@
 //! Converts Rust values to tuples and back, through serde.
 //!
-//! A tuple is flat. A Rust tuple, an array, a `Vec` or a struct can become a tuple if each of its fields has one of these types:
+//! A tuple is flat. A Rust tuple, an array, a `Vec` or a struct can become a tuple if each of its
+//! fields has one of these types:
 //!
 //! | field | Rust types |
 //! |---|---|
@@ -10,10 +11,11 @@
 //! | string | `String`, `&str`, `char`, an enum's variant without data, any type that serde writes as text |
 //! | bytes | `Vec<u8>`, `&[u8]`, `[u8; N]`, `serde_bytes` |
 //!
-//! A newtype is treated like the value in it. A [`Field`] can hold a field of any type. Integers are stored by value, from
-//! `i64::MIN` to `u64::MAX`: `17`, `17u8` and `17u64` are the same field, and can be read as any integer type that can hold 17.
-//! Likewise, an `f32` reads only the floats that it can hold exactly. Other types are never converted into each other. `Option`,
-//! `()` and nested values are refused.
+//! A newtype is treated like the value in it. A [`Field`] can hold a field of any type. Integers
+//! are stored by value, from `i64::MIN` to `u64::MAX`: `17`, `17u8` and `17u64` are the same field,
+//! and can be read as any integer type that can hold 17. Likewise, an `f32` reads only the floats
+//! that it can hold exactly. Other types are never converted into each other. `Option`, `()` and
+//! nested values are refused.
 //!
 //! ```
 //! use bts_client::{from_tuple, to_tuple};

@@ -164,7 +164,8 @@ struct FieldReader {
 }
 
 impl FieldReader {
-    /// Reads a [`Field`], which is an enum for serde: a map from the name of a variant to its value.
+    /// Reads a [`Field`], which is an enum for serde: a map from the name of a variant to its
+    /// value.
     fn read_field<'de, V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, FromTupleError> {
         let name = match self.field {
             Field::Int(_) => "Int",
@@ -202,7 +203,8 @@ macro_rules! typed {
     )*};
 }
 
-/// Defines methods that read a bytes field as a sequence of `u8`. They ignore the parameters in parentheses.
+/// Defines methods that read a bytes field as a sequence of `u8`. They ignore the parameters in
+/// parentheses.
 macro_rules! sequences {
     ($($method:ident($($ignored:ty),*) => $expected:literal);* $(;)?) => {$(
         fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* visitor: V) -> Result<V::Value, FromTupleError> {

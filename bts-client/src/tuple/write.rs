@@ -1,5 +1,5 @@
-//! Converts Rust values to tuples: a serde serializer with three levels, which are the tuple, its fields, and the bytes of a
-//! field. It refuses deeper values.
+//! Converts Rust values to tuples: a serde serializer with three levels, which are the tuple, its
+//! fields, and the bytes of a field. It refuses deeper values.
 
 use std::any::type_name;
 use std::fmt::Display;
@@ -15,7 +15,8 @@ use super::{FIELD, FIELD_VARIANTS, Field, Int, Tuple, TupleError};
 ///
 /// # Errors
 ///
-/// Fails if the value does not have the shape of a tuple, has a field of an unsupported type, or has more than 64 fields.
+/// Fails if the value does not have the shape of a tuple, has a field of an unsupported type, or
+/// has more than 64 fields.
 pub fn to_tuple<T: Serialize + ?Sized>(value: &T) -> Result<Tuple, ToTupleError> {
     let tuple = match value.serialize(Writer::Top)? {
         Written::Tuple(fields) => Tuple(fields),
@@ -25,7 +26,8 @@ pub fn to_tuple<T: Serialize + ?Sized>(value: &T) -> Result<Tuple, ToTupleError>
     Ok(tuple)
 }
 
-/// Returns the field for a string, a number, a boolean, or a vector or an array of bytes. It determines the JSON of the value.
+/// Returns the field for a string, a number, a boolean, or a vector or an array of bytes. It
+/// determines the JSON of the value.
 pub(crate) fn to_simple_field<T: Serialize + ?Sized>(value: &T) -> Option<Field> {
     match value.serialize(Writer::Simple.at::<T>()).ok()? {
         Written::Byte(byte) => Some(byte.into()),
@@ -92,7 +94,8 @@ enum Writer {
 }
 
 impl Writer {
-    /// Returns the writer for a value of the type `T` in this position. Serde itself does not tell lists of bytes from other lists.
+    /// Returns the writer for a value of the type `T` in this position. Serde itself does not tell
+    /// lists of bytes from other lists.
     fn at<T: ?Sized>(self) -> Self {
         let name = type_name::<T>().trim_start_matches('&');
         let has_bytes = name == type_name::<std::slice::Iter<'_, u8>>() || name.starts_with("[u8;");

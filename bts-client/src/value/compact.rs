@@ -1,7 +1,9 @@
-//! Stores the lists of bytes in a JSON text as raw bytes. As numbers they would take 3.6 times their size.
+//! Stores the lists of bytes in a JSON text as raw bytes. As numbers they would take 3.6 times
+//! their size.
 //!
-//! The text comes back unchanged, so workers in all languages see the same JSON, and serde reads every type that it has written. A
-//! binary format would not do: with it, tagged enums and flattened structs cannot read the bytes of a `Vec<u8>`.
+//! The text comes back unchanged, so workers in all languages see the same JSON, and serde reads
+//! every type that it has written. A binary format would not do: with it, tagged enums and
+//! flattened structs cannot read the bytes of a `Vec<u8>`.
 //!
 //! In the compact text, [`LIST`], a length of four bytes and the bytes replace each long list.
 
@@ -37,7 +39,8 @@ pub(super) fn compact(json: &str) -> Option<Vec<u8>> {
     Some(stored)
 }
 
-/// Reverses [`compact`], unless the bytes are malformed. The result has at most four times their size.
+/// Reverses [`compact`], unless the bytes are malformed. The result has at most four times their
+/// size.
 pub(super) fn expand(mut rest: &[u8]) -> Option<String> {
     let mut json = Vec::new();
     while let Some(start) = rest.iter().position(|byte| *byte == LIST) {
@@ -57,7 +60,8 @@ pub(super) fn expand(mut rest: &[u8]) -> Option<String> {
     String::from_utf8(json).ok()
 }
 
-/// Returns the bytes of the list with which a text begins, and the length of the list as text. Accepts only what `expand` writes.
+/// Returns the bytes of the list with which a text begins, and the length of the list as text.
+/// Accepts only what `expand` writes.
 fn list_at(text: &[u8]) -> Option<(Vec<u8>, usize)> {
     let mut bytes = Vec::new();
     let mut number: Option<u8> = None;

@@ -1,7 +1,9 @@
-//! Finds the values that JSON would change: serde_json writes `null` for NaN, for infinities, and for `Some(None)`.
+//! Finds the values that JSON would change: serde_json writes `null` for NaN, for infinities, and
+//! for `Some(None)`.
 //!
-//! A type can read such a `null` back, by an attribute or by code of its own, and a serializer cannot see that. So the check is
-//! complete only for the types of the standard library. In others it refuses only NaN, which equals no value that a reader gets.
+//! A type can read such a `null` back, by an attribute or by code of its own, and a serializer
+//! cannot see that. So the check is complete only for the types of the standard library. In others
+//! it refuses only NaN, which equals no value that a reader gets.
 
 use std::any::type_name;
 
@@ -43,7 +45,8 @@ impl Check {
     }
 }
 
-/// Defines methods that ignore their parameters, and return the expression. `$this` names the serializer.
+/// Defines methods that ignore their parameters, and return the expression. `$this` names the
+/// serializer.
 macro_rules! methods {
     ($($method:ident($($ignored:ty),*)),* => $result:ty, |$this:pat_param| $body:expr) => {$(
         fn $method(self, $(_: $ignored),*) -> Result<$result> {

@@ -1,7 +1,8 @@
-//! Converts tasks, results and the values of keys and logs. The guide has the rules, in docs/guide/values.md.
+//! Converts tasks, results and the values of keys and logs. The guide has the rules, in
+//! docs/guide/values.md.
 //!
-//! A reader gets what serde_json would give it. Strings, bytes and numbers are stored without JSON all the same, because the shell
-//! and other languages want them so.
+//! A reader gets what serde_json would give it. Strings, bytes and numbers are stored without JSON
+//! all the same, because the shell and other languages want them so.
 
 mod compact;
 mod lossless;
@@ -23,8 +24,8 @@ use crate::tuple::{Field, Tuple, from_tuple, to_simple_field, to_tuple};
 use sorted::Sorted;
 pub(crate) use stored::Value;
 
-/// Returns the field that stores a value. Only for a checked task, equal maps and sets must become equal bytes. Other values may
-/// rely on the order of a map.
+/// Returns the field that stores a value. Only for a checked task, equal maps and sets must become
+/// equal bytes. Other values may rely on the order of a map.
 pub(crate) fn to_field<T: Serialize + ?Sized>(
     value: &T,
     is_checked: bool,
@@ -63,7 +64,8 @@ pub(crate) fn from_field<T: DeserializeOwned>(stored: &Field) -> Result<T, Strin
     read::read(Value::parse(stored)).map_err(|error| error.to_string())
 }
 
-/// Returns whether `T` is [`Field`], or a reference to it. Its name in serde would not do, because a program may have the same one.
+/// Returns whether `T` is [`Field`], or a reference to it. Its name in serde would not do, because
+/// a program may have the same one.
 fn is_untyped<T: ?Sized>() -> bool {
     type_name::<T>().trim_start_matches('&') == type_name::<Field>()
 }
@@ -73,7 +75,8 @@ pub(crate) fn untyped(stored: &Field) -> Cow<'_, Field> {
     Value::parse(stored).into_untyped()
 }
 
-/// Returns whether two stored inputs mean the same to each worker that can read both, except for the order of maps.
+/// Returns whether two stored inputs mean the same to each worker that can read both, except for
+/// the order of maps.
 pub(crate) fn is_same_value(one: &Field, other: &Field) -> bool {
     match (Value::parse(one), Value::parse(other)) {
         (one, other) if one == other => true,
@@ -100,8 +103,8 @@ fn is_same_json(one: &str, other: &str) -> bool {
     one == other
 }
 
-/// Cuts out the middle of a text that would exceed `bytes_max` as JSON, in which a control character takes six bytes. Keeps more of
-/// the end, where tracebacks and logs have their point.
+/// Cuts out the middle of a text that would exceed `bytes_max` as JSON, in which a control
+/// character takes six bytes. Keeps more of the end, where tracebacks and logs have their point.
 pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
     const CUT: &str = " ... ";
     fn fitting(characters: impl Iterator<Item = char>, mut left: usize) -> usize {

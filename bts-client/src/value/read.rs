@@ -1,4 +1,5 @@
-//! Passes a value to serde_json. Only the value and the request of the reading type choose the way, so no reading is tried twice.
+//! Passes a value to serde_json. Only the value and the request of the reading type choose the way,
+//! so no reading is tried twice.
 
 use std::any::type_name;
 use std::cell::OnceCell;
@@ -48,7 +49,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns the bytes as a sequence, if `T` is a vector or an array of bytes. Serde itself does not tell the type of the elements.
+    /// Returns the bytes as a sequence, if `T` is a vector or an array of bytes. Serde itself does
+    /// not tell the type of the elements.
     fn sequence_for<T>(&self) -> Option<impl Deserializer<'_, Error = Error>> {
         let name = type_name::<T>();
         let has_bytes = name == type_name::<Vec<u8>>() || name.starts_with("[u8;");
@@ -95,7 +97,8 @@ macro_rules! parse {
     }};
 }
 
-/// Defines methods that always parse JSON, and methods that pass the result of `$part` to `$visit` instead, if there is one.
+/// Defines methods that always parse JSON, and methods that pass the result of `$part` to `$visit`
+/// instead, if there is one.
 macro_rules! methods {
     ($($method:ident($($name:ident: $type:ty),*) $(or $part:ident => $visit:ident)?),*) => {$(
         fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value> {
@@ -151,7 +154,8 @@ impl<'de> Deserializer<'de> for &'de Reader<'de> {
         visitor.visit_newtype_struct(self)
     }
 
-    /// The shell gets the name of a variant without quotes, so it may give the name back in this form.
+    /// The shell gets the name of a variant without quotes, so it may give the name back in this
+    /// form.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         name: Name,

@@ -1,5 +1,6 @@
-//! Sorts maps and hash sets while they are serialized. Their order differs between processes, but the attesters of a checked task must
-//! deliver equal bytes for equal values. Canonical JSON (RFC 8785) would not do: it rounds large integers, and knows no sets.
+//! Sorts maps and hash sets while they are serialized. Their order differs between processes, but
+//! the attesters of a checked task must deliver equal bytes for equal values. Canonical JSON
+//! (RFC 8785) would not do: it rounds large integers, and knows no sets.
 
 use serde::ser::{self, Error as _, Serialize, SerializeMap, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
@@ -163,7 +164,8 @@ parts! {
     SerializeStructVariant: serialize_field(name);
 }
 
-/// Returns whether `T` is a generic collection with this name, or a reference to one. Serde itself does not tell sets from lists.
+/// Returns whether `T` is a generic collection with this name, or a reference to one. Serde itself
+/// does not tell sets from lists.
 fn is_named<T>(name: &str) -> bool {
     let Some((path, _)) = std::any::type_name::<T>().split_once('<') else {
         return false;

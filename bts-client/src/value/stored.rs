@@ -21,7 +21,8 @@ const JSON: &str = "bts:json:";
 /// A task, a result, or the value of a key or log.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Value<'a> {
-    /// The field of a writer without Rust's types. Also each number and boolean that a field can hold.
+    /// The field of a writer without Rust's types. Also each number and boolean that a field can
+    /// hold.
     Plain(Cow<'a, Field>),
     String(&'a str),
     Bytes(&'a [u8]),
@@ -91,7 +92,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Returns whether a type can read both this value and its [untyped](Self::into_untyped) form, and get two different values.
+    /// Returns whether a type can read both this value and its [untyped](Self::into_untyped) form,
+    /// and get two different values.
     pub(crate) fn needs_its_type(&self) -> bool {
         match self {
             Self::Plain(_) | Self::Bytes(_) => false,

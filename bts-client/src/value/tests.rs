@@ -83,7 +83,8 @@ fn check_writer<W: Serialize + DeserializeOwned>(source: &str) {
         let mut json = serde_json::to_string(&value).expect("it was JSON");
         let stored = to_field(&value, false).expect(&json);
         if type_name::<W>() == "f32" {
-            // A field keeps the number, but not whether serde_json would have written it with an exponent.
+            // A field keeps the number, but not whether serde_json would have written it with an
+            // exponent.
             json = json!(json.parse::<f64>().ok()).to_string();
         }
         for_each_type!(check_reader(&stored, &json));

@@ -230,7 +230,8 @@ async fn answer(replica: ReplicaId, behavior: Behavior, mut link: bts_link::Link
     while let Ok(Some(_)) = link.reader.next().await {}
 }
 
-/// Otherwise a thousand clients of one process delay each other until all their handshakes time out.
+/// Otherwise a thousand clients of one process delay each other until all their handshakes time
+/// out.
 #[tokio::test]
 async fn connect_limits_the_handshakes_of_one_process() -> Result<(), Box<dyn std::error::Error>> {
     let files =

@@ -93,8 +93,8 @@ async fn space_integers_match_by_value() {
     client.close().await;
 }
 
-/// Closing a client does not wait until QUIC has drained the connections. That would take more than three times the 25 ms for
-/// which a peer may delay an acknowledgement.
+/// Closing a client does not wait until QUIC has drained the connections. That would take more than
+/// three times the 25 ms for which a peer may delay an acknowledgement.
 #[tokio::test]
 async fn space_client_closes_without_waiting_for_quic() {
     let began = Instant::now();
@@ -175,7 +175,8 @@ async fn space_timeout_error_lists_the_replicas_that_answered() {
     client.close().await;
 }
 
-/// A worker may wait for a match longer than any other operation may take, but not for replicas that are down.
+/// A worker may wait for a match longer than any other operation may take, but not for replicas
+/// that are down.
 #[tokio::test]
 async fn space_blocked_take_times_out_only_without_quorum() {
     let mut cluster = setup::start();
@@ -276,8 +277,8 @@ async fn space_many_takers_get_each_tuple_once() {
     bob.close().await;
 }
 
-/// The tuple has arrived, but the future is dropped before it is polled again. The client then writes the tuple again, with the
-/// same access lists.
+/// The tuple has arrived, but the future is dropped before it is polled again. The client then
+/// writes the tuple again, with the same access lists.
 #[tokio::test]
 async fn space_take_dropped_after_its_tuple_arrived_writes_it_again() {
     let (alice, jobs) = open(&CLUSTER, "alice", "take-dropped-after").await;

@@ -1,6 +1,7 @@
-//! Shares offers among the blocked `in`s of one client that have the same template. A replica offers a version to only one
-//! of them. That one may be busy or may have ended, and other replicas may choose another one. The version would then wait for a
-//! write-back or for the next round of offers, although an `in` of this client is idle.
+//! Shares offers among the blocked `in`s of one client that have the same template. A
+//! replica offers a version to only one of them. That one may be busy or may have ended, and other
+//! replicas may choose another one. The version would then wait for a write-back or for the next
+//! round of offers, although an `in` of this client is idle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,8 +29,8 @@ pub(super) struct BlockedTakes {
 }
 
 impl BlockedTakes {
-    /// Returns the replica that sends whole contents to the other reads of this template. If all use the same one, the content
-    /// arrives whichever of them gets the offer.
+    /// Returns the replica that sends whole contents to the other reads of this template. If all
+    /// use the same one, the content arrives whichever of them gets the offer.
     pub(super) fn full(&self, query: &Query) -> Option<ReplicaId> {
         let (_, (_, full)) = self.by_query.get(query)?.last_key_value()?;
         Some(*full)
@@ -89,7 +90,8 @@ impl BlockedTakes {
         is_shared
     }
 
-    /// Returns each replica's last offer of a version, if `quorum` replicas have made one, and one of them has the content.
+    /// Returns each replica's last offer of a version, if `quorum` replicas have made one, and one
+    /// of them has the content.
     pub(super) fn complete_offers(
         &self,
         id: &VersionId,

@@ -1,5 +1,6 @@
-//! Contents that match a reported hash, but whose proofs are not verified. If `f+1` replicas report the hash, a correct one has
-//! verified the content, so the client need not. The client verifies a content before it relays it.
+//! Contents that match a reported hash, but whose proofs are not verified. If `f+1` replicas report
+//! the hash, a correct one has verified the content, so the client need not. The client
+//! verifies a content before it relays it.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ pub(super) struct UnverifiedContent {
     pub(super) author: PublicKey,
     pub(super) tuple: Tuple,
     pub(super) attributes: Option<Attributes>,
-    /// The replica that sent the content. If the proof is invalid, only this replica is at fault. The others reported just the
-    /// hash, which does not cover the proof.
+    /// The replica that sent the content. If the proof is invalid, only this replica is at fault.
+    /// The others reported just the hash, which does not cover the proof.
     pub(super) from: ReplicaId,
     /// The content with its proof. `None` for the replacement of this client's own swap.
     proof: Option<Content>,
@@ -33,7 +34,8 @@ pub(super) struct UnverifiedContent {
 }
 
 impl UnverifiedContent {
-    /// Decodes a content and computes its hash. Returns `None` unless it is a content of the version `id`.
+    /// Decodes a content and computes its hash. Returns `None` unless it is a content of the
+    /// version `id`.
     pub(super) fn new(
         context: &SigningContext,
         id: &VersionId,

@@ -1,7 +1,7 @@
 //! The client, a state machine. This file passes each input to the operation that it concerns.
 //!
-//! The client repeats its requests until they are answered or no longer needed. `step.rs` has the methods that operations use for
-//! this.
+//! The client repeats its requests until they are answered or no longer needed. `step.rs` has the
+//! methods that operations use for this.
 
 mod blocked_takes;
 mod candidates;
@@ -59,7 +59,8 @@ pub enum Input {
     /// The connection to a replica is down.
     Disconnected(ReplicaId),
     Reply(ReplicaId, Reply),
-    /// The cluster has moved on to this configuration. The caller has verified the transition, and has closed all connections.
+    /// The cluster has moved on to this configuration. The caller has verified the transition, and
+    /// has closed all connections.
     Reconfigured(Arc<Configuration>),
     /// Only time has passed: [`Client::deadline`] is reached.
     Tick,
@@ -68,12 +69,13 @@ pub enum Input {
 /// The messages and results that a client produces. The caller empties the lists.
 #[derive(Debug, Default)]
 pub struct Outputs {
-    /// Requests to send, in this order for each replica. Loss and duplication are harmless. Replicas that get the same request
-    /// share one value, so it is encoded once.
+    /// Requests to send, in this order for each replica. Loss and duplication are harmless.
+    /// Replicas that get the same request share one value, so it is encoded once.
     pub send: Vec<(ReplicaId, Arc<ClientRequest>)>,
     /// The results of operations that have ended.
     pub done: Vec<(Handle, Outcome)>,
-    /// The events of watches. A watch pauses if too many of its events are not yet acknowledged by [`Input::Consumed`].
+    /// The events of watches. A watch pauses if too many of its events are not yet acknowledged by
+    /// [`Input::Consumed`].
     pub watched: Vec<(Handle, WatchEvent)>,
     /// Faults of replicas, to be logged.
     pub faults: Vec<(ReplicaId, String)>,
@@ -85,11 +87,14 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     pub key: SigningKey,
     pub session: Session,
-    /// Maximum number of versions that a read requests from each replica. Prefetching chooses its own number.
+    /// Maximum number of versions that a read requests from each replica. Prefetching chooses its
+    /// own number.
     pub candidates: u8,
-    /// Minimum time before the client repeats an unanswered request. The interval doubles with each repetition, up to a limit.
+    /// Minimum time before the client repeats an unanswered request. The interval doubles with each
+    /// repetition, up to a limit.
     pub resend: Span,
-    /// With at least this many open requests, the client sends an `rdp` to only `q` replicas first (R-4.2e).
+    /// With at least this many open requests, the client sends an `rdp` to only `q` replicas first
+    /// (R-4.2e).
     pub thrifty_from: usize,
     /// The cache of verified signatures. Clients of one process may share it.
     pub roots: VerifiedRoots,
@@ -109,8 +114,8 @@ pub struct Client {
     accepted_by: ReplicaSet,
     /// Whether a correct replica of an earlier configuration has accepted the client.
     was_admitted: bool,
-    /// Whether a change of the policy has excluded the client. This is final, because the replicas garbage-collect the outcomes of
-    /// its take requests.
+    /// Whether a change of the policy has excluded the client. This is final, because the replicas
+    /// garbage-collect the outcomes of its take requests.
     is_excluded: bool,
 }
 
@@ -120,7 +125,8 @@ struct Running {
     operation: Box<dyn Operation>,
     /// `None` for an operation in the background.
     handle: Option<Handle>,
-    /// The replicas that have replied, each with the reason if its last reply was a temporary refusal.
+    /// The replicas that have replied, each with the reason if its last reply was a temporary
+    /// refusal.
     answered: BTreeMap<ReplicaId, Option<Refused>>,
     /// When the operation itself wants to be woken.
     wake: Option<Time>,
@@ -149,8 +155,8 @@ impl Client {
         self.sign(now, out);
     }
 
-    /// Handles an input without signing. After several inputs, [`Client::sign`] signs all their messages with one signature
-    ///
+    /// Handles an input without signing. After several inputs, [`Client::sign`] signs all their
+    /// messages with one signature.
     pub fn accept(&mut self, now: Time, input: Input, out: &mut Outputs) {
         match input {
             Input::Invoke(handle, op) => self.on_invoke(now, handle, op, out),
@@ -172,16 +178,16 @@ impl Client {
         self.shared.batcher.has_unsigned() || !self.shared.after_batch.is_empty()
     }
 
-    /// Returns the time until which the caller should wait for more inputs, or `None` if it should sign and send now. Large batches
-    /// reduce the load on busy replicas.
+    /// Returns the time until which the caller should wait for more inputs, or `None` if it should
+    /// sign and send now. Large batches reduce the load on busy replicas.
     pub fn batch_until(&self) -> Option<Time> {
         self.shared.batcher.until(self.shared.queueing())
     }
 
     /// Signs the waiting messages. The caller then sends everything in `out`.
     pub fn sign(&mut self, now: Time, out: &mut Outputs) {
-        // Terminates: if the version that a signed take request names is removed, the operation chooses another one, and each
-        // iteration leaves fewer candidates.
+        // Terminates: if the version that a signed take request names is removed, the operation
+        // chooses another one, and each iteration leaves fewer candidates.
         loop {
             let signed = self.shared.sign_waiting();
             if signed.is_empty() {
@@ -216,7 +222,8 @@ impl Client {
         Some((*time, reason))
     }
 
-    /// Returns the replicas that have replied to this operation, each with the reason if it refuses the operation temporarily.
+    /// Returns the replicas that have replied to this operation, each with the reason if it refuses
+    /// the operation temporarily.
     pub fn answered(&self, handle: Handle) -> BTreeMap<ReplicaId, Option<Refused>> {
         let op_id = self.handles.get(&handle);
         let running = op_id.and_then(|op_id| self.running.get(op_id));
@@ -229,7 +236,8 @@ impl Client {
         self.running.get(&op_id)?.handle
     }
 
-    /// Returns whether the session may have sent a take request. If so, replicas may keep decisions for it until it settles them.
+    /// Returns whether the session may have sent a take request. If so, replicas may keep decisions
+    /// for it until it settles them.
     pub fn has_sent_take(&self) -> bool {
         self.shared.takes.any_allocated()
     }
@@ -325,7 +333,8 @@ impl Client {
         });
     }
 
-    /// Passes the offers of a version to an idle `in` with the template of this read, unless an operation has chosen the version.
+    /// Passes the offers of a version to an idle `in` with the template of this read, unless an
+    /// operation has chosen the version.
     fn share_offers(&mut self, now: Time, read: RequestId, id: &VersionId, out: &mut Outputs) {
         if self.shared.taken_versions.is_used(id) {
             return;
@@ -361,7 +370,8 @@ impl Client {
         }
     }
 
-    /// Wakes operations that waited while another operation of this client tried to take the same version.
+    /// Wakes operations that waited while another operation of this client tried to take the same
+    /// version.
     fn wake_unblocked(&mut self, now: Time, out: &mut Outputs) {
         while let Some(op_id) = self.shared.taken_versions.next_unblocked() {
             self.step(now, op_id, out, |_, _| None);
@@ -401,8 +411,8 @@ impl Client {
         }
     }
 
-    /// Calls `act` on an operation, and then [`Operation::advance`] unless `act` has returned an outcome. Removes the operation if
-    /// it has ended.
+    /// Calls `act` on an operation, and then [`Operation::advance`] unless `act` has returned an
+    /// outcome. Removes the operation if it has ended.
     fn step(
         &mut self,
         now: Time,

@@ -15,9 +15,10 @@ use crate::tuple::Field;
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
 pub type Replace = Box<dyn FnMut(&FoundVersion) -> Option<NewTuple> + Send>;
 
-/// A function that sees a tuple before it is taken. It may be called several times, once per attempt. If it declines the tuple, the
-/// operation takes nothing and ends with [`Outcome::Declined`]. If the declined tuple was removed meanwhile, and no equal one is
-/// present, the operation looks for another match instead.
+/// A function that sees a tuple before it is taken. It may be called several times, once per
+/// attempt. If it declines the tuple, the operation takes nothing and ends with
+/// [`Outcome::Declined`]. If the declined tuple was removed meanwhile, and no equal one is present,
+/// the operation looks for another match instead.
 pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
     Check(Box<dyn FnMut(&FoundVersion) -> bool + Send>),
@@ -41,7 +42,8 @@ impl fmt::Debug for TakeCallback {
     }
 }
 
-/// A tuple that depends on the id of its own entry, such as one that contains a signature of this id.
+/// A tuple that depends on the id of its own entry, such as one that contains a signature of this
+/// id.
 pub struct Draft {
     /// Has about the length of the final tuple, and the same attributes.
     pub unfinished: NewTuple,
@@ -68,7 +70,8 @@ pub enum Op {
         template: Template,
         wait: bool,
     },
-    /// Takes a matching tuple. Blocks if `wait` is set. [`TakeCallback::Swap`] makes the operation a swap.
+    /// Takes a matching tuple. Blocks if `wait` is set. [`TakeCallback::Swap`] makes the operation
+    /// a swap.
     Take {
         space: SpaceName,
         template: Template,
@@ -76,22 +79,25 @@ pub enum Op {
         /// The function that sees the tuple first.
         with: TakeCallback,
     },
-    /// Reads versions that the client may take, and reserves them for a short time (R-4.3d). The caller then replaces each by a
-    /// [`CompareAndSwap`](Self::CompareAndSwap).
+    /// Reads versions that the client may take, and reserves them for a short time (R-4.3d). The
+    /// caller then replaces each by a [`CompareAndSwap`](Self::CompareAndSwap).
     Reserve(Wanted),
-    /// Lists the next part of the matching tuples, those with ranks first and in their order. The parts together are not a snapshot.
+    /// Lists the next part of the matching tuples, those with ranks first and in their order. The
+    /// parts together are not a snapshot.
     List {
         space: SpaceName,
         template: Template,
         /// Where the previous part ended, or `None` for the first part.
         after: Option<Digest>,
     },
-    /// Counts the matching tuples that the client may read. The result is not a snapshot. Ends with [`Refused::Limit`] if
-    /// the groups exceed [`COUNT_BYTES_MAX`](crate::limits::COUNT_BYTES_MAX).
+    /// Counts the matching tuples that the client may read. The result is not a snapshot.
+    /// Ends with [`Refused::Limit`] if the groups exceed
+    /// [`COUNT_BYTES_MAX`](crate::limits::COUNT_BYTES_MAX).
     Count {
         space: SpaceName,
         template: Template,
-        /// The positions of the wildcards by whose values the matches are grouped, from 0 and in ascending order.
+        /// The positions of the wildcards by whose values the matches are grouped, from 0 and in
+        /// ascending order.
         by: Vec<u8>,
     },
     /// Lists the next part of the spaces that the client may read.
@@ -99,24 +105,29 @@ pub enum Op {
         /// Where the previous part ended, or `None` for the first part.
         after: Option<SpaceName>,
     },
-    /// Requests a status report from every replica. Ends when all have answered, or when it is cancelled.
+    /// Requests a status report from every replica. Ends when all have answered, or when it is
+    /// cancelled.
     Inspect,
-    /// Sends the last watermark of a closing client. It covers all take requests if no other operation runs.
+    /// Sends the last watermark of a closing client. It covers all take requests if no
+    /// other operation runs.
     Settle,
     /// Reads the current version of a key. `id` names its version 0.
     Get { id: VersionId },
-    /// Stays in the wait queue until the replicas offer a version of a key that the client may replace. Ends with
-    /// [`Outcome::Current`]. The replicas reserve the version for a short time. They never offer version 0.
+    /// Stays in the wait queue until the replicas offer a version of a key that the client may
+    /// replace. Ends with [`Outcome::Current`]. The replicas reserve the version for a
+    /// short time. They never offer version 0.
     Turn {
         /// Version 0 of the first key that the caller can use.
         id: VersionId,
         /// How many keys with this name and the following indexes the caller can use.
         keys: u64,
         template: Template,
-        /// When the caller began to wait, in microseconds since 1970. It determines the place in the wait queue.
+        /// When the caller began to wait, in microseconds since 1970. It determines the place in
+        /// the wait queue.
         since_us: u64,
     },
-    /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is removed.
+    /// Replaces or removes a version that the caller has read or written. Ends with
+    /// [`Outcome::None`] if the version is removed.
     CompareAndSwap {
         id: VersionId,
         hash: ContentHash,
@@ -140,7 +151,8 @@ pub struct Wanted {
     pub template: Template,
     /// Whether the operation blocks until there is a match.
     pub wait: bool,
-    /// The maximum number of versions, from 1 to [`RESERVED_AT_ONCE_MAX`](crate::limits::RESERVED_AT_ONCE_MAX).
+    /// The maximum number of versions, from 1 to
+    /// [`RESERVED_AT_ONCE_MAX`](crate::limits::RESERVED_AT_ONCE_MAX).
     pub count: usize,
     /// Whether another client has taken a version of the caller's earlier reservations.
     pub has_lost: bool,
@@ -227,9 +239,11 @@ pub enum Outcome {
     Taken(FoundVersion),
     /// The tuple that a swap has replaced, and the hash of its replacement.
     Swapped(FoundVersion, ContentHash),
-    /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some instant during the operation.
+    /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some
+    /// instant during the operation.
     Declined(FoundVersion),
-    /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.
+    /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is
+    /// removed.
     None,
     /// The result of a reservation. It has at least one version.
     Reserved(Reserved),
@@ -237,12 +251,13 @@ pub enum Outcome {
     Listed(ListedPart),
     /// The numbers of matches.
     Counted(Counts),
-    /// One part of the spaces, and where it ends. `None` means that it is the last part. A space with 0 bytes may be invented, or
-    /// too few of the answering replicas have its entries yet.
+    /// One part of the spaces, and where it ends. `None` means that it is the last part. A space
+    /// with 0 bytes may be invented, or too few of the answering replicas have its entries yet.
     Spaces(Vec<SpaceUsage>, Option<SpaceName>),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),
-    /// Operators have dropped this index of a log, and all further ones up to and including the given index.
+    /// Operators have dropped this index of a log, and all further ones up to and including the
+    /// given index.
     Dropped(u64),
     /// A compare-and-swap has won. Its replacement, if there is one, has this hash.
     Replaced(ContentHash),
@@ -250,15 +265,17 @@ pub enum Outcome {
     Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
     /// `q` replicas have acknowledged the last watermark.
     Settled,
-    /// `f+1` replicas refuse the operation permanently, or a new policy excludes the client. If the reason is `TooOld` or `Excluded`, the
-    /// operation may still have had an effect.
+    /// `f+1` replicas refuse the operation permanently, or a new policy excludes the client. If the
+    /// reason is `TooOld` or `Excluded`, the operation may still have had an effect.
     Refused(Refused),
-    /// The tuple, template or replacement is malformed, for example too long. The operation had no effect.
+    /// The tuple, template or replacement is malformed, for example too long. The operation had no
+    /// effect.
     Malformed(String),
     /// The operation was cancelled before it had an effect that others can see.
     Cancelled,
-    /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap may replace a tuple. The
-    /// client finishes an `in` or `inp` in the background, and puts the tuple back if it has won.
+    /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap
+    /// may replace a tuple. The client finishes an `in` or `inp` in the background, and puts the
+    /// tuple back if it has won.
     Unknown,
 }
 
@@ -267,7 +284,8 @@ pub enum Outcome {
 pub struct Reserved {
     /// The versions, in the order of their positions.
     pub found: Vec<FoundVersion>,
-    /// Whether the replicas have reserved so different versions that less than half were usable. Then other clients compete.
+    /// Whether the replicas have reserved so different versions that less than half were usable.
+    /// Then other clients compete.
     pub was_contended: bool,
 }
 
@@ -276,8 +294,8 @@ pub struct Reserved {
 pub struct ListedPart {
     /// The versions that were present, in the order of their positions. Each entry occurs once.
     pub found: Vec<FoundVersion>,
-    /// The other listed entries, whose versions were taken or swapped before the client could confirm them. A complete listing
-    /// reads each of them by its id.
+    /// The other listed entries, whose versions were taken or swapped before the client could
+    /// confirm them. A complete listing reads each of them by its id.
     pub changed: Vec<VersionId>,
     /// Where the part ends. `None` means that it is the last one.
     pub end: Option<Digest>,
@@ -286,7 +304,8 @@ pub struct ListedPart {
 /// The result of a count. Each number lies between those of two correct replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counts {
-    /// The values at the positions `by`, in ascending order, each with the number of its matches. No number is 0.
+    /// The values at the positions `by`, in ascending order, each with the number of its matches.
+    /// No number is 0.
     pub groups: Vec<(Vec<Field>, u64)>,
     /// The bytes that each client key may store at a replica.
     pub quota_bytes: u64,

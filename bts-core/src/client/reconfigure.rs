@@ -17,9 +17,9 @@ impl Client {
         // Signs first, so that no operation has to restart while it waits for a signature.
         self.sign(now, out);
         out.send.clear();
-        // A new client may pass through old configurations that do not admit it yet, so it counts as excluded only if it was
-        // admitted before. The client counts as admitted once `f+1` replicas have accepted it, because faulty ones can pretend to
-        // accept it.
+        // A new client may pass through old configurations that do not admit it yet, so it counts
+        // as excluded only if it was admitted before. The client counts as admitted once `f+1`
+        // replicas have accepted it, because faulty ones can pretend to accept it.
         let size = self.shared.options.configuration.size();
         self.was_admitted |= std::mem::take(&mut self.accepted_by).len() >= size.weak_quorum();
         self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);

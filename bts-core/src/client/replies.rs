@@ -10,7 +10,8 @@ use crate::quorum::ClusterSize;
 /// A replica's answer to round 1 of a read, without the versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Answer {
-    /// Whether the answer may change: the replica reported a version, or could not tell whether there is one.
+    /// Whether the answer may change: the replica reported a version, or could not tell whether
+    /// there is one.
     pub(super) may_change: bool,
     /// The absence check that began with the answer, if nothing matches.
     pub(super) empty: Option<AbsenceCheckId>,
@@ -19,7 +20,8 @@ pub(super) struct Answer {
 /// The newest answer of each replica.
 pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
 
-/// The replicas that refuse an operation permanently. Temporary refusals do not count, because the client repeats the request.
+/// The replicas that refuse an operation permanently. Temporary refusals do not count, because the
+/// client repeats the request.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     by: BTreeMap<ReplicaId, Refused>,
@@ -40,7 +42,8 @@ impl Refusals {
         (self.by.len() >= size.weak_quorum()).then(|| self.reason())?
     }
 
-    /// Returns a reason of the most frequent kind, so that a faulty replica cannot hide the reason that the correct ones give.
+    /// Returns a reason of the most frequent kind, so that a faulty replica cannot hide the reason
+    /// that the correct ones give.
     fn reason(&self) -> Option<Refused> {
         let alike = |refused: &Refused| {
             let kind = std::mem::discriminant(refused);
@@ -64,13 +67,15 @@ pub(super) fn temporary_refusal(body: &ReplyBody) -> Option<Refused> {
 #[derive(Clone, Debug)]
 pub(super) struct VersionReport {
     pub(super) contents: BTreeSet<ContentHash>,
-    /// Whether the replica has voted or promised in the instance, so that the version may be taken already.
+    /// Whether the replica has voted or promised in the instance, so that the version may be taken
+    /// already.
     pub(super) is_contested: bool,
     pub(super) is_reserved: bool,
 }
 
 impl VersionReport {
-    /// Converts the state that a replica reports. Returns `None` if it names more contents than a reply may.
+    /// Converts the state that a replica reports. Returns `None` if it names more contents than a
+    /// reply may.
     pub(super) fn of(status: VersionStatus) -> Option<Self> {
         let fits = status.contents.len() <= CONTENTS_PER_STATUS_MAX;
         fits.then(|| Self {

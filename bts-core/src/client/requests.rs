@@ -1,5 +1,5 @@
-//! Open requests. Messages may be lost, so the client repeats a request until it is answered or no longer needed. A reply counts
-//! only if the client has asked its sender.
+//! Open requests. Messages may be lost, so the client repeats a request until it is answered or no
+//! longer needed. A reply counts only if the client has asked its sender.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::time::{Span, Time};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct OperationId(pub(super) u64);
 
-/// Maximum number of requests that [`Requests::operations_waiting`] looks at. So a batch waits for the messages of at most this
-/// many operations.
+/// Maximum number of requests that [`Requests::operations_waiting`] looks at. So a batch waits for
+/// the messages of at most this many operations.
 const COUNTED_MAX: usize = 512;
 
 /// A message to one replica.
@@ -41,11 +41,12 @@ struct OpenRequest {
     /// The replicas that were asked, each with the body that it gets.
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
-    /// Whether this is a waiter or a watch. A replica drops these when the connection ends, so the client sends the
-    /// request again on the next connection, even if it was answered.
+    /// Whether this is a waiter or a watch. A replica drops these when the connection ends, so the
+    /// client sends the request again on the next connection, even if it was answered.
     stays_registered: bool,
-    /// When the request was first sent. Repetitions by the timer do not end the measurement of its RTT. Otherwise a replica that
-    /// always answers after the timer has fired would never be measured.
+    /// When the request was first sent. Repetitions by the timer do not end the measurement of its
+    /// RTT. Otherwise a replica that always answers after the timer has fired would never be
+    /// measured.
     sent_at: Time,
     /// Replicas whose RTT is not measured, because they were asked later, or again.
     asked_later: ReplicaSet,
@@ -135,8 +136,8 @@ impl Requests {
         self.operation_of.len()
     }
 
-    /// Returns how many operations wait for the answers of a quorum. Waiters and watches do not count, because they wait
-    /// for other clients.
+    /// Returns how many operations wait for the answers of a quorum. Waiters and watches do not
+    /// count, because they wait for other clients.
     pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
         let waiting =
@@ -166,8 +167,9 @@ impl Requests {
         true
     }
 
-    /// Records a reply. Returns the operation that sent the request. If the RTT can be measured, also returns when the replica was
-    /// asked. Returns `None` if the client has not asked the replica.
+    /// Records a reply. Returns the operation that sent the request. If the RTT can be measured,
+    /// also returns when the replica was asked. Returns `None` if the client has not asked the
+    /// replica.
     pub(super) fn on_answer(
         &mut self,
         replica: ReplicaId,
@@ -182,7 +184,8 @@ impl Requests {
         Some((operation, sent_at.map(|at| Asked { at, may_sync })))
     }
 
-    /// Returns how many of the replicas that were asked have not answered, or 0 if the request is not open.
+    /// Returns how many of the replicas that were asked have not answered, or 0 if the request is
+    /// not open.
     pub(super) fn unanswered(&self, request: RequestId) -> usize {
         let operation = self.operation_of(request);
         let open = operation.and_then(|operation| self.open.get(&(operation, request)));
@@ -226,8 +229,8 @@ impl Requests {
         messages
     }
 
-    /// Returns the messages that an operation must repeat now. `timeout` is the time within which replicas answer at present. It
-    /// may have grown since a request was sent.
+    /// Returns the messages that an operation must repeat now. `timeout` is the time within which
+    /// replicas answer at present. It may have grown since a request was sent.
     pub(super) fn repeat(
         &mut self,
         operation: OperationId,

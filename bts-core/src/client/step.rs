@@ -1,7 +1,9 @@
-//! The context of an operation: the time, the outputs, and the state that all operations of a client share.
+//! The context of an operation: the time, the outputs, and the state that all operations of a
+//! client share.
 //!
-//! An operation sends a request with [`Step::ask`]. The request is then *open*: the client repeats it to the replicas that have not
-//! answered, and passes all replies to the operation, until [`Step::close`] or the end of the operation.
+//! An operation sends a request with [`Step::ask`]. The request is then *open*: the client repeats
+//! it to the replicas that have not answered, and passes all replies to the operation, until
+//! [`Step::close`] or the end of the operation.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -29,7 +31,8 @@ use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
-/// A request is not repeated while a link of this speed, about 250 kbit/s, would still be sending it.
+/// A request is not repeated while a link of this speed, about 250 kbit/s, would still be sending
+/// it.
 const SLOWEST_LINK_BYTES_PER_MS: u64 = 32;
 
 /// The state that all operations of a client share.
@@ -80,7 +83,8 @@ impl Shared {
         }
     }
 
-    /// Clears all state about the replicas of the old configuration, including the open requests to them.
+    /// Clears all state about the replicas of the old configuration, including the open requests to
+    /// them.
     pub(super) fn reconfigure(&mut self, next: Arc<Configuration>) {
         let mut options = self.options.clone();
         options.configuration = next;
@@ -140,7 +144,8 @@ impl Shared {
             .collect()
     }
 
-    /// Adds messages to the outputs. Each carries the current watermark `settled_below`, even if it is a repetition.
+    /// Adds messages to the outputs. Each carries the current watermark `settled_below`, even if it
+    /// is a repetition.
     pub(super) fn post(&self, messages: Vec<Addressed>, out: &mut Outputs) {
         let settled_below = self.takes.settled_below();
         let is_same = |(_, one, body): &Addressed, (_, other, other_body): &Addressed| {
@@ -168,7 +173,8 @@ pub(super) struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// Lets the operation continue when the client has handled its current inputs, and has sent the signed messages.
+    /// Lets the operation continue when the client has handled its current inputs, and has sent the
+    /// signed messages.
     pub(super) fn wait_for_batch(&mut self) {
         self.shared.after_batch.insert(self.op_id);
     }
@@ -201,7 +207,8 @@ impl Step<'_> {
         request
     }
 
-    /// The general form of [`Step::ask`]: each replica has its own body, and the caller gets the id from [`Step::new_request_id`].
+    /// The general form of [`Step::ask`]: each replica has its own body, and the caller gets the id
+    /// from [`Step::new_request_id`].
     pub(super) fn ask_each(
         &mut self,
         request: RequestId,
@@ -217,7 +224,8 @@ impl Step<'_> {
         self.post(messages);
     }
 
-    /// Sends an open request again to replicas that were asked before, and expects new answers from them.
+    /// Sends an open request again to replicas that were asked before, and expects new answers from
+    /// them.
     pub(super) fn ask_again(
         &mut self,
         request: RequestId,
@@ -235,7 +243,8 @@ impl Step<'_> {
         self.post(messages);
     }
 
-    /// Replaces the body of an open request for one replica, without sending it. Returns whether the body has changed.
+    /// Replaces the body of an open request for one replica, without sending it. Returns whether
+    /// the body has changed.
     pub(super) fn set_body(&mut self, request: RequestId, to: ReplicaId, body: ClientBody) -> bool {
         self.shared.requests.set_body(request, to, body)
     }
@@ -296,8 +305,9 @@ impl Step<'_> {
         Ok(payload.id)
     }
 
-    /// Adds a new take request to the messages to be signed. Other operations of this client skip the version until
-    /// [`Step::end_take`], or until `f+1` replicas have refused the request temporarily.
+    /// Adds a new take request to the messages to be signed. Other operations of this client skip
+    /// the version until [`Step::end_take`], or until `f+1` replicas have refused the request
+    /// temporarily.
     pub(super) fn begin_take(
         &mut self,
         id: VersionId,

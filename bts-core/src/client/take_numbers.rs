@@ -1,5 +1,5 @@
-//! The numbers of the session's take requests. Each message of the client carries a watermark: all take requests below this number
-//! are settled.
+//! The numbers of the session's take requests. Each message of the client carries a watermark: all
+//! take requests below this number are settled.
 
 use std::collections::BTreeSet;
 

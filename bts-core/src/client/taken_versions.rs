@@ -44,7 +44,8 @@ impl TakenVersions {
         }
     }
 
-    /// Returns whether another operation is taking the version. If so, `asker` is woken when that attempt has ended.
+    /// Returns whether another operation is taking the version. If so, `asker` is woken when that
+    /// attempt has ended.
     pub(super) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
         let is_other = self.in_flight.get(id).is_some_and(|by| *by != asker);
         if is_other {

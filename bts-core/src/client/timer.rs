@@ -10,8 +10,9 @@ pub(super) struct Backoff {
     not_before: Time,
 }
 
-/// The longest interval, unless the caller of [`Backoff::fires`] passes a longer minimum. A blocked `in` depends on repetitions:
-/// replicas report a limited number of versions to it, and then wait for the next request.
+/// The longest interval, unless the caller of [`Backoff::fires`] passes a longer minimum. A blocked
+/// `in` depends on repetitions: replicas report a limited number of versions to it, and then wait
+/// for the next request.
 pub(super) const BACKOFF_MAX: Span = Span::from_millis(5_000);
 
 impl Backoff {

@@ -1,5 +1,5 @@
-//! The acceptor of one instance: its promises, votes and prepared certificates. `choose.rs` determines what may be
-//! proposed.
+//! The acceptor of one instance: its promises, votes and prepared certificates. `choose.rs`
+//! determines what may be proposed.
 //!
 //! Agreement depends on these invariants:
 //!
@@ -94,7 +94,8 @@ impl Acceptor {
         })
     }
 
-    /// Checks whether the acceptor may give its first vote for `hash`. It may always repeat its vote.
+    /// Checks whether the acceptor may give its first vote for `hash`. It may always repeat its
+    /// vote.
     pub fn may_first_vote(&self, hash: TakeHash) -> Result<(), Refusal> {
         match self.first {
             Some(first) if first == hash => Ok(()),
@@ -136,8 +137,8 @@ impl Acceptor {
         }
     }
 
-    /// Gives a prepare vote. The acceptor must have entered the ballot before, because peers would otherwise wait forever for its
-    /// promise.
+    /// Gives a prepare vote. The acceptor must have entered the ballot before, because peers would
+    /// otherwise wait forever for its promise.
     pub fn prepare_vote(&mut self, ballot: Ballot, hash: TakeHash) {
         assert_eq!(
             self.may_prepare(ballot, hash),
@@ -160,8 +161,9 @@ impl Acceptor {
         }
     }
 
-    /// Stores a prepared certificate and gives a commit vote. The acceptor must have entered the ballot before. Two certificates of
-    /// one ballot share a correct voter, so they have the same value. The acceptor keeps the first one.
+    /// Stores a prepared certificate and gives a commit vote. The acceptor must have entered the
+    /// ballot before. Two certificates of one ballot share a correct voter, so they have the same
+    /// value. The acceptor keeps the first one.
     pub fn commit_vote(&mut self, certificate: ValidQuorumCertificate) {
         let ballot = certificate.statement().ballot;
         assert_eq!(

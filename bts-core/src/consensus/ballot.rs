@@ -1,12 +1,13 @@
-//! The proposers of ballots. Clients propose in ballot 0. In the higher ballots, `f+1` replicas take turns, so one of the proposers
-//! is correct.
+//! The proposers of ballots. Clients propose in ballot 0. In the higher ballots, `f+1` replicas
+//! take turns, so one of the proposers is correct.
 
 use crate::codec;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{Ballot, ReplicaId, VersionId};
 use crate::quorum::ClusterSize;
 
-/// Returns the replica that may propose in this ballot of the instance `id`. The ballot must be at least 1.
+/// Returns the replica that may propose in this ballot of the instance `id`. The ballot must be at
+/// least 1.
 pub fn proposer(size: ClusterSize, id: &VersionId, ballot: Ballot) -> ReplicaId {
     debug_assert!(ballot > Ballot::ZERO, "only clients propose in ballot 0");
     let n = size.replicas() as u64;

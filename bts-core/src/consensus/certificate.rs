@@ -1,5 +1,5 @@
-//! Votes and certificates. A certificate is a set of equal votes, each signed by a different replica. The kind and the number of
-//! the votes determine what it proves.
+//! Votes and certificates. A certificate is a set of equal votes, each signed by a different
+//! replica. The kind and the number of the votes determine what it proves.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,7 +37,8 @@ impl Statement {
         Ok(decode_canonical(payload)?.0)
     }
 
-    /// Checks that the ballot fits the kind of vote: first votes belong to ballot 0, prepare votes to higher ones.
+    /// Checks that the ballot fits the kind of vote: first votes belong to ballot 0, prepare votes
+    /// to higher ones.
     pub fn well_formed(&self, kind: VoteKind) -> Result<(), Malformed> {
         let fits_ballot = match kind {
             VoteKind::First => self.ballot == Ballot::ZERO,
@@ -51,8 +52,8 @@ impl Statement {
         }
     }
 
-    /// Returns whether two statements name different values in one ballot. A correct replica never gives the same kind of vote for
-    /// both.
+    /// Returns whether two statements name different values in one ballot. A correct replica never
+    /// gives the same kind of vote for both.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         (&self.id, self.ballot) == (&other.id, other.ballot) && self.hash != other.hash
     }
@@ -71,7 +72,8 @@ pub enum VoteKind {
     First,
     /// For a proposal, in a higher ballot.
     Prepare,
-    /// For a prepared certificate. The voter's later promises contain this certificate, or one of a higher ballot.
+    /// For a prepared certificate. The voter's later promises contain this certificate, or one of a
+    /// higher ballot.
     Commit,
 }
 
@@ -129,8 +131,8 @@ pub struct VoteBatch {
 }
 
 impl VoteBatch {
-    /// Signs votes of this replica. There must be at least one. Also returns them as verified votes, because the replica counts
-    /// its own votes too.
+    /// Signs votes of this replica. There must be at least one. Also returns them as verified
+    /// votes, because the replica counts its own votes too.
     pub fn sign(
         signer: &Signer,
         replica: ReplicaId,
@@ -170,7 +172,8 @@ impl VoteBatch {
     }
 }
 
-/// Votes of one kind and generation for one statement in wire format. Their payload is the same, so it is included once.
+/// Votes of one kind and generation for one statement in wire format. Their payload is the same, so
+/// it is included once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumCertificate {
     pub kind: VoteKind,
@@ -179,8 +182,8 @@ pub struct QuorumCertificate {
     pub payload: Vec<u8>,
     /// The voters, with their signatures.
     pub votes: Vec<(ReplicaId, BatchSignature)>,
-    /// Replaces the votes if an earlier configuration made the decision. It is the Merkle path from the statement to
-    /// [`crate::configuration::Genesis::decisions_root`].
+    /// Replaces the votes if an earlier configuration made the decision. It is the Merkle
+    /// path from the statement to [`crate::configuration::Genesis::decisions_root`].
     #[serde(deserialize_with = "path_if_any")]
     pub inherited: Option<Box<[PathStep]>>,
 }
@@ -193,8 +196,8 @@ fn path_if_any<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<[PathSte
 /// The meaning of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateKind {
-    /// The value is prepared, as in PBFT. Once `q` replicas have stored the certificate, every higher ballot must propose the
-    /// value.
+    /// The value is prepared, as in PBFT. Once `q` replicas have stored the certificate, every
+    /// higher ballot must propose the value.
     Prepared,
     /// The value is decided.
     Decision,
@@ -222,8 +225,9 @@ impl QuorumCertificate {
         }
     }
 
-    /// Returns what the certificate proves. `F` first votes or `q` commit votes are a decision, and so is a proof from an earlier
-    /// configuration. Everything else counts as a prepared certificate. This function does not verify the certificate.
+    /// Returns what the certificate proves. `F` first votes or `q` commit votes are a decision, and
+    /// so is a proof from an earlier configuration. Everything else counts as a prepared
+    /// certificate. This function does not verify the certificate.
     pub fn meaning(&self, size: ClusterSize) -> CertificateKind {
         if self.inherited.is_some() {
             return CertificateKind::Decision;
@@ -241,7 +245,8 @@ impl QuorumCertificate {
     }
 }
 
-/// A verified certificate. It has votes of at least `q` different replicas, or a proof from an earlier configuration.
+/// A verified certificate. It has votes of at least `q` different replicas, or a proof from an
+/// earlier configuration.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ValidQuorumCertificate(Arc<CertificateInner>);
 
@@ -363,8 +368,8 @@ impl Verifier {
         })
     }
 
-    /// Verifies a certificate: each vote, and that at least `q` different replicas have voted. For a decision of an earlier
-    /// configuration, verifies the Merkle path instead.
+    /// Verifies a certificate: each vote, and that at least `q` different replicas have voted. For
+    /// a decision of an earlier configuration, verifies the Merkle path instead.
     pub fn certificate(
         &self,
         certificate: QuorumCertificate,
@@ -386,8 +391,8 @@ impl Verifier {
         Ok(self.valid(certificate, statement))
     }
 
-    /// Verifies the proof that an earlier configuration made a decision. Such a certificate has the kind `Commit`, and
-    /// contains no votes.
+    /// Verifies the proof that an earlier configuration made a decision. Such a certificate
+    /// has the kind `Commit`, and contains no votes.
     fn inherited(
         &self,
         certificate: QuorumCertificate,
@@ -428,8 +433,9 @@ impl Verifier {
         }
     }
 
-    /// Returns the statement and the generation of a vote. Refuses a later generation, because a faulty replica could otherwise
-    /// relay a decision into a backup that precedes the decision.
+    /// Returns the statement and the generation of a vote. Refuses a later generation, because a
+    /// faulty replica could otherwise relay a decision into a backup that precedes the decision
+    ///
     fn vote_payload(
         &self,
         kind: VoteKind,
@@ -460,7 +466,8 @@ impl Verifier {
     }
 }
 
-/// Decodes a vote, and accepts only the canonical encoding. So equal votes have the same payload, and fit into one certificate.
+/// Decodes a vote, and accepts only the canonical encoding. So equal votes have the same payload,
+/// and fit into one certificate.
 fn decode_canonical(payload: &[u8]) -> Result<(Statement, u64), DecodeError> {
     let (statement, generation): (Statement, u64) = codec::decode_payload(payload)?;
     if statement.to_payload(generation) == payload {

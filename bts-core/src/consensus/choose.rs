@@ -1,10 +1,11 @@
-//! Determines which value may be proposed in a ballot, given exactly `P` valid promises for it (R-5.2). The proposer of the ballot
-//! and the replicas that check its proposal run the same code.
+//! Determines which value may be proposed in a ballot, given exactly `P` valid promises for it
+//! (R-5.2). The proposer of the ballot and the replicas that check its proposal run the same code.
 //!
 //! The section "Agreement" in docs/protocol.md says why this is safe.
 //!
-//! Abraham, Gueta, Malkhi and Martin, "Revisiting fast practical Byzantine fault tolerance: Thelma, Velma, and Zelma", 2018, show
-//! how to weigh the votes of a fast round against prepared certificates.
+//! Abraham, Gueta, Malkhi and Martin, "Revisiting fast practical Byzantine fault tolerance: Thelma,
+//! Velma, and Zelma", 2018, show how to weigh the votes of a fast round against prepared
+//! certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +20,11 @@ use crate::quorum::ClusterSize;
 /// The values that may be proposed in a ballot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choice<V> {
-    /// Only this value, because it may have been decided. It needs no further check: a correct replica has voted for it.
+    /// Only this value, because it may have been decided. It needs no further check: a correct
+    /// replica has voted for it.
     Forced(TakeHash),
-    /// Any of these values, because none can have been decided. There is at least one, unless promises
-    /// [name none](Value::IS_NAMED). Then any value is permitted.
+    /// Any of these values, because none can have been decided. There is at least one, unless
+    /// promises [name none](Value::IS_NAMED). Then any value is permitted.
     Free(Vec<V>),
 }
 
@@ -75,12 +77,14 @@ impl ReportedVotes {
     }
 }
 
-/// Returns the value that may have been decided, or may still be, given the votes of `P` replicas (R-5.2 a and b).
+/// Returns the value that may have been decided, or may still be, given the votes of `P` replicas
+/// (R-5.2 a and b).
 pub fn forced(size: ClusterSize, reported: &[ReportedVotes]) -> Option<TakeHash> {
     highest_prepared(reported).or_else(|| enough_first_votes(size, reported))
 }
 
-/// Returns the values that the proposer of a ballot may propose, given promises for this ballot (R-5.2).
+/// Returns the values that the proposer of a ballot may propose, given promises for this ballot
+/// (R-5.2).
 pub fn choose<V: Value>(
     size: ClusterSize,
     promises: &[ValidPromise<V>],
@@ -105,8 +109,8 @@ pub fn choose<V: Value>(
     })
 }
 
-/// Returns the values that [`choose`] needs for these promises. A proposal carries these values. Replicas check it with these
-/// values only, so they see what the proposer saw.
+/// Returns the values that [`choose`] needs for these promises. A proposal carries these values.
+/// Replicas check it with these values only, so they see what the proposer saw.
 pub fn values_behind<V: Value>(promises: &[ValidPromise<V>]) -> BTreeMap<TakeHash, V> {
     let values = promises.iter().flat_map(|promise| {
         let first = promise.first().into_iter();
@@ -121,7 +125,8 @@ pub fn order(id: &VersionId, signer: &PublicKey, hash: TakeHash) -> (u64, Digest
     (hasher.part(&signer.0).finish().head(), hash.0)
 }
 
-/// Returns whether all promises are for this ballot of this instance, and come from different replicas.
+/// Returns whether all promises are for this ballot of this instance, and come from different
+/// replicas.
 fn are_alike<V: Value>(promises: &[ValidPromise<V>], instance: (&VersionId, Ballot)) -> bool {
     let mut replicas = BTreeSet::new();
     promises.iter().all(|promise| {
@@ -138,7 +143,8 @@ fn highest_prepared(reported: &[ReportedVotes]) -> Option<TakeHash> {
     highest.map(|(_, hash)| hash)
 }
 
-/// Returns the value that first votes may have decided (R-5.2 b). The votes of `P` replicas leave at most one.
+/// Returns the value that first votes may have decided (R-5.2 b). The votes of `P` replicas leave
+/// at most one.
 fn enough_first_votes(size: ClusterSize, reported: &[ReportedVotes]) -> Option<TakeHash> {
     let mut votes = BTreeMap::<TakeHash, usize>::new();
     for hash in reported.iter().filter_map(|reported| reported.first) {

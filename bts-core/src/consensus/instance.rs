@@ -1,5 +1,5 @@
-//! One replica's view of a consensus instance, and the steps that follow from it. The same code decides which take request removes a
-//! version, and which successor follows a configuration.
+//! One replica's view of a consensus instance, and the steps that follow from it. The same code
+//! decides which take request removes a version, and which successor follows a configuration.
 //!
 //! | step | rule | function |
 //! |---|---|---|
@@ -10,8 +10,8 @@
 //! | give a commit vote | R-5.4 | [`Instance::next_prepared`] |
 //! | decide | R-5.4 | [`Votes::decision`] |
 //!
-//! The caller owns the [`Acceptor`], because it must store and sign each step in its own way. It also chooses the timeouts and the
-//! proposers, and fetches values.
+//! The caller owns the [`Acceptor`], because it must store and sign each step in its own way. It
+//! also chooses the timeouts and the proposers, and fetches values.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,8 @@ use crate::invalid::InvalidMessage;
 use crate::quorum::{ClusterSize, reached_by};
 use crate::verified::Verifier;
 
-/// The promises and votes that a replica has received, including its own. They need not be durable, because peers repeat them.
+/// The promises and votes that a replica has received, including its own. They need not be durable,
+/// because peers repeat them.
 #[derive(Debug)]
 pub struct Instance<V> {
     /// The highest valid promise of each replica, with the values that came with it.
@@ -57,7 +58,8 @@ pub enum Unjustified {
     OtherValues,
 }
 
-/// A proposal that its promises justify, so that a replica may give it a prepare vote. Only [`justify`] makes one.
+/// A proposal that its promises justify, so that a replica may give it a prepare vote. Only
+/// [`justify`] makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JustifiedProposal(Statement);
 
@@ -81,8 +83,9 @@ impl<V> Default for Instance<V> {
 }
 
 impl<V: Value> Instance<V> {
-    /// Returns the ballot to enter now, if there is one (R-5.1a, i to iii). `missing` is the number of first votes that may still
-    /// arrive, or `None` if the replica knows no value for which it could promise.
+    /// Returns the ballot to enter now, if there is one (R-5.1a, i to iii). `missing` is the number
+    /// of first votes that may still arrive, or `None` if the replica knows no value for which it
+    /// could promise.
     pub fn next_ballot(
         &self,
         size: ClusterSize,
@@ -102,13 +105,14 @@ impl<V: Value> Instance<V> {
         Some((Ballot(own.promised().0 + 1), cause))
     }
 
-    /// Returns whether the timer of a higher ballot may start (R-5.1a). A replica must not run ahead alone.
+    /// Returns whether the timer of a higher ballot may start (R-5.1a). A replica must not run
+    /// ahead alone.
     pub fn is_reached(&self, size: ClusterSize, ballot: Ballot) -> bool {
         self.reached_by(size.all_but_f()) >= ballot
     }
 
-    /// Keeps a promise, unless its replica has given a higher one (R-5.1c). If it has given another one for this ballot, returns
-    /// both as evidence.
+    /// Keeps a promise, unless its replica has given a higher one (R-5.1c). If it has given another
+    /// one for this ballot, returns both as evidence.
     pub fn add_promise(
         &mut self,
         promise: ValidPromise<V>,
@@ -130,8 +134,9 @@ impl<V: Value> Instance<V> {
         values.find(|value| value.hash() == *hash)
     }
 
-    /// Returns `P` promises for a ballot, and what its proposer may propose with them. `knows` tells whether it has a value.
-    /// A promise is useless without the value of its prepared certificate, so a correct replica sends both together.
+    /// Returns `P` promises for a ballot, and what its proposer may propose with them.
+    /// `knows` tells whether it has a value. A promise is useless without the value of its prepared
+    /// certificate, so a correct replica sends both together.
     pub fn choice(
         &self,
         size: ClusterSize,
@@ -152,8 +157,9 @@ impl<V: Value> Instance<V> {
         Some((promises, choice))
     }
 
-    /// Returns the prepared certificate that the acceptor accepts next, if there is one. The replica waits as long as the
-    /// `missing` first votes can still decide on the fast path, unless it has received a prepare or commit vote.
+    /// Returns the prepared certificate that the acceptor accepts next, if there is one.
+    /// The replica waits as long as the `missing` first votes can still decide on the fast path,
+    /// unless it has received a prepare or commit vote.
     pub fn next_prepared(
         &self,
         size: ClusterSize,
@@ -191,8 +197,9 @@ impl<V: Value> Instance<V> {
     }
 }
 
-/// Checks that the promises permit the proposed value. Also returns the choice that they leave to the proposer. `values` came with
-/// the proposal. Only these count, so that the replica sees the same values as the proposer.
+/// Checks that the promises permit the proposed value. Also returns the choice that they
+/// leave to the proposer. `values` came with the proposal. Only these count, so that the replica
+/// sees the same values as the proposer.
 pub fn justify<V: Value>(
     verifier: &Verifier,
     proposed: Statement,
@@ -214,7 +221,8 @@ pub fn justify<V: Value>(
     }
 }
 
-/// Verifies the promises in a proposal for this ballot of an instance. Returns the choice that they leave to the proposer.
+/// Verifies the promises in a proposal for this ballot of an instance. Returns the choice that they
+/// leave to the proposer.
 fn choice_of<V: Value>(
     verifier: &Verifier,
     instance: (&VersionId, Ballot),

@@ -1,13 +1,15 @@
-//! Single-decree Byzantine consensus: each instance decides one value. The values of a version's instance are take requests, and
-//! those of a configuration's instance are successors. Nothing here looks into a tuple, a take request or a message
-//! (tests/tests/tidy/imports.rs).
+//! Single-decree Byzantine consensus: each instance decides one value. The values of a version's
+//! instance are take requests, and those of a configuration's instance are successors. Nothing here
+//! looks into a tuple, a take request or a message (tests/tests/tidy/imports.rs).
 //!
-//! Read [`instance`] first (the steps of a replica), then [`acceptor`] (what it never does), [`certificate`] (votes, and what they
-//! prove), and then [`promise`] and [`choose`] (why a later ballot cannot decide another value).
+//! Read [`instance`] first (the steps of a replica), then [`acceptor`] (what it never does),
+//! [`certificate`] (votes, and what they prove), and then [`promise`] and [`choose`] (why a later
+//! ballot cannot decide another value).
 //!
-//! Prepared certificates and commit votes are those of PBFT (Castro and Liskov, "Practical Byzantine fault tolerance", 1999).
-//! Clients propose directly to the acceptors, as in Lamport, "Fast Paxos", 2006. Replicas take over as in Bessani, Fraga and
-//! Lung, "BTS: a Byzantine fault-tolerant tuple space", 2006.
+//! Prepared certificates and commit votes are those of PBFT (Castro and Liskov, "Practical
+//! Byzantine fault tolerance", 1999). Clients propose directly to the acceptors, as in Lamport,
+//! "Fast Paxos", 2006. Replicas take over as in Bessani, Fraga and Lung, "BTS: a Byzantine
+//! fault-tolerant tuple space", 2006.
 
 pub mod acceptor;
 pub mod ballot;

@@ -1,4 +1,5 @@
-//! Promises, which replicas send when they enter a ballot (R-5.1b), and the rules for a *valid* promise (R-5.1c).
+//! Promises, which replicas send when they enter a ballot (R-5.1b), and the rules for a *valid*
+//! promise (R-5.1c).
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,8 @@ use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::verified::{Verified, Verifier};
 
-/// The signed payload of a promise. The replica accepts nothing below `ballot` in this instance any more. It reports its first
-/// vote and its highest prepared certificate.
+/// The signed payload of a promise. The replica accepts nothing below `ballot` in this instance any
+/// more. It reports its first vote and its highest prepared certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromisePayload {
     pub id: VersionId,
@@ -80,7 +81,8 @@ pub struct ValidPromise<V> {
 }
 
 impl<V: Value> ValidPromise<V> {
-    /// Checks a promise. `known` finds a value of this instance by its hash, and `allows` tells whether the value may win.
+    /// Checks a promise. `known` finds a value of this instance by its hash, and `allows` tells
+    /// whether the value may win.
     pub fn new(
         verifier: &Verifier,
         signed: SignedPromise,
@@ -126,8 +128,9 @@ impl<V: Value> ValidPromise<V> {
         self.signed.promise.signed()
     }
 
-    /// Returns whether these are different promises of one replica for one ballot. A correct replica repeats its promise
-    /// unchanged, so two different ones prove that the replica is faulty.
+    /// Returns whether these are different promises of one replica for one ballot. A correct
+    /// replica repeats its promise unchanged, so two different ones prove that the replica is
+    /// faulty.
     pub fn contradicts(&self, other: &Self) -> bool {
         let (one, two) = (self.payload(), other.payload());
         let same_ballot = (&one.id, one.ballot) == (&two.id, two.ballot);
@@ -158,7 +161,8 @@ impl Verifier {
         Ok(SignedPromise { replica, promise })
     }
 
-    /// Verifies a prepared certificate for the instance `id`. It must consist of first or prepare votes.
+    /// Verifies a prepared certificate for the instance `id`. It must consist of first or prepare
+    /// votes.
     pub fn prepared_certificate(
         &self,
         certificate: QuorumCertificate,

@@ -6,8 +6,9 @@ use super::certificate::{
 use crate::ids::ReplicaId;
 use crate::quorum::ClusterSize;
 
-/// The first vote of each replica, and its prepare and commit votes of the highest ballot. A certificate needs votes of one
-/// generation. So a vote that its replica has signed again after a light transition replaces the earlier one.
+/// The first vote of each replica, and its prepare and commit votes of the highest ballot. A
+/// certificate needs votes of one generation. So a vote that its replica has signed again after a
+/// light transition replaces the earlier one.
 #[derive(Clone, Debug, Default)]
 pub struct Votes {
     /// Sorted by kind and voter.
@@ -15,8 +16,8 @@ pub struct Votes {
 }
 
 impl Votes {
-    /// Counts a vote in this instance. If the vote conflicts with an earlier one of the same voter, keeps the earlier vote, and
-    /// returns both as evidence.
+    /// Counts a vote in this instance. If the vote conflicts with an earlier one of the same voter,
+    /// keeps the earlier vote, and returns both as evidence.
     pub fn count(&mut self, vote: VerifiedVote) -> Option<[SignedVote; 2]> {
         let earlier = match self.position(vote.signed().kind, vote.replica()) {
             Ok(at) => &mut self.latest[at],
@@ -35,8 +36,8 @@ impl Votes {
         None
     }
 
-    /// Returns pairs of conflicting votes: one from the certificate, and one that was counted here. This check detects a replica
-    /// that sends different votes to different peers.
+    /// Returns pairs of conflicting votes: one from the certificate, and one that was counted here.
+    /// This check detects a replica that sends different votes to different peers.
     pub fn conflicts_in(&self, valid: &ValidQuorumCertificate) -> Vec<[SignedVote; 2]> {
         let QuorumCertificate {
             kind,
@@ -58,7 +59,8 @@ impl Votes {
         conflicts.collect()
     }
 
-    /// Returns whether a prepare or commit vote has arrived. Such a vote shows that its sender no longer waits for first votes.
+    /// Returns whether a prepare or commit vote has arrived. Such a vote shows that its sender no
+    /// longer waits for first votes.
     pub fn has_prepare_or_commit(&self) -> bool {
         let kinds = [VoteKind::Prepare, VoteKind::Commit].into_iter();
         kinds.flat_map(|kind| self.of(kind)).next().is_some()
@@ -75,13 +77,15 @@ impl Votes {
         first.or_else(|| self.certificate(VoteKind::Commit, size.quorum(), size))
     }
 
-    /// Returns the prepared certificate of the highest ballot that has one: at least `q` equal first or prepare votes.
+    /// Returns the prepared certificate of the highest ballot that has one: at least `q` equal
+    /// first or prepare votes.
     pub fn prepared(&self, size: ClusterSize) -> Option<ValidQuorumCertificate> {
         let prepared = self.certificate(VoteKind::Prepare, size.quorum(), size);
         prepared.or_else(|| self.certificate(VoteKind::First, size.quorum(), size))
     }
 
-    /// Returns the number of first votes for the leading value in all generations, and whether another value has any.
+    /// Returns the number of first votes for the leading value in all generations, and whether
+    /// another value has any.
     pub fn leading(&self) -> (usize, bool) {
         let equal = |vote: &VerifiedVote| {
             let agrees = |other: &&VerifiedVote| other.statement().hash == vote.statement().hash;
@@ -114,7 +118,8 @@ impl Votes {
         votes.any(|vote| self.equal_to(vote).count() >= size.quorum())
     }
 
-    /// Returns a certificate of at least `enough` equal votes of this kind, from the highest ballot that has so many.
+    /// Returns a certificate of at least `enough` equal votes of this kind, from the highest ballot
+    /// that has so many.
     fn certificate(
         &self,
         kind: VoteKind,

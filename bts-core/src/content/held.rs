@@ -15,12 +15,13 @@ use crate::verified::Verified;
 pub enum ContentProof {
     /// The creator's signature.
     Entry(Verified<EntryPayload>),
-    /// The decision of the swap. Replicas apply the whole decision, because storing the replacement alone would leave both versions
-    /// present.
+    /// The decision of the swap. Replicas apply the whole decision, because storing the replacement
+    /// alone would leave both versions present.
     Replacement(Arc<DecidedTake>),
 }
 
-/// A verified content, with its proof. Only this file can create one, and nobody can change it. So its fields agree with the proof.
+/// A verified content, with its proof. Only this file can create one, and nobody can change it. So
+/// its fields agree with the proof.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeldContent(ContentFields);
 

@@ -1,5 +1,5 @@
-//! Entries, take requests and decisions. A *content* is the tuple of one version of an entry, with its attributes.
-//! Replicas and clients can relay contents, but cannot forge them.
+//! Entries, take requests and decisions. A *content* is the tuple of one version of
+//! an entry, with its attributes. Replicas and clients can relay contents, but cannot forge them.
 
 mod held;
 mod patch;
@@ -43,8 +43,8 @@ impl Attributes {
 }
 
 impl Policy {
-    /// Returns whether the policy allows an entry. A TTL also needs the right to take. Otherwise a creator could remove its tuple
-    /// at any time, by signing a second content that expires.
+    /// Returns whether the policy allows an entry. A TTL also needs the right to take. Otherwise a
+    /// creator could remove its tuple at any time, by signing a second content that expires.
     pub fn allows_entry(&self, entry: &EntryPayload) -> bool {
         let (Some(creator), space) = (entry.id.creator(), entry.id.space()) else {
             return false;
@@ -53,9 +53,9 @@ impl Policy {
         self.may_insert(creator, space) && (!expires || self.may_take(creator, space, None))
     }
 
-    /// Returns whether the policy allows a take request for a content with these attributes. The client needs the right to take
-    /// and, for a swap, the right to insert. An expiry request needs no rights, because the author of the content may have lost
-    /// them since the write.
+    /// Returns whether the policy allows a take request for a content with these attributes. The
+    /// client needs the right to take and, for a swap, the right to insert. An expiry request needs
+    /// no rights, because the author of the content may have lost them since the write.
     pub fn allows(&self, take: &TakeRequest, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
             return Attributes::expires(attributes);
@@ -76,7 +76,8 @@ pub struct EntryPayload {
 }
 
 impl EntryPayload {
-    /// Checks the version, the signer and the limits, and refuses keys. The result does not depend on the configuration.
+    /// Checks the version, the signer and the limits, and refuses keys. The result does not depend
+    /// on the configuration.
     pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         if self.id.version() != 0 {
             return Err(Malformed::NotTheFirstVersion(self.id.version()));
@@ -116,12 +117,13 @@ impl From<Tuple> for NewTuple {
     }
 }
 
-/// The signed payload of a take request. It asks to remove one version of an entry. A swap also puts the next version in its place.
-/// Votes name the hash of the whole request, so they cover the replacement.
+/// The signed payload of a take request. It asks to remove one version of an entry. A swap also
+/// puts the next version in its place. Votes name the hash of the whole request, so they cover the
+/// replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeRequest {
-    /// The public key of the client, which is also the signer. An expiry request names the author of the content instead, and uses
-    /// the author's quota.
+    /// The public key of the client, which is also the signer. An expiry request names the author
+    /// of the content instead, and uses the author's quota.
     pub client: PublicKey,
     pub session: Session,
     pub number: TakeNumber,
@@ -143,7 +145,8 @@ impl TakeRequest {
         }
     }
 
-    /// Returns whether the replicas made this take request, to remove or replace an expired content.
+    /// Returns whether the replicas made this take request, to remove or replace an expired content
+    ///
     pub fn is_expiry(&self) -> bool {
         self.number == TakeNumber::EXPIRY
     }
@@ -159,7 +162,8 @@ impl TakeRequest {
         self.replacement.as_ref()?.attributes.as_ref()
     }
 
-    /// Checks the signer and the replacement, and refuses expiry requests. The result does not depend on the configuration.
+    /// Checks the signer and the replacement, and refuses expiry requests. The result does not
+    /// depend on the configuration.
     pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         if self.client != *signer {
             return Err(Malformed::ForeignSigner);
@@ -205,7 +209,8 @@ impl TakeRequest {
     }
 }
 
-/// Returns whether a request only deletes a key. Only a restore makes other unsigned requests about keys.
+/// Returns whether a request only deletes a key. Only a restore makes other unsigned requests about
+/// keys.
 fn is_plain_deletion(take: &TakeRequest) -> bool {
     take.deletes_key() && take.replacement_attributes().is_none()
 }
@@ -256,7 +261,8 @@ impl Value for Verified<TakeRequest> {
     }
 }
 
-/// A prepared certificate with the take request that it names. A replica that accepts one gives a commit vote.
+/// A prepared certificate with the take request that it names. A replica that accepts one gives a
+/// commit vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedTake {
     certificate: ValidQuorumCertificate,
@@ -343,8 +349,8 @@ impl DecidedTake {
 }
 
 impl Verifier {
-    /// Verifies a signed entry: its signature and form, that the signer is the creator in its id, and that its generation has
-    /// begun.
+    /// Verifies a signed entry: its signature and form, that the signer is the creator in its id,
+    /// and that its generation has begun.
     pub fn entry(&self, signed: SignedBytes) -> Result<Verified<EntryPayload>, InvalidMessage> {
         let entry: Verified<EntryPayload> = self.payload(Kind::Entry, signed)?;
         entry.well_formed(&entry.signer())?;
@@ -371,8 +377,9 @@ impl Verifier {
         self.configuration().generation()
     }
 
-    /// Verifies a signed take request: its signature and form, that the signer is the client that it names, and that its
-    /// generation has begun. Also accepts an expiry request, which is unsigned, without checking it against the content.
+    /// Verifies a signed take request: its signature and form, that the signer is the client that
+    /// it names, and that its generation has begun. Also accepts an expiry request, which is
+    /// unsigned, without checking it against the content.
     pub(crate) fn take_of_any_age(
         &self,
         signed: SignedBytes,
@@ -391,8 +398,8 @@ impl Verifier {
         }
     }
 
-    /// Returns the expiry request of a content. It deletes a key, applies a patch, or else removes the tuple. All
-    /// replicas compute the same bytes, also after a light change.
+    /// Returns the expiry request of a content. It deletes a key, applies a patch,
+    /// or else removes the tuple. All replicas compute the same bytes, also after a light change.
     pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakeRequest> {
         let (id, tuple) = (content.id.clone(), &content.tuple);
         let deleted = key::deleted_tuple(&id, tuple).map(NewTuple::from);
@@ -407,9 +414,10 @@ impl Verifier {
         self.unsigned(take)
     }
 
-    /// Checks that a take request without a signature has exactly the form of an expiry request. Anybody can make such a request,
-    /// with any author and any replacement. So a replica votes only for the request that [`Self::expiry_take`] returns, and only
-    /// after the replicas have agreed that the content has expired.
+    /// Checks that a take request without a signature has exactly the form of an expiry request.
+    /// Anybody can make such a request, with any author and any replacement. So a replica votes
+    /// only for the request that [`Self::expiry_take`] returns, and only after the replicas have
+    /// agreed that the content has expired.
     fn unsigned_take(
         &self,
         received: &SignedBytes,

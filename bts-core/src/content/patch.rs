@@ -7,10 +7,11 @@ use crate::limits::PATCH_BYTES_MAX;
 use crate::tuple::Tuple;
 
 impl NewTuple {
-    /// Returns the replacement that the expiry of this tuple writes. It has the fields, the expiry and the rank that the
-    /// patch names, and no patch. Everything else stays the same.
+    /// Returns the replacement that the expiry of this tuple writes. It has the fields,
+    /// the expiry and the rank that the patch names, and no patch. Everything else stays the same.
     ///
-    /// Returns `None` if there is no patch, or if the patch names a position outside the tuple. Replicas refuse such a patch.
+    /// Returns `None` if there is no patch, or if the patch names a position outside the tuple.
+    /// Replicas refuse such a patch.
     pub fn patched(&self) -> Option<NewTuple> {
         apply(&self.tuple, self.attributes.as_ref()?)
     }
@@ -34,7 +35,8 @@ pub(super) fn apply(tuple: &Tuple, attributes: &Attributes) -> Option<NewTuple> 
     Some(NewTuple { tuple, attributes })
 }
 
-/// Checks the patch of a content, if there is one, and the replacement that it gives. So no later check can refuse the expiry.
+/// Checks the patch of a content, if there is one, and the replacement that it gives. So no later
+/// check can refuse the expiry.
 pub(super) fn check(tuple: &Tuple, attributes: &Attributes) -> Result<(), Malformed> {
     let Some(patch) = &attributes.patch else {
         return Ok(());

@@ -1,7 +1,8 @@
-//! Merkle trees. The signature of a root covers all messages in the tree (R-2.5). The leaf of a single message is its own root.
+//! Merkle trees. The signature of a root covers all messages in the tree (R-2.5). The leaf of a
+//! single message is its own root.
 //!
-//! The tree is that of Merkle, "A digital signature based on a conventional encryption function", 1987. Basil signs its replies
-//! in the same way (Suri-Payer et al., SOSP 2021).
+//! The tree is that of Merkle, "A digital signature based on a conventional encryption
+//! function", 1987. Basil signs its replies in the same way (Suri-Payer et al., SOSP 2021).
 
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,8 @@ impl Tree {
     }
 }
 
-/// Returns the root of the tree over these leaves, and the path of each leaf. There must be at least one leaf.
+/// Returns the root of the tree over these leaves, and the path of each leaf. There must be at
+/// least one leaf.
 pub fn build(leaves: &[Digest]) -> (Digest, Vec<Vec<PathStep>>) {
     let tree = Tree::new(leaves.to_vec());
     let root = tree.root().expect("a batch has at least one message");
@@ -56,7 +58,8 @@ pub fn build(leaves: &[Digest]) -> (Digest, Vec<Vec<PathStep>>) {
     (root, paths.collect())
 }
 
-/// Returns the root that follows from a leaf and its path, or `None` if the path is longer than allowed.
+/// Returns the root that follows from a leaf and its path, or `None` if the path is longer than
+/// allowed.
 pub fn root(leaf: Digest, path: &[PathStep]) -> Option<Digest> {
     if path.len() > MERKLE_PATH_MAX {
         return None;

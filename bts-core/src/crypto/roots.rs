@@ -1,4 +1,5 @@
-//! A cache of verified signatures. The messages of a batch share one signature, so they cost one check.
+//! A cache of verified signatures. The messages of a batch share one signature, so they cost one
+//! check.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,12 +8,13 @@ use crate::hash::Digest;
 use crate::ids::PublicKey;
 use crate::limits::VERIFIED_ROOTS_MAX;
 
-/// A root with its signer and signature. The cache must compare the signature too. Otherwise this process would accept and relay a
-/// known root with an invalid signature, and the receivers would consider this process faulty.
+/// A root with its signer and signature. The cache must compare the signature too. Otherwise this
+/// process would accept and relay a known root with an invalid signature, and the receivers would
+/// consider this process faulty.
 pub(crate) type SignedRoot = (Digest, PublicKey, [u8; 64]);
 
-/// A cache of verified signatures, which drops the oldest ones. Clones share it, so all clients and threads of a process can use
-/// one cache.
+/// A cache of verified signatures, which drops the oldest ones. Clones share it, so all clients and
+/// threads of a process can use one cache.
 #[derive(Clone, Debug)]
 pub struct VerifiedRoots(Arc<Mutex<RootCache>>);
 
@@ -56,7 +58,8 @@ impl VerifiedRoots {
         }
     }
 
-    /// Locks the cache. Ignores poisoning, because the cache contains only verified signatures even if a thread has panicked.
+    /// Locks the cache. Ignores poisoning, because the cache contains only verified signatures even
+    /// if a thread has panicked.
     fn cache(&self) -> MutexGuard<'_, RootCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

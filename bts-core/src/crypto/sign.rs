@@ -12,9 +12,11 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
-/// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
+/// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot
+/// pass for another.
 ///
-/// No signature covers a version, so that stored ones stay valid. A payload with another layout or meaning needs a new kind.
+/// No signature covers a version, so that stored ones stay valid. A payload with another layout or
+/// meaning needs a new kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Kind {
@@ -34,8 +36,8 @@ pub enum Kind {
     Promise = 6,
     /// The snapshot of a stopped replica.
     Snapshot = 7,
-    /// A decision of an earlier configuration. It has no signature. It is a leaf of a Merkle tree, and the current configuration
-    /// contains the root.
+    /// A decision of an earlier configuration. It has no signature. It is a leaf of a Merkle tree,
+    /// and the current configuration contains the root.
     Inherited = 8,
     /// The approval of a change, by an operator.
     Approval = 9,
@@ -43,8 +45,9 @@ pub enum Kind {
     Storage = 10,
 }
 
-/// The cluster and the configuration that signatures cover. Signatures of clients cover the cluster but not the configuration, so
-/// that entries remain valid when replicas are replaced. An approval names the configuration itself, without its generation.
+/// The cluster and the configuration that signatures cover. Signatures of clients cover the cluster
+/// but not the configuration, so that entries remain valid when replicas are replaced. An approval
+/// names the configuration itself, without its generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SigningContext {
     pub cluster: ClusterId,
@@ -53,8 +56,8 @@ pub struct SigningContext {
 }
 
 impl SigningContext {
-    /// Returns the leaf of a decision of an earlier configuration. The leaf cannot cover the hash of the current configuration,
-    /// because that hash depends on the leaf.
+    /// Returns the leaf of a decision of an earlier configuration. The leaf cannot cover the hash
+    /// of the current configuration, because that hash depends on the leaf.
     pub fn inherited_leaf(&self, statement: &[u8]) -> Digest {
         self.leaf(Kind::Inherited, &PublicKey([0; 32]), statement)
     }
@@ -92,7 +95,8 @@ pub struct BatchSignature {
     pub path: Vec<PathStep>,
 }
 
-/// A signed message in wire format. It has not been verified. Processes relay the payload unchanged, and never encode it again.
+/// A signed message in wire format. It has not been verified. Processes relay the payload
+/// unchanged, and never encode it again.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedBytes {
     #[serde(with = "serde_bytes")]
@@ -103,8 +107,8 @@ pub struct SignedBytes {
 }
 
 impl SignedBytes {
-    /// The signer of messages without a signature. This public key has small order, so strict verification accepts no signature for
-    /// it.
+    /// The signer of messages without a signature. This public key has small order, so strict
+    /// verification accepts no signature for it.
     pub const NOBODY: PublicKey = PublicKey([0; 32]);
 
     /// Returns a message without a signature. Only expiry requests have none.
@@ -127,7 +131,8 @@ impl fmt::Debug for SignedBytes {
     }
 }
 
-/// Returns the bytes that are signed for a root. They differ from everything that TLS signs with the same private key.
+/// Returns the bytes that are signed for a root. They differ from everything that TLS signs with
+/// the same private key.
 pub(crate) fn root_message(root: &Digest) -> [u8; 48] {
     let mut message = [0; 48];
     message[..16].copy_from_slice(b"BTS batch root 1");
@@ -161,8 +166,8 @@ impl Signer {
         }
     }
 
-    /// Makes the signer add its signatures to a cache of verified signatures. They then need no check when they come back, for
-    /// example in certificates.
+    /// Makes the signer add its signatures to a cache of verified signatures. They then need no
+    /// check when they come back, for example in certificates.
     #[must_use]
     pub fn remembering(self, roots: VerifiedRoots) -> Self {
         Self {

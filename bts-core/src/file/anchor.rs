@@ -1,8 +1,9 @@
 //! Anchors, and the certificates which prove that replicas have stored their files.
 //!
-//! Any client can write an anchor without bytes, so nobody may wait for the file of such a *provisional anchor*. But replicas vote for an anchor
-//! with a certificate only if `q` of them have signed it. So each decided anchor with a certificate is *stored*, in all later
-//! generations too, and nobody checks its signatures again.
+//! Any client can write an anchor without bytes, so nobody may wait for the file of such a
+//! *provisional anchor*. But replicas vote for an anchor with a certificate only if `q` of them
+//! have signed it. So each decided anchor with a certificate is *stored*, in all later generations
+//! too, and nobody checks its signatures again.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ use crate::verified::Verifier;
 /// The first field of an anchor.
 const ANCHOR: &str = "file";
 
-/// A version `("file", hash, length, certificate)` that keeps a file on the disks, and says who may read it.
+/// A version `("file", hash, length, certificate)` that keeps a file on the disks, and says who may
+/// read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anchor {
     pub file: FileRef,
@@ -38,12 +40,13 @@ pub enum AnchorState {
     Stored,
 }
 
-/// A replica's statement that it has synced a file, and keeps the file while one entry names it. Like a vote, the signature counts
-/// only until the next full change or checkpoint.
+/// A replica's statement that it has synced a file, and keeps the file while one entry names it.
+/// Like a vote, the signature counts only until the next full change or checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageSignature(#[serde(with = "serde_bytes")] pub [u8; 64]);
 
-/// The signatures of the replicas that have stored a file. Nobody has verified them. That of a provisional anchor is empty.
+/// The signatures of the replicas that have stored a file. Nobody has verified them. That of a
+/// provisional anchor is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageCertificate(pub BTreeMap<ReplicaId, StorageSignature>);
 
@@ -81,13 +84,15 @@ impl Anchor {
         }
     }
 
-    /// Returns the anchor that a swap writes. Replicas never refuse an expiry, so a patch cannot write an anchor.
+    /// Returns the anchor that a swap writes. Replicas never refuse an expiry, so a patch cannot
+    /// write an anchor.
     pub(crate) fn written_by(take: &TakeRequest) -> Option<Self> {
         let new = take.replacement.as_ref().filter(|_| !take.is_expiry())?;
         Self::parse(&take.id, take.client, &new.tuple, new.attributes.as_ref())
     }
 
-    /// Only the creator of an entry can write an anchor into it. So no other client can keep a file, or change its readers.
+    /// Only the creator of an entry can write an anchor into it. So no other client can keep a
+    /// file, or change its readers.
     fn parse(
         entry: &VersionId,
         author: PublicKey,
@@ -174,10 +179,12 @@ impl StorageCertificate {
     }
 }
 
-/// Returns whether the rules for anchors allow a vote for a take request. `replaced` returns the content that it takes.
+/// Returns whether the rules for anchors allow a vote for a take request. `replaced` returns the
+/// content that it takes.
 ///
-/// An anchor may only replace an anchor of the same file. So a file that has left an entry never returns to it, and the replicas that
-/// have signed for the entry still hold the file when their signatures are used.
+/// An anchor may only replace an anchor of the same file. So a file that has left an entry never
+/// returns to it, and the replicas that have signed for the entry still hold the file when their
+/// signatures are used.
 pub(crate) fn allows_swap(
     verifier: &Verifier,
     take: &TakeRequest,

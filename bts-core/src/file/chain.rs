@@ -1,5 +1,6 @@
-//! The blocks of a file (R-8.13). Each block carries the hash of the rest, so a receiver that knows the first hash can verify each
-//! block when it arrives (Gennaro and Rohatgi, "How to sign digital streams", 1997).
+//! The blocks of a file (R-8.13). Each block carries the hash of the rest, so a receiver that knows
+//! the first hash can verify each block when it arrives (Gennaro and Rohatgi, "How to sign digital
+//! streams", 1997).
 //!
 //! The hash is BLAKE3, which is fast also on processors without instructions for SHA-256.
 
@@ -93,7 +94,8 @@ impl Chain {
         Self::at(root, 0, root.hash)
     }
 
-    /// Continues at a block. The chain is only as trustworthy as `link`, the hash that the previous block carries.
+    /// Continues at a block. The chain is only as trustworthy as `link`, the hash that the previous
+    /// block carries.
     pub fn at(root: Root, index: u64, link: Digest) -> Self {
         Self {
             root,

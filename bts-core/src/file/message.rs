@@ -19,23 +19,26 @@ pub const REPORTED_LOST_MAX: usize = 1024;
 /// A request on a connection for files. The replica answers the requests in their order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileRequest {
-    /// Stores the block with this index, if it is the next one. Without a block, only asks how much the replica has.
+    /// Stores the block with this index, if it is the next one. Without a block, only asks how much
+    /// the replica has.
     Put {
         anchor: VersionId,
         root: Root,
         block: Option<(u64, Block)>,
-        /// The only replica whose `Forward` counts. It and the successor replace those of the previous request.
+        /// The only replica whose `Forward` counts. It and the successor replace those of the
+        /// previous request.
         predecessor: Option<PublicKey>,
         successor: Option<Successor>,
     },
     /// Requests the block with this index.
     Get(FileRef, u64),
-    /// An operator asks the replica to keep the files that it has at the end of this generation, until `Unpin` or the end of the
-    /// connection. The replica replies `Done`.
+    /// An operator asks the replica to keep the files that it has at the end of this generation,
+    /// until `Unpin` or the end of the connection. The replica replies `Done`.
     Pin(u64),
     Unpin,
     Report,
-    /// A replica passes a block of an upload to its successor, which replies `Has`, or `Done` if the file is whole.
+    /// A replica passes a block of an upload to its successor, which replies `Has`, or `Done` if
+    /// the file is whole.
     Forward {
         anchor: VersionId,
         root: Root,
@@ -110,11 +113,13 @@ pub struct FileCount {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSummary {
     pub held: FileCount,
-    /// The new files that the replica is fetching, with the bytes that are left. They do not keep it from being ready.
+    /// The new files that the replica is fetching, with the bytes that are left. They do not keep
+    /// it from being ready.
     pub arriving: FileCount,
     /// The other files that it lacks, with the bytes that are left.
     pub lacking: FileCount,
-    /// The part of `lacking` that the replica has lacked since it started or since the last full change.
+    /// The part of `lacking` that the replica has lacked since it started or since the last full
+    /// change.
     pub inherited: FileCount,
     /// The part of `lacking` that no reachable replica has.
     pub lost: FileCount,
@@ -130,7 +135,8 @@ impl FileSummary {
 /// What a replica says about its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReport {
-    /// The bytes that the sender's files use in all zones. An operator learns those of the clients that use most.
+    /// The bytes that the sender's files use in all zones. An operator learns those of the clients
+    /// that use most.
     #[serde(deserialize_with = "codec::at_most::<REPORTED_CLIENTS_MAX, _, _>")]
     pub used_bytes: Vec<(PublicKey, u64)>,
     /// The bytes that each client may use in each zone.

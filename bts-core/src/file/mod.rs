@@ -1,5 +1,6 @@
-//! Files: large values that replicas keep on their disks, outside the [`Replica`](crate::replica::Replica).
-//! The [`replicator`](crate::replicator) decides which of them a replica has.
+//! Files: large values that replicas keep on their disks, outside the
+//! [`Replica`](crate::replica::Replica). The [`replicator`](crate::replicator)
+//! decides which of them a replica has.
 //!
 //! | module | contents |
 //! |---|---|
@@ -38,8 +39,8 @@ pub use verdict::{Lacking, lost_files};
 /// Maximum length of a file, in bytes.
 pub const FILE_BYTES_MAX: u64 = 1 << 40;
 
-/// Identifies a file. Equal bytes of two authors, or in two spaces, are two files. So a file reveals nothing about the data of other
-/// clients.
+/// Identifies a file. Equal bytes of two authors, or in two spaces, are two files. So a file
+/// reveals nothing about the data of other clients.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileRef {
     /// The space of its anchors.

@@ -1,8 +1,9 @@
 //! Decides from whom each replica gets the blocks of an upload (R-8.22).
 //!
-//! The writer sends a long file once, and the replicas pass it along a *pipeline*, as in GFS (Ghemawat, Gobioff and Leung, "The Google
-//! file system", 2003, section 3.2). The writer cannot tell whether a replica withholds blocks, or its successor only says so. So it
-//! judges nobody, and only compares the quorum's progress with what its own link could give:
+//! The writer sends a long file once, and the replicas pass it along a *pipeline*, as in GFS
+//! (Ghemawat, Gobioff and Leung, "The Google file system", 2003, section 3.2). The writer cannot
+//! tell whether a replica withholds blocks, or its successor only says so. So it judges nobody, and
+//! only compares the quorum's progress with what its own link could give:
 //!
 //! ```text
 //! a trial measures the link     writer -> a, b, c, d
@@ -18,8 +19,8 @@ use crate::ids::ReplicaId;
 use crate::quorum::{ClusterSize, reached_by};
 use crate::time::{Span, Time};
 
-/// The further copies of the first trial cost one part in this many of the file, and all later ones less than that together. But each
-/// replica gets a number of blocks within these limits.
+/// The further copies of the first trial cost one part in this many of the file, and all later ones
+/// less than that together. But each replica gets a number of blocks within these limits.
 const TRIAL_PARTS: u64 = 20;
 const TRIAL_BLOCKS_MIN: u64 = 8;
 const TRIAL_BLOCKS_MAX: u64 = 128;
@@ -28,11 +29,12 @@ pub(crate) const DIRECT_BLOCKS_MAX: u64 = 2 * TRIAL_BLOCKS_MIN;
 /// Each hop may take this time to connect and to gain speed, and that of this many blocks.
 const HOP_TIME: Span = Span::from_millis(700);
 const HOP_BLOCKS: u64 = 4;
-/// The second trial comes after this many times the time that all splits can lose, and then the time doubles. A fault may be gone by
-/// then, or the previous trial was disturbed.
+/// The second trial comes after this many times the time that all splits can lose, and then the
+/// time doubles. A fault may be gone by then, or the previous trial was disturbed.
 const RETRY_FACTOR: u64 = 7;
 
-/// The number of blocks that each replica claims to have. Replicas whose last request has failed are missing.
+/// The number of blocks that each replica claims to have. Replicas whose last request has failed
+/// are missing.
 pub(super) type Progress = BTreeMap<ReplicaId, u64>;
 
 #[derive(Debug)]
@@ -41,7 +43,8 @@ pub(super) struct Routing {
     /// The number of blocks in the file.
     blocks: u64,
     phase: Phase,
-    /// The number of trials so far. The next one begins at this time, or later when a quorum answers.
+    /// The number of trials so far. The next one begins at this time, or later when a quorum
+    /// answers.
     trials: u32,
     next_trial: Option<Time>,
 }
@@ -190,13 +193,15 @@ impl Routing {
         });
     }
 
-    /// Forms one pipeline, unless the writer is so fast that the hops could cost more than they save.
+    /// Forms one pipeline, unless the writer is so fast that the hops could cost more than they
+    /// save.
     fn end_trial(&mut self, now: Time, block_time: Span, reached: u64, progress: &Progress) {
         let hop_time = HOP_TIME.plus(block_time.times(HOP_BLOCKS));
         let slack = hop_time.times(self.size.quorum() as u64);
         let mut members: Vec<_> = progress.keys().copied().collect();
         members.retain(|replica| progress[replica] < self.blocks);
-        // Then each replica has the next block of its successor, and those with slow links come last.
+        // Then each replica has the next block of its successor, and those with slow links come
+        // last.
         members.sort_by_key(|replica| Reverse(progress[replica]));
         let lost_hops = self.size.quorum() * (self.size.replicas() - 1);
         let first_retry = HOP_TIME.times(RETRY_FACTOR * lost_hops as u64);
@@ -218,8 +223,8 @@ impl Routing {
 }
 
 impl Trial {
-    /// Returns the time for one block on the writer's link. A liar can confirm blocks that have not left yet, so no replica counts for
-    /// more than some correct one.
+    /// Returns the time for one block on the writer's link. A liar can confirm blocks that have not
+    /// left yet, so no replica counts for more than some correct one.
     fn block_time(&self, now: Time, size: ClusterSize) -> Span {
         let counts = self.delivered.values().copied();
         let credible = reached_by(size.weak_quorum(), counts.clone()).unwrap_or(0);
@@ -235,14 +240,16 @@ impl Pipelines {
         self.block_time.times(self.members.len() as u64 + 1)
     }
 
-    /// Moves the deadline by the pace for each further block. So a trickle is late as surely as a standstill.
+    /// Moves the deadline by the pace for each further block. So a trickle is late as surely as a
+    /// standstill.
     fn advance(&mut self, now: Time, reached: u64) {
         let earned = self.pace().times(reached.saturating_sub(self.reached));
         self.deadline = (self.deadline + earned).min(now + self.slack);
         self.reached = self.reached.max(reached);
     }
 
-    /// Begins a further pipeline at the first replica that has a predecessor, and is not well ahead of the quorum.
+    /// Begins a further pipeline at the first replica that has a predecessor, and is not well ahead
+    /// of the quorum.
     fn split(&mut self, now: Time, progress: &Progress, blocks: u64) {
         let lead = self.slack.as_micros() / self.pace().times(2).as_micros();
         let ahead = blocks.min(self.reached + lead + 1);

@@ -20,8 +20,9 @@ const PAUSE_MAX: Span = Span::from_millis(1_000);
 
 /// Decides which blocks a writer sends to the replicas of one configuration.
 ///
-/// For each replica, the driver sends what [`next_put`](Self::next_put) returns, and passes the replies in their order to
-/// [`on_reply`](Self::on_reply). While a replica has no open request, the driver asks again after [`POLL`](Self::POLL).
+/// For each replica, the driver sends what [`next_put`](Self::next_put) returns, and passes the
+/// replies in their order to [`on_reply`](Self::on_reply). While a replica has no open request, the
+/// driver asks again after [`POLL`](Self::POLL).
 #[derive(Debug)]
 pub struct Uploader {
     configuration: Arc<Configuration>,
@@ -118,9 +119,11 @@ impl Uploader {
         })
     }
 
-    /// Handles the reply to a replica's oldest open request. `None` means that the connection has ended.
+    /// Handles the reply to a replica's oldest open request. `None` means that the connection has
+    /// ended.
     ///
-    /// If this returns a time, the driver drops the replica's other open requests, and waits this long before the next one.
+    /// If this returns a time, the driver drops the replica's other open requests, and waits this
+    /// long before the next one.
     pub fn on_reply(
         &mut self,
         now: Time,
@@ -192,8 +195,9 @@ impl Uploader {
         (blocks < self.root.blocks()).then_some(Successor { key, blocks })
     }
 
-    /// Returns how many requests may be open at one replica. In a trial, all replicas share one window. More would overflow the queue of
-    /// the writer's link, and after such losses the connection to the first replica would need many seconds to fill the link alone.
+    /// Returns how many requests may be open at one replica. In a trial, all replicas share one
+    /// window. More would overflow the queue of the writer's link, and after such losses the
+    /// connection to the first replica would need many seconds to fill the link alone.
     fn window(&self) -> usize {
         if self.routing.is_in_trial() {
             WINDOW_BLOCKS.div_ceil(self.targets.len())

@@ -1,4 +1,5 @@
-//! What readers, replicas and operators conclude from the answers of replicas, `f` of which may lie.
+//! What readers, replicas and operators conclude from the answers of replicas, `f` of which may
+//! lie.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +13,8 @@ use crate::ids::PublicKey;
 pub struct Lacking(pub BTreeMap<PublicKey, Lack>);
 
 impl Lacking {
-    /// Returns whether a reader gives up. `q` replicas cannot call a stored file absent. A lost one may still be at a replica
-    /// that is down, so all replicas must have answered.
+    /// Returns whether a reader gives up. `q` replicas cannot call a stored file absent. A
+    /// lost one may still be at a replica that is down, so all replicas must have answered.
     pub fn is_missing(&self, configuration: &Configuration) -> bool {
         let size = configuration.size();
         self.count(configuration, &[Lack::Absent]) >= size.quorum()
@@ -25,13 +26,15 @@ impl Lacking {
         self.count(configuration, &[Lack::Lost]) >= configuration.size().quorum()
     }
 
-    /// Returns whether a replica may have a copy of a lost file, because it has not denied that.
+    /// Returns whether a replica may have a copy of a lost file, because it has not denied that
+    ///
     pub fn may_be_at(&self, replica: &PublicKey) -> bool {
         !self.0.contains_key(replica)
     }
 
-    /// Returns whether these answers of its peers show a replica that `n-f` replicas, including itself, lack a stored file. Peers that
-    /// call the file absent do not count, because they may have learnt of its removal first.
+    /// Returns whether these answers of its peers show a replica that `n-f` replicas, including
+    /// itself, lack a stored file. Peers that call the file absent do not count, because they may
+    /// have learnt of its removal first.
     pub fn may_be_lost(&self, configuration: &Configuration) -> bool {
         let peers = self.count(configuration, &[Lack::Behind, Lack::Lost]);
         peers + 1 >= configuration.size().all_but_f()
@@ -47,7 +50,8 @@ impl Lacking {
     }
 }
 
-/// Returns the [names](super::FileRef::name) of the files that `q` replicas report as lost.
+/// Returns the [names](super::FileRef::name) of the files that `q` replicas report as lost
+///
 pub fn lost_files(
     configuration: &Configuration,
     reports: &BTreeMap<PublicKey, FileReport>,

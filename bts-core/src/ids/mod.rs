@@ -1,5 +1,5 @@
-//! Types for the numbers and names of the protocol, and the ids of versions. Hashes, and the public keys within ids, print as
-//! their first 8 hex digits.
+//! Types for the numbers and names of the protocol, and the ids of versions. Hashes, and
+//! the public keys within ids, print as their first 8 hex digits.
 
 mod replica_set;
 mod version;
@@ -40,7 +40,8 @@ number!(
     ReplicaId(u16), "s{}"
 );
 number!(
-    /// A ballot of one consensus instance. Clients propose in ballot 0. Each higher ballot has one replica as its proposer.
+    /// A ballot of one consensus instance. Clients propose in ballot 0. Each higher ballot has one
+    /// replica as its proposer.
     Ballot(u32), "b{}"
 );
 number!(
@@ -52,17 +53,19 @@ number!(
     RequestId(u64), "r{}"
 );
 number!(
-    /// Identifies one client, from its creation until it is closed. A process can have several clients. The number is the start
-    /// time in microseconds, followed by random bits, so later sessions of a client key have higher numbers unless clocks differ.
+    /// Identifies one client, from its creation until it is closed. A process can have several
+    /// clients. The number is the start time in microseconds, followed by random bits, so later
+    /// sessions of a client key have higher numbers unless clocks differ.
     Session(u64), "{:x}"
 );
 number!(
-    /// Number of a take request within its session. Each attempt to take a version gets a new number. Waiters have none, so a
-    /// blocked `in` cannot hold back the watermark.
+    /// Number of a take request within its session. Each attempt to take a version gets a new
+    /// number. Waiters have none, so a blocked `in` cannot hold back the watermark.
     TakeNumber(u64), "#{}"
 );
 number!(
-    /// Identifies an absence check, which a replica begins when it tells a reader that nothing matches.
+    /// Identifies an absence check, which a replica begins when it tells a reader that nothing
+    /// matches.
     AbsenceCheckId(u64), "w{}"
 );
 number!(
@@ -70,7 +73,8 @@ number!(
     Seq(u64), "{}"
 );
 number!(
-    /// Random identity of a replica's write-ahead log. Peers remember it, so they notice if this log is lost.
+    /// Random identity of a replica's write-ahead log. Peers remember it, so they notice if this
+    /// log is lost.
     Incarnation(u64), "{:x}"
 );
 number!(
@@ -92,8 +96,8 @@ impl TakeNumber {
     pub const EXPIRY: Self = Self(u64::MAX);
 }
 
-/// An Ed25519 public key: the identity of a client or of a replica. It prints and parses as 64 hexadecimal digits. A precision
-/// shortens it, as in `{:.8}`.
+/// An Ed25519 public key: the identity of a client or of a replica. It prints and parses as 64
+/// hexadecimal digits. A precision shortens it, as in `{:.8}`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PublicKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
@@ -168,20 +172,22 @@ macro_rules! digest {
 }
 
 digest!(
-    /// The hash of a whole take request, without its signature. Votes name a request by this hash. It also identifies a decision,
-    /// because each version of an entry is taken at most once.
+    /// The hash of a whole take request, without its signature. Votes name a request by this hash.
+    /// It also identifies a decision, because each version of an entry is taken at most once.
     ///
-    /// In a reconfiguration, votes name the successor configuration by a hash of this type too.
+    /// In a reconfiguration, votes name the successor configuration by a hash of this type too
+    ///
     TakeHash
 );
 digest!(
-    /// The hash of a content. For version 0, it is the hash of the entry without its signature. For a replacement, it is the hash
-    /// of the swap's take request.
+    /// The hash of a content. For version 0, it is the hash of the entry without its signature. For
+    /// a replacement, it is the hash of the swap's take request.
     ContentHash
 );
 
-/// The id of a client: its client key and its session. Take requests are numbered and settled per session, so one process cannot
-/// settle those of another. Rights and quotas belong to the client key.
+/// The id of a client: its client key and its session. Take requests are numbered and settled per
+/// session, so one process cannot settle those of another. Rights and quotas belong to the client
+/// key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId {
     pub key: PublicKey,
@@ -194,8 +200,8 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters, and optionally the suffix
-/// `#keys` or `#files`.
+/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters,
+/// and optionally the suffix `#keys` or `#files`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceName(Arc<str>);
 
@@ -225,7 +231,8 @@ impl SpaceName {
         &self.0
     }
 
-    /// Returns the space that holds the keys of this one. It is separate so that templates for tuples never match keys.
+    /// Returns the space that holds the keys of this one. It is separate so that templates
+    /// for tuples never match keys.
     #[must_use]
     pub fn keys(&self) -> Self {
         Self(format!("{}{KEYS_SUFFIX}", self.base()).into())

@@ -8,22 +8,24 @@ use serde::{Deserialize, Serialize};
 use super::{PublicKey, Seq, Session, SpaceName};
 use crate::hash::Digest;
 
-/// The id of one version of an entry. An `out` writes version 0, and each swap replaces the version that it takes by the
-/// next one. At any time at most one version is present.
+/// The id of one version of an entry. An `out` writes version 0, and each swap replaces the
+/// version that it takes by the next one. At any time at most one version is present.
 ///
 /// All fields except `version` identify the entry. Ids are ordered by entry, and then by version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VersionId {
     /// Votes name the whole id, so a vote in one space does not count in another.
     space: SpaceName,
-    /// The client key that wrote version 0. A key has no creator: its id stores a [`KeyId`] in this field and the next two.
+    /// The client key that wrote version 0. A key has no creator: its id stores a [`KeyId`] in this
+    /// field and the next two.
     creator: PublicKey,
     session: Session,
     seq: Seq,
     version: u64,
 }
 
-/// The kinds of entries. All ids have the same layout, so consensus, storage and anti-entropy need not tell them apart.
+/// The kinds of entries. All ids have the same layout, so consensus, storage and anti-entropy need
+/// not tell them apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryKind {
     /// A tuple that `out` wrote.
@@ -108,7 +110,8 @@ impl VersionId {
         (!self.is_key()).then_some(&self.creator)
     }
 
-    /// Returns the part by which ids are grouped within a space: the creator of a tuple, or the hash of the name of a key.
+    /// Returns the part by which ids are grouped within a space: the creator of a tuple, or the
+    /// hash of the name of a key.
     pub fn origin(&self) -> &PublicKey {
         &self.creator
     }
@@ -136,7 +139,8 @@ impl VersionId {
         }
     }
 
-    /// Returns the version that a swap of this one creates. Saturates, because a malicious client can name version `u64::MAX`.
+    /// Returns the version that a swap of this one creates. Saturates, because a malicious client
+    /// can name version `u64::MAX`.
     #[must_use]
     pub fn next(&self) -> Self {
         self.at(self.version.saturating_add(1))
@@ -172,7 +176,8 @@ pub(crate) struct IdParts<'a> {
 
 impl Ord for IdParts<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // A shortcut: in a large space, most ids point to the same space name and creator in memory.
+        // A shortcut: in a large space, most ids point to the same space name and creator in
+        // memory.
         let same_names =
             std::ptr::eq(self.space, other.space) && std::ptr::eq(self.creator, other.creator);
         let by_names = if same_names {

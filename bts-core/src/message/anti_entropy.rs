@@ -1,4 +1,5 @@
-//! The messages of anti-entropy. Two replicas compare their contents, one range of ids at a time.
+//! The messages of anti-entropy. Two replicas compare their contents, one range of ids at a
+//! time.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +24,11 @@ pub struct RangeDigest {
 pub struct RangeContents {
     /// The last id before the range, as in the request.
     pub from: Option<VersionId>,
-    /// The last id that the reply covers. The reply covers only a part of the range if there are too many contents.
+    /// The last id that the reply covers. The reply covers only a part of the range if there are
+    /// too many contents.
     pub upto: Option<VersionId>,
-    /// The contents that the sender holds, ordered by id and hash. `None` if their digest equals that of the request.
+    /// The contents that the sender holds, ordered by id and hash. `None` if their digest equals
+    /// that of the request.
     #[serde(deserialize_with = "codec::at_most_if_any::<RANGE_CONTENTS_MAX, _, _>")]
     pub items: Option<Vec<(VersionId, ContentHash)>>,
 }
@@ -34,8 +37,8 @@ pub struct RangeContents {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AntiEntropyProgress {
     pub peer: ReplicaId,
-    /// Whether the replica has caught up since the peer connected: it has fetched what it lacked, and has asked about the versions
-    /// that the peer lacks.
+    /// Whether the replica has caught up since the peer connected: it has fetched what it lacked,
+    /// and has asked about the versions that the peer lacks.
     pub is_caught_up: bool,
     /// Number of this replica's versions when the current pass began.
     pub began_with: u64,
@@ -45,8 +48,10 @@ pub struct AntiEntropyProgress {
     pub fetched: u64,
     /// Number of contents still to be fetched from the peer.
     pub fetching: u64,
-    /// Number of this replica's versions that the peer did not list. The replica will ask whether they were removed.
+    /// Number of this replica's versions that the peer did not list. The replica will ask whether
+    /// they were removed.
     pub maybe_removed: u64,
-    /// When the last complete pass with this peer ended, in microseconds since the start of the replica.
+    /// When the last complete pass with this peer ended, in microseconds since the start of the
+    /// replica.
     pub complete_at_us: Option<u64>,
 }

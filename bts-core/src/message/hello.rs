@@ -1,4 +1,5 @@
-//! The handshake on a new connection: each side checks that the other belongs to the same cluster.
+//! The handshake on a new connection: each side checks that the other belongs to the same
+//! cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,17 +27,18 @@ pub enum HelloRole {
     /// A replica. It sends messages on this connection, and receives only the reply to its Hello.
     Replica {
         replica: ReplicaId,
-        /// The record at which the receiver is to continue its stream of decisions. The receiver ignores it, and uses the
-        /// one in [`HelloReply::Ack`].
+        /// The record at which the receiver is to continue its stream of decisions. The
+        /// receiver ignores it, and uses the one in [`HelloReply::Ack`].
         stream_next: u64,
         /// Its write-ahead log.
         wal: ReportedWal,
     },
-    /// An operator or a replica that sends [reconfiguration requests](crate::reconfiguration::ChangeRequest). Its configuration may
-    /// differ. It gets no reply to the Hello.
-    Reconfiguration,
-    /// A client or a replica that sends [requests about files](crate::file::FileRequest). Its configuration may differ. It gets no
+    /// An operator or a replica that sends [reconfiguration
+    /// requests](crate::reconfiguration::ChangeRequest). Its configuration may differ. It gets no
     /// reply to the Hello.
+    Reconfiguration,
+    /// A client or a replica that sends [requests about files](crate::file::FileRequest). Its
+    /// configuration may differ. It gets no reply to the Hello.
     Files,
 }
 
@@ -53,27 +55,30 @@ pub enum HelloReply {
     },
     /// The replica refuses the connection for this reason.
     Refused(String),
-    /// The replica refuses the connection, because the connecting replica has lost its write-ahead log or a part of it.
+    /// The replica refuses the connection, because the connecting replica has lost its write-ahead
+    /// log or a part of it.
     WalRejected(String),
     /// The connecting side names a configuration that has ended, with this encoded
     /// [`Transition`](crate::reconfiguration::Transition).
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The replica is starting, or on standby. The connecting side should try again.
     Changing,
-    /// The replica pauses for a change or a checkpoint. Only clients get this reply. The client sends a [`PauseQuestion`], which
-    /// gets a further `HelloReply`.
+    /// The replica pauses for a change or a checkpoint. Only clients get this reply. The client
+    /// sends a [`PauseQuestion`], which gets a further `HelloReply`.
     Paused(Pause, Option<Attestation>),
 }
 
 /// A client's next frame after [`HelloReply::Paused`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PauseQuestion {
-    /// How long the replica should wait for the end of its pause before it replies `Paused` again, in milliseconds.
+    /// How long the replica should wait for the end of its pause before it replies `Paused` again,
+    /// in milliseconds.
     pub wait_ms: u64,
 }
 
-/// A replica's promise to the holders of leases: it does not serve now, has given no commit vote that could end this
-/// initial generation, and will announce the expiry of no further lease within its [grace](crate::expiry::grace).
+/// A replica's promise to the holders of leases: it does not serve now, has given no
+/// commit vote that could end this initial generation, and will announce the expiry of no further
+/// lease within its [grace](crate::expiry::grace).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attestation {
     pub initial_generation: u64,

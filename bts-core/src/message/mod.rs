@@ -1,7 +1,9 @@
-//! The messages about entries: from clients to replicas, from replicas to clients, and between replicas. The position of a variant
-//! is its tag on the wire, so new variants go to the end of an enum (docs/wire.md).
+//! The messages about entries: from clients to replicas, from replicas to clients, and between
+//! replicas. The position of a variant is its tag on the wire, so new variants go to the end of an
+//! enum (docs/wire.md).
 //!
-//! `properties.rs` says which messages a replica holds back until the records behind them are durable.
+//! `properties.rs` says which messages a replica holds back until the records behind them are
+//! durable.
 
 mod anti_entropy;
 mod count;
@@ -39,38 +41,41 @@ pub use watch::{Cursor, JournalChange, JournalEvent, JournalPage, Position, Watc
 /// A request of a client. The Hello of the connection names the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRequest {
-    /// The number of the request. Replies repeat it. The client may send the same request several times.
+    /// The number of the request. Replies repeat it. The client may send the same request several
+    /// times.
     pub request: RequestId,
     /// The client knows the outcomes of its take requests below this number.
     pub settled_below: TakeNumber,
     pub body: ClientBody,
 }
 
-/// The body of a request. A replica may reply `Refused` to any request, and `Removed` to one about a version that is removed.
+/// The body of a request. A replica may reply `Refused` to any request, and `Removed` to one about
+/// a version that is removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientBody {
     /// Writes an entry. The replica replies `Ack`.
     Out { entry: SignedBytes },
-    /// Requests the versions that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `NewMatch` until
-    /// the request is cancelled.
+    /// Requests the versions that match a template. The replica replies `Found`. For `Rd` and `In`,
+    /// it also sends `NewMatch` until the request is cancelled.
     Read(ReadRequest),
     /// Begins round 2 of the proof that nothing matches. The replica replies `EmptySince`.
     StillEmpty {
         /// The absence check that the replica began in round 1.
         check: AbsenceCheckId,
-        /// A number that is new each time the client sends round 2, so that the client never combines replies from different
-        /// moments.
+        /// A number that is new each time the client sends round 2, so that the client never
+        /// combines replies from different moments.
         nonce: u64,
     },
-    /// Writes back a version that fewer than `q` replicas report. The replica replies `Ack` once it holds the version uncontested.
+    /// Writes back a version that fewer than `q` replicas report. The replica replies `Ack` once it
+    /// holds the version uncontested.
     WriteBack { id: VersionId, content: Content },
-    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the version is
-    /// removed. It replies `NotHeld` if it lacks the content.
+    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or
+    /// `Removed` when the version is removed. It replies `NotHeld` if it lacks the content.
     Take(TakeMessage),
     /// Requests a content of a version. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: VersionId, hash: ContentHash },
-    /// Tells a replica that a version that it has reported is removed. The replica asks its peers for the decision. There is no
-    /// reply.
+    /// Tells a replica that a version that it has reported is removed. The replica asks its peers
+    /// for the decision. There is no reply.
     RemovalHint { id: VersionId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
     Cancel {
@@ -90,8 +95,8 @@ pub enum ClientBody {
     Settle,
     /// Requests the current version of a key. The replica replies `Current`.
     Get { id: VersionId },
-    /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
-    /// when further events arrive.
+    /// Requests the next events that match a template. The replica replies `Journal`. After the
+    /// last page, it sends `NewEvents` when further events arrive.
     Watch(WatchRequest),
     /// Requests one page of the numbers of matches. The replica replies `Counts`.
     Count(CountRequest),
@@ -105,11 +110,13 @@ pub struct ReadRequest {
     pub space: SpaceName,
     pub template: Template,
     pub mode: ReadMode,
-    /// The hash at which the replica starts to look for versions. It differs between requests, so that clients find different
-    /// versions. For an `In` in a space of keys, it is the time at which the client began to wait.
+    /// The hash at which the replica starts to look for versions. It differs between requests, so
+    /// that clients find different versions. For an `In` in a space of keys, it is the time at
+    /// which the client began to wait.
     pub start: u64,
-    /// The replica goes through the ranked matches in chunks of this many, and orders each chunk by hash. With 1, it keeps
-    /// the order of ranks. Values above [`crate::limits::SPREAD_MAX`] count as this limit, and 0 counts as 1.
+    /// The replica goes through the ranked matches in chunks of this many, and orders each chunk by
+    /// hash. With 1, it keeps the order of ranks. Values above
+    /// [`crate::limits::SPREAD_MAX`] count as this limit, and 0 counts as 1.
     pub spread: u16,
     /// Maximum number of versions in the reply.
     pub candidates: u8,
@@ -122,7 +129,8 @@ pub struct ReadRequest {
 pub enum ReadMode {
     /// `rdp`: finds versions that the client may read.
     Rdp,
-    /// `inp`, or a swap that does not wait: finds versions that the client may take, and reserves one of them.
+    /// `inp`, or a swap that does not wait: finds versions that the client may take, and reserves
+    /// one of them.
     Inp,
     /// `rd`: like `Rdp`, and waits for further matches.
     Rd,
@@ -145,7 +153,8 @@ impl ReadMode {
         matches!(self, Self::ReserveNow | Self::Reserve)
     }
 
-    /// Returns whether replies only suggest versions, so that they need not wait for the disk.
+    /// Returns whether replies only suggest versions, so that they need not wait for the disk
+    ///
     pub fn is_hint(self) -> bool {
         matches!(self, Self::Inp | Self::In)
     }
@@ -203,11 +212,11 @@ pub enum ReplyBody {
     Ack,
     /// The versions that match.
     Found {
-        /// Present versions that are not contested. Those that are reserved for other clients come last. Omitting them could make
-        /// the client return `None` wrongly.
+        /// Present versions that are not contested. Those that are reserved for other clients come
+        /// last. Omitting them could make the client return `None` wrongly.
         candidates: Vec<Candidate>,
-        /// The absence check that began with this reply. A replica begins one if nothing matches an `Rdp` or `Inp`, unless the
-        /// client key is at its memory limit.
+        /// The absence check that began with this reply. A replica begins one if nothing matches an
+        /// `Rdp` or `Inp`, unless the client key is at its memory limit.
         check: Option<AbsenceCheckId>,
     },
     /// The reply to round 2.
@@ -224,7 +233,8 @@ pub enum ReplyBody {
     Won,
     /// A version that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
-    /// The version is removed. In reply to a take request: another request has won, or the decision was garbage-collected.
+    /// The version is removed. In reply to a take request: another request has won, or the decision
+    /// was garbage-collected.
     Removed {
         id: VersionId,
     },
@@ -246,11 +256,12 @@ pub enum ReplyBody {
         /// Where the next page starts, or `None` after the last one.
         next: Option<Digest>,
     },
-    /// The number and the content of the current version of a key, or `None` if nobody has written the key.
+    /// The number and the content of the current version of a key, or `None` if nobody has written
+    /// the key.
     Current(Option<(u64, Disclosed<Content>)>),
     Journal(Box<JournalPage>),
-    /// The journal has a new event that matches a watch. Or the replica reports no further matches to a waiting read, until the client
-    /// repeats it.
+    /// The journal has a new event that matches a watch. Or the replica reports no further matches
+    /// to a waiting read, until the client repeats it.
     NewEvents,
     Counts(CountPage),
     Spaces(SpacesPage),
@@ -262,8 +273,8 @@ pub struct Candidate {
     pub id: VersionId,
     /// Hash of the content that matches.
     pub hash: ContentHash,
-    /// The content. A replica sends it in listings, and in reads that name this replica in [`ReadRequest::full`], up to the size
-    /// limit of a reply.
+    /// The content. A replica sends it in listings, and in reads that name this replica in
+    /// [`ReadRequest::full`], up to the size limit of a reply.
     pub full: Option<Disclosed<Content>>,
     pub status: VersionStatus,
 }
@@ -271,9 +282,11 @@ pub struct Candidate {
 /// The state of a version at one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionStatus {
-    /// The hashes of the contents that the replica holds, at most [`crate::limits::CONTENTS_PER_STATUS_MAX`].
+    /// The hashes of the contents that the replica holds, at most
+    /// [`crate::limits::CONTENTS_PER_STATUS_MAX`].
     pub contents: Vec<ContentHash>,
-    /// Whether the replica has voted or promised in the instance of the version, so that the version may be taken already.
+    /// Whether the replica has voted or promised in the instance of the version, so that the
+    /// version may be taken already.
     pub is_contested: bool,
     /// Whether the version is reserved for another client. This is only a hint.
     pub is_reserved: bool,
@@ -286,7 +299,8 @@ pub enum Since {
     Nothing,
     /// A match may have arrived.
     MaybeMatched,
-    /// The replica does not know the absence check. It was replaced by newer ones, or belongs to another connection.
+    /// The replica does not know the absence check. It was replaced by newer ones, or belongs to
+    /// another connection.
     UnknownCheck,
 }
 
@@ -300,17 +314,19 @@ pub enum Refused {
     Forbidden(String),
     #[error("{0}")]
     Malformed(String),
-    /// The entry or take request has become old, so the client cannot learn its outcome. Correct replicas never send this.
+    /// The entry or take request has become old, so the client cannot learn its outcome.
+    /// Correct replicas never send this.
     #[error("the request is too old")]
     TooOld,
     /// The request contains a message that does not verify.
     #[error("{0}")]
     Forged(String),
-    /// The replica's disk is full, or only its headroom is left. The client may repeat the request later.
+    /// The replica's disk is full, or only its headroom is left. The client may repeat the request
+    /// later.
     #[error("disk full: {0}")]
     DiskFull(String),
-    /// A change of the policy has excluded the client. Correct replicas never send this: the client finds it out from the
-    /// new configuration.
+    /// A change of the policy has excluded the client. Correct replicas never send this:
+    /// the client finds it out from the new configuration.
     #[error("the operators have excluded this client key from the cluster")]
     Excluded,
 }
@@ -332,14 +348,16 @@ impl Refused {
 /// A message between replicas. Each replica sends on the connections that it has opened itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerMessage {
-    /// Announces that the sender has entered a ballot. A receiver that knows the decision replies with it.
+    /// Announces that the sender has entered a ballot. A receiver that knows the decision replies
+    /// with it.
     Promise {
         /// The signed [`crate::consensus::promise::PromisePayload`].
         promise: SignedBytes,
         /// The take requests that the promise names.
         takes: Vec<SignedBytes>,
     },
-    /// Proposes a take request. A receiver that has promised a higher ballot replies with its promise.
+    /// Proposes a take request. A receiver that has promised a higher ballot replies with its
+    /// promise.
     Propose(Proposal),
     /// Votes of the sender.
     Votes(VoteBatch),
@@ -347,10 +365,11 @@ pub enum PeerMessage {
     Decide(Decision),
     /// A part of the stream of decisions that the sender has applied.
     Applied {
-        /// The number of the record in the sender's write-ahead log after which this part begins. The sender keeps no decision
-        /// between this record and the first item.
+        /// The number of the record in the sender's write-ahead log after which this part begins.
+        /// The sender keeps no decision between this record and the first item.
         after: u64,
-        /// The record number, version and take request of each decision, in the order of the sender's write-ahead log.
+        /// The record number, version and take request of each decision, in the order of the
+        /// sender's write-ahead log.
         items: Vec<(u64, VersionId, TakeHash)>,
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
@@ -363,12 +382,13 @@ pub enum PeerMessage {
     FetchReply(FetchReply),
     /// The sender does not have what the receiver has requested.
     NotHeld(FetchTarget),
-    /// The sender has garbage-collected the decisions about the versions from `id` up to, but not including, `until`.
+    /// The sender has garbage-collected the decisions about the versions from `id` up to, but not
+    /// including, `until`.
     Collected {
         /// The first of these versions.
         id: VersionId,
-        /// The next version whose decision the sender keeps. The sender also sends this decision. `u64::MAX` if no version of the
-        /// entry is left.
+        /// The next version whose decision the sender keeps. The sender also sends this decision.
+        /// `u64::MAX` if no version of the entry is left.
         until: u64,
     },
     /// Asks the receiver to repeat its stream of decisions, because a part was lost.
@@ -382,10 +402,12 @@ pub enum PeerMessage {
     RangeContents(RangeContents),
     /// The sender considers this content expired.
     Expired(VersionId, ContentHash),
-    /// The sender's wall clock, in milliseconds since 1970. Only drivers use it, to warn of wrong clocks.
+    /// The sender's wall clock, in milliseconds since 1970. Only drivers use it, to warn of wrong
+    /// clocks.
     Clock {
         now_ms: u64,
-        /// By how much the receiver's clock was at least ahead in its last such message. A delay makes a clock only seem behind.
+        /// By how much the receiver's clock was at least ahead in its last such message. A delay
+        /// makes a clock only seem behind.
         your_lead_ms: u64,
     },
 }
@@ -399,8 +421,8 @@ pub struct Proposal {
     pub hash: TakeHash,
     /// Exactly `P` promises for this ballot, by different replicas.
     pub promises: Vec<SignedBytes>,
-    /// The proposed take request, and those that needs: the requests of the promises' first votes, and the other requests in
-    /// the promises that the policy allows.
+    /// The proposed take request, and those that needs: the requests of the promises' first
+    /// votes, and the other requests in the promises that the policy allows.
     pub takes: Vec<SignedBytes>,
 }
 
@@ -409,8 +431,8 @@ pub struct Proposal {
 pub struct FoundVersion {
     pub id: VersionId,
     pub hash: ContentHash,
-    /// The client key that wrote this version, by `out` or by a swap. Use [`author`](Self::author) to decide whether to trust the
-    /// tuple.
+    /// The client key that wrote this version, by `out` or by a swap. Use [`author`](Self::author)
+    /// to decide whether to trust the tuple.
     pub signer: PublicKey,
     pub tuple: Tuple,
     pub attributes: Option<Attributes>,
@@ -422,8 +444,8 @@ impl FoundVersion {
         (!Attributes::are_anonymous(self.attributes.as_ref())).then_some(self.signer)
     }
 
-    /// Returns the content that puts this tuple back after a take. It is anonymous, because the taker has not chosen the tuple
-    /// (R-4.3b).
+    /// Returns the content that puts this tuple back after a take. It is anonymous, because the
+    /// taker has not chosen the tuple (R-4.3b).
     pub fn into_put_back(self) -> NewTuple {
         let (tuple, attributes) = (self.tuple, self.attributes);
         NewTuple { tuple, attributes }.anonymous()

@@ -1,4 +1,5 @@
-//! The properties of all messages, in one table for each direction. The names appear in metrics, traces and tests.
+//! The properties of all messages, in one table for each direction. The names appear in metrics,
+//! traces and tests.
 
 use super::{ClientBody, PeerMessage, ReplyBody};
 
@@ -18,8 +19,8 @@ enum RequestEffect {
 pub(crate) enum Leaves {
     /// When everything logged so far is durable. `Kernel::send_matches` makes the one exception.
     AfterSync,
-    /// Without waiting for the disk. The message must stay true if a crash loses the last records. For example, `EmptySince` says
-    /// that no match has arrived, which a crash cannot change.
+    /// Without waiting for the disk. The message must stay true if a crash loses the last records.
+    /// For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     AtOnce,
 }
 
@@ -87,7 +88,8 @@ impl ClientBody {
 }
 
 impl ReplyBody {
-    /// The last column says whether the reply answers the request, so that the client stops repeating it.
+    /// The last column says whether the reply answers the request, so that the client stops
+    /// repeating it.
     fn properties(&self) -> (&'static str, Leaves, BuiltBy, bool) {
         use BuiltBy::{Handler, Kernel};
         use Leaves::{AfterSync, AtOnce};

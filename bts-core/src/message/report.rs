@@ -14,7 +14,8 @@ use crate::limits::{
 };
 use crate::template::Template;
 
-/// The state of a replica, limited to what the receiving client may see. Counters begin at the start of the replica.
+/// The state of a replica, limited to what the receiving client may see. Counters begin at the
+/// start of the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReport {
     /// The version of the replica's software.
@@ -29,7 +30,8 @@ pub struct StatusReport {
     pub forgettable_bytes: u64,
     /// Number of `rd`, `in` and watches that wait for a match.
     pub waiters: u64,
-    /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other client keys.
+    /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of
+    /// other client keys.
     #[serde(deserialize_with = "codec::at_most::<REPORTED_WAITERS_MAX, _, _>")]
     pub blocked: Vec<ReportedWaiter>,
     /// Connected client sessions.
@@ -40,11 +42,13 @@ pub struct StatusReport {
     pub tcp_peers: Vec<ReplicaId>,
     /// Refused requests.
     pub refused: u64,
-    /// Messages that did not verify, by the public key of the sender. Only operators see the public keys of other clients.
+    /// Messages that did not verify, by the public key of the sender. Only operators see the public
+    /// keys of other clients.
     pub forged: Vec<(PublicKey, u64)>,
     /// Pairs of conflicting signed statements, by the public key of the signer.
     pub equivocations: Vec<(PublicKey, u64)>,
-    /// The first pair of conflicting statements of each accused replica, for at most `max(f, 1)` replicas.
+    /// The first pair of conflicting statements of each accused replica, for at most `max(f, 1)`
+    /// replicas.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub evidence: Vec<Evidence>,
     /// Ed25519 signatures that the replica has checked, without those found in its cache.
@@ -103,8 +107,9 @@ impl fmt::Display for Pause {
 }
 
 impl StatusReport {
-    /// Returns whether the replica has caught up with `quorum - 1` connected peers. Together they form a quorum, so a correct one
-    /// of them has stored each entry that was acknowledged before they connected.
+    /// Returns whether the replica has caught up with `quorum - 1` connected peers. Together they
+    /// form a quorum, so a correct one of them has stored each entry that was acknowledged before
+    /// they connected.
     pub fn is_caught_up(&self, quorum: usize) -> bool {
         AntiEntropyProgress::is_caught_up(&self.anti_entropy, quorum)
     }

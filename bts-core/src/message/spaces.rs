@@ -23,7 +23,8 @@ pub struct SpaceUsage {
     pub entries: u64,
     /// The bytes that are charged for its entries, kept decisions and tombstone ranges.
     pub bytes: u64,
-    /// The part of `bytes` that is charged to the receiver. Operators see all client keys, or those with the most bytes.
+    /// The part of `bytes` that is charged to the receiver. Operators see all client keys, or those
+    /// with the most bytes.
     #[serde(deserialize_with = "codec::at_most::<CLIENTS_PER_SPACE_MAX, _, _>")]
     pub clients: Vec<(PublicKey, u64)>,
 }

@@ -1,4 +1,5 @@
-//! The messages of a watch. The client reads each replica's journal of events, one page after the other.
+//! The messages of a watch. The client reads each replica's journal of events, one page
+//! after the other.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,11 +16,13 @@ pub struct WatchRequest {
     pub template: Template,
     /// Whether the client also wants to know which tuples were taken.
     pub with_taken: bool,
-    /// Where the last page ended. With `None`, the replica replies with an empty page that ends at the current instant.
+    /// Where the last page ended. With `None`, the replica replies with an empty page that ends at
+    /// the current instant.
     pub cursor: Option<Cursor>,
 }
 
-/// The position of an event in the journal of one replica. One record can cause several events, such as the two of a swap.
+/// The position of an event in the journal of one replica. One record can cause several events,
+/// such as the two of a swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// The record that caused the event.
@@ -29,7 +32,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns the last position of a record: that of the tuple that the record writes. The record's removals come before it.
+    /// Returns the last position of a record: that of the tuple that the record writes. The
+    /// record's removals come before it.
     pub fn end_of(lsn: Lsn) -> Self {
         Self {
             happened_at: lsn,
@@ -38,7 +42,8 @@ impl Position {
     }
 }
 
-/// How far a watch has read the journal of one replica. Records keep their numbers, so a cursor survives restarts.
+/// How far a watch has read the journal of one replica. Records keep their numbers, so a cursor
+/// survives restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     /// The last event that was read.
@@ -80,7 +85,8 @@ pub struct JournalPage {
     pub has_more: bool,
 }
 
-/// A tuple that was written or taken. It has no proof, because the client waits for `f+1` equal reports.
+/// A tuple that was written or taken. It has no proof, because the client waits for `f+1` equal
+/// reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalEvent {
     pub id: VersionId,
@@ -89,7 +95,8 @@ pub struct JournalEvent {
     pub is_anonymous: bool,
     pub tuple: Tuple,
     pub change: JournalChange,
-    /// When the holder acquired the tuple, if it is a lease. All versions of one lease have the same time.
+    /// When the holder acquired the tuple, if it is a lease. All versions of one lease have the
+    /// same time.
     pub leased_at_ms: Option<u64>,
 }
 
@@ -99,7 +106,8 @@ pub enum JournalChange {
     Written,
     /// It was taken or replaced, or has expired.
     Taken,
-    /// The holder of a lease has written it again, which restarts its TTL. No event reports the end of the previous version.
+    /// The holder of a lease has written it again, which restarts its TTL. No event reports the end
+    /// of the previous version.
     Renewed,
 }
 

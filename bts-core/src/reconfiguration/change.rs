@@ -1,4 +1,5 @@
-//! Changes of the configuration, their approval by operators, and the proof that the replicas have decided one.
+//! Changes of the configuration, their approval by operators, and the proof that the
+//! replicas have decided one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,12 +67,14 @@ pub struct Successor {
     pub genesis: Option<Genesis>,
 }
 
-/// A decided successor. Any process that knows a configuration can verify from it which configuration comes next.
+/// A decided successor. Any process that knows a configuration can verify from it which
+/// configuration comes next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
     /// The number of the generation that begins.
     pub generation: u64,
-    /// The genesis of the generation that ended. With it, a process can skip the checkpoints and backups before this transition.
+    /// The genesis of the generation that ended. With it, a process can skip the checkpoints and
+    /// backups before this transition.
     pub ended: Option<Genesis>,
     /// The number of the stop within that generation, from 0.
     pub stop: u64,
@@ -80,7 +83,8 @@ pub struct Transition {
     pub certificate: QuorumCertificate,
 }
 
-/// The proof that the replicas have given up a stop of their generation, and therefore all earlier ones.
+/// The proof that the replicas have given up a stop of their generation, and therefore all earlier
+/// ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
     pub stop: u64,
@@ -168,8 +172,9 @@ impl ConfigurationChange {
         Ok(self.configuration().map(drop)?)
     }
 
-    /// Returns whether the replicas can make this change without stopping. A change that keeps the policy is not light,
-    /// because operators use it to give a replica a new copy of the data.
+    /// Returns whether the replicas can make this change without stopping. A change that
+    /// keeps the policy is not light, because operators use it to give a replica a new copy of the
+    /// data.
     pub fn is_light(&self, ending: &Configuration) -> bool {
         let keys = self.replicas.iter().map(|replica| &replica.key);
         keys.eq(ending.keys())
@@ -266,8 +271,8 @@ impl Successor {
         self.is_light() && self.change.is_none()
     }
 
-    /// Verifies that the generation may end, and that enough operators have approved the change, if there is one. Only a light
-    /// change may keep the state.
+    /// Verifies that the generation may end, and that enough operators have approved the change, if
+    /// there is one. Only a light change may keep the state.
     pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
         if ending.configuration().generation().is_last() {
             return Err(InvalidChange::LastGeneration);
@@ -297,7 +302,8 @@ impl Transition {
         self.successor.change.as_ref().map(|signed| &signed.change)
     }
 
-    /// Verifies that this transition ends the `known` configuration, in this generation or a later one, and returns the next one.
+    /// Verifies that this transition ends the `known` configuration, in this generation or a later
+    /// one, and returns the next one.
     pub fn verify(&self, known: &Configuration) -> Result<Configuration, InvalidChange> {
         let ending = Arc::new(known.at(self.generation.saturating_sub(1), self.ended));
         let is_later = ending.generation().number > known.generation().number;
@@ -313,8 +319,8 @@ impl Transition {
         Ok(self.configuration(known)?)
     }
 
-    /// Returns the configuration that begins. The caller must have verified the transition for `known`, now or before it was
-    /// stored.
+    /// Returns the configuration that begins. The caller must have verified the transition for
+    /// `known`, now or before it was stored.
     pub fn configuration(
         &self,
         known: &Configuration,
@@ -336,10 +342,12 @@ impl Transition {
     }
 }
 
-/// A replica keeps the transitions of this many checkpoints, so that an absent peer can check the one that has ended its log.
+/// A replica keeps the transitions of this many checkpoints, so that an absent peer can check the
+/// one that has ended its log.
 const CHECKPOINTS_KEPT: usize = 1000;
 
-/// The transitions that a replica keeps: those of all changes and of the latest checkpoints, and the last one.
+/// The transitions that a replica keeps: those of all changes and of the latest checkpoints, and
+/// the last one.
 #[derive(Clone, Debug, Default)]
 pub struct Transitions(Vec<Transition>);
 
@@ -361,15 +369,16 @@ impl Transitions {
         self.0.iter()
     }
 
-    /// Returns the transition that leads on from this generation, if it has ended. Skips as many checkpoints as possible.
+    /// Returns the transition that leads on from this generation, if it has ended. Skips as many
+    /// checkpoints as possible.
     pub fn after(&self, generation: u64) -> Option<&Transition> {
         let mut later = self.0.iter().filter(|kept| kept.generation > generation);
         let last = later.clone().next_back();
         later.find(|kept| kept.change().is_some()).or(last)
     }
 
-    /// Works like [`after`](Self::after), but for a peer that has a log: it skips no checkpoint. Returns `None` if the replica
-    /// has missed the next one, or keeps it no longer.
+    /// Works like [`after`](Self::after), but for a peer that has a log: it skips no checkpoint.
+    /// Returns `None` if the replica has missed the next one, or keeps it no longer.
     pub fn next_after(&self, generation: u64) -> Option<&Transition> {
         let next = self.0.iter().find(|kept| kept.generation > generation)?;
         (next.ended_since() <= generation).then_some(next)

@@ -1,4 +1,5 @@
-//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and
+//! how it forgets.
 //!
 //! | module | contents |
 //! |---|---|
@@ -8,10 +9,12 @@
 //! | `backup` | how an operator saves the state of a running cluster, and restores it |
 //! | `rescue` | how an operator makes a backup from disks, without a running cluster |
 //!
-//! [`Reconfigurer`] is the state machine that makes transitions. It runs beside the [`Replica`](crate::replica::Replica), which
-//! knows little about changes: after a full one, the driver stops the old `Replica`, and starts a new one.
+//! [`Reconfigurer`] is the state machine that makes transitions. It runs beside the
+//! [`Replica`](crate::replica::Replica), which knows little about changes: after a full one, the
+//! driver stops the old `Replica`, and starts a new one.
 //!
-//! One configuration stops before the next one begins, as in Lamport, Malkhi and Zhou, "Reconfiguring a state machine", 2010.
+//! One configuration stops before the next one begins, as in Lamport, Malkhi and Zhou,
+//! "Reconfiguring a state machine", 2010.
 
 mod backup;
 mod change;

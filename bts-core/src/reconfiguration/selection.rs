@@ -7,29 +7,32 @@ use crate::expiry::Expiry;
 use crate::hash::Digest;
 use crate::ids::{EntryKind, PublicKey, SpaceName, VersionId};
 
-/// Selects present versions, regardless of their access lists. It never selects a key that expires soon by itself: it may be a
-/// lock, whose holder would not learn of the loss in time.
+/// Selects present versions, regardless of their access lists. It never selects a key that expires
+/// soon by itself: it may be a lock, whose holder would not learn of the loss in time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Selection {
-    /// The tuples that this client key has created, and the keys that it has written last. Also the tuples of others that it has
-    /// swapped and protected by an access list, unless a patch will hand them back to their creator. Its values in logs stay,
-    /// because others depend on them: the sealing keys of a space are in logs.
+    /// The tuples that this client key has created, and the keys that it has written last. Also the
+    /// tuples of others that it has swapped and protected by an access list, unless a patch will
+    /// hand them back to their creator. Its values in logs stay, because others depend on them: the
+    /// sealing keys of a space are in logs.
     Client(PublicKey),
     /// A space with its keys, logs and files.
     Space(SpaceName),
-    /// The keys and the values of the log with this [hash of a name](crate::key::hash_of), at indexes below `below`.
+    /// The keys and the values of the log with this [hash of a name](crate::key::hash_of), at
+    /// indexes below `below`.
     Keys {
         space: SpaceName,
         name_hash: Digest,
         below: u64,
     },
-    /// The stored anchors of the file with this [name](crate::file::FileRef::name). The tuples that refer to the file stay.
+    /// The stored anchors of the file with this [name](crate::file::FileRef::name). The tuples that
+    /// refer to the file stay.
     File(Digest),
 }
 
 impl Selection {
-    /// Returns whether this selects a version that `author` has written with these attributes. Only its tuple shows whether a
-    /// version is an anchor, so this is false for a file.
+    /// Returns whether this selects a version that `author` has written with these attributes. Only
+    /// its tuple shows whether a version is an anchor, so this is false for a file.
     pub fn contains(
         &self,
         id: &VersionId,

@@ -1,6 +1,6 @@
-//! Maps whose keys are version ids. Ids are long, and those of one session differ only in their last bytes. So a map first
-//! compares a 64-bit hash of the ids, which nearly always differs. The order of keys has no meaning, but it is the same in each
-//! run.
+//! Maps whose keys are version ids. Ids are long, and those of one session differ only in their
+//! last bytes. So a map first compares a 64-bit hash of the ids, which nearly always differs. The
+//! order of keys has no meaning, but it is the same in each run.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

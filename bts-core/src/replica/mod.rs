@@ -1,5 +1,5 @@
-//! The replica, a state machine. This file is the *dispatcher*: it passes each input to the part that handles it, and tells all
-//! parts when a version arrives or is removed.
+//! The replica, a state machine. This file is the *dispatcher*: it passes each input to the part
+//! that handles it, and tells all parts when a version arrives or is removed.
 //!
 //! | part | purpose |
 //! |---|---|
@@ -9,8 +9,9 @@
 //! | `repair` | fetches what the replica has missed, and collects old decisions |
 //! | `expiry` | agrees with peers that a content has expired |
 //!
-//! Each part owns its state. Its handlers receive the `context`, which holds the kernel and collects their effects. `expiry` and
-//! `repair` also receive `takes`, to which they pass take requests. `writes` and `quota` check what may be stored.
+//! Each part owns its state. Its handlers receive the `context`, which holds the kernel and
+//! collects their effects. `expiry` and `repair` also receive `takes`, to which they pass take
+//! requests. `writes` and `quota` check what may be stored.
 
 mod collections;
 mod context;
@@ -58,7 +59,8 @@ use repair::{Repair, collector};
 use takes::Instances;
 use timers::Timer;
 
-/// Batching delay for closing the instances of versions that the replica has removed without their decisions.
+/// Batching delay for closing the instances of versions that the replica has removed without their
+/// decisions.
 const CLOSE_STALE_AFTER: Span = Span::from_millis(100);
 
 /// Maximum number of timers that run in one tick.
@@ -72,8 +74,8 @@ pub enum Input {
     ClientDisconnected(ClientId),
     /// A request of a connected client.
     Client(ClientId, ClientRequest),
-    /// The connection to a peer is up. The number says where the peer expects this replica's stream of decisions to continue. It
-    /// is `stream_next` in the peer's answer to the Hello.
+    /// The connection to a peer is up. The number says where the peer expects this replica's stream
+    /// of decisions to continue. It is `stream_next` in the peer's answer to the Hello.
     PeerConnected(ReplicaId, u64),
     /// The connection to a peer is down.
     PeerDisconnected(ReplicaId),
@@ -85,17 +87,19 @@ pub enum Input {
     Synced(Lsn),
     /// [`Replica::deadline`] is reached. Timers run only with this input.
     Tick,
-    /// The oldest waiting messages of `f+1` peers arrived this long ago. Holds until the next such input.
+    /// The oldest waiting messages of `f+1` peers arrived this long ago. Holds until the next such
+    /// input.
     Behind(Span),
     /// The state of the disk has changed.
     Disk(DiskState),
-    /// The disk has grown or shrunk: these are the sizes of a quota and of the store from now on.
+    /// The disk has grown or shrunk: these are the sizes of a quota and of the store from now on
+    ///
     Capacity { quota_bytes: u64, store_bytes: u64 },
-    /// The replica begins to serve, after a start or a pause. It continues these timers, and begins the grace of leases
-    /// . No tick and no message may precede this input.
+    /// The replica begins to serve, after a start or a pause. It continues these timers,
+    /// and begins the grace of leases. No tick and no message may precede this input.
     Serve(RemainingTtls),
-    /// A light change or a backup has led to this configuration. The caller has verified the transition, and has closed
-    /// all connections.
+    /// A light change or a backup has led to this configuration. The caller has verified
+    /// the transition, and has closed all connections.
     Reconfigured(Arc<Configuration>),
 }
 
@@ -122,10 +126,11 @@ impl Replica {
         )
     }
 
-    /// Restores a replica from the records of its write-ahead log. All of them must be durable.
+    /// Restores a replica from the records of its write-ahead log. All of them must be durable
+    ///
     ///
-    /// Sessions, absence checks, waiters and reservations are lost. The messages that the replica has received about pending
-    /// instances are lost too, but clients and peers repeat them.
+    /// Sessions, absence checks, waiters and reservations are lost. The messages that the replica
+    /// has received about pending instances are lost too, but clients and peers repeat them.
     pub fn restore(
         options: Options,
         now: Time,
@@ -230,8 +235,9 @@ impl Replica {
         }
     }
 
-    /// Does a bounded part of the work that earlier inputs have left. No other input does such work. So no request waits for it
-    /// twice, no sender is charged for it, and the driver can limit its share of the time.
+    /// Does a bounded part of the work that earlier inputs have left. No other input does such
+    /// work. So no request waits for it twice, no sender is charged for it, and the driver can
+    /// limit its share of the time.
     fn on_tick(&mut self) {
         // Runs even if the disk is full, because the replica still answers reads.
         for read in self.readers.on_tick(self.ctx.now) {
@@ -294,7 +300,8 @@ impl Replica {
         timer.into_iter().chain(self.readers.due()).min()
     }
 
-    /// Returns where this peer should continue its stream of decisions. The driver sends it in the answer to the peer's Hello.
+    /// Returns where this peer should continue its stream of decisions. The driver sends it in the
+    /// answer to the peer's Hello.
     pub fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.repair.streams.expected_next(peer)
     }
@@ -304,8 +311,8 @@ impl Replica {
         self.expiries.remaining(self.ctx.now)
     }
 
-    /// Returns whether the replica wishes to wait before a stop. Its snapshot would still differ much from those of its
-    /// peers, or the stop would prolong an expired lease.
+    /// Returns whether the replica wishes to wait before a stop. Its snapshot would still
+    /// differ much from those of its peers, or the stop would prolong an expired lease.
     pub fn is_catching_up(&self) -> bool {
         !self.has_compared_contents()
             || self.repair.collector.is_behind(self.ctx.now)
@@ -317,13 +324,15 @@ impl Replica {
         AntiEntropyProgress::is_caught_up(&peers, self.ctx.size.quorum())
     }
 
-    /// Returns whether a checkpoint is worth its pause, if the write-ahead log has this length in bytes.
+    /// Returns whether a checkpoint is worth its pause, if the write-ahead log has this length in
+    /// bytes.
     pub fn checkpoint_helps(&self, log_bytes: u64) -> bool {
         self.ctx.accounts.checkpoint_helps(log_bytes)
     }
 
-    /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica at this instant. The call only
-    /// copies pointers, so another thread can write the snapshot while the replica continues.
+    /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica
+    /// at this instant. The call only copies pointers, so another thread can write the snapshot
+    /// while the replica continues.
     pub fn live_records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         self.ctx.state().live_records()
     }
@@ -516,8 +525,8 @@ impl Replica {
         }
     }
 
-    /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If one of their handlers arms a timer for the current instant, that
-    /// timer runs in the next tick.
+    /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If one of their handlers arms a timer
+    /// for the current instant, that timer runs in the next tick.
     fn on_timers(&mut self) {
         let mut due = Vec::new();
         while due.len() < TIMERS_AT_ONCE
@@ -634,7 +643,8 @@ impl Replica {
         }
     }
 
-    /// Stores a verified content that did not arrive by an `out` request. Returns a refusal if it does not fit.
+    /// Stores a verified content that did not arrive by an `out` request. Returns a refusal if it
+    /// does not fit.
     fn store_copy(&mut self, by: Principal, content: &HeldContent) -> Result<(), Refused> {
         match &content.proof {
             ContentProof::Entry(_) => self.insert_copy(by, content),
@@ -645,8 +655,8 @@ impl Replica {
         }
     }
 
-    /// Inserts an entry that did not arrive by an `out` request. If the creator's own quota is full, charges the entry to a
-    /// copy quota.
+    /// Inserts an entry that did not arrive by an `out` request. If the creator's own quota is
+    /// full, charges the entry to a copy quota.
     fn insert_copy(&mut self, by: Principal, content: &HeldContent) -> Result<(), Refused> {
         if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
@@ -660,8 +670,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A second content of one id proves
-    /// that the creator is faulty, and is stored too.
+    /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A
+    /// second content of one id proves that the creator is faulty, and is stored too.
     fn insert(&mut self, content: &HeldContent, copy_quota_of: Option<PublicKey>) {
         let id = &content.id;
         if !self.ctx.state().lacks(id, &content.hash) {
@@ -764,14 +774,16 @@ impl Replica {
             self.on_present(&replacement);
         }
         if let Some(next) = key::neighbor_in_log(id, 1) {
-            // The entry belongs to a client's append-only log, whose next index can be written from now on.
+            // The entry belongs to a client's append-only log, whose next index can be written from
+            // now on.
             self.ctx.deferred_for_version.wake(&next);
             self.instances.advance(&mut self.ctx, &next);
         }
         Applied::Done
     }
 
-    /// Closes the instance of a version that is removed. Ends its offers and fetches, and wakes the messages that waited for it.
+    /// Closes the instance of a version that is removed. Ends its offers and fetches, and wakes the
+    /// messages that waited for it.
     fn end_instance(&mut self, id: &VersionId) {
         self.note_if_anchor(id);
         self.readers.end_offers(id);
@@ -790,7 +802,8 @@ impl Replica {
         self.after_removal_without_decision(id, u64::MAX);
     }
 
-    /// Cleans up after the replica has removed the versions from `first` to before `until` without their decisions.
+    /// Cleans up after the replica has removed the versions from `first` to before `until` without
+    /// their decisions.
     fn after_removal_without_decision(&mut self, first: &VersionId, until: u64) {
         self.end_instance(first);
         self.repair

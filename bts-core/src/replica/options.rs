@@ -17,17 +17,20 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     /// The replica's private key. The configuration contains the public key.
     pub key: SigningKey,
-    /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one.
+    /// A random number for each start, so that absence checks of earlier runs are not mistaken for
+    /// those of this one.
     pub run: u64,
-    /// The run that has the write-ahead log open. Unlike `run`, it stays if the replica is restored after a full disk.
+    /// The run that has the write-ahead log open. Unlike `run`, it stays if the replica is
+    /// restored after a full disk.
     pub wal_run: RunId,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
     pub started_at: Span,
-    /// The timeout of ballot 0 (R-5.1a). The replica lengthens it for higher ballots, and while decisions are slow. Recovery begins
-    /// without this timeout if the first votes are so split that no take request can get `q`.
+    /// The timeout of ballot 0 (R-5.1a). The replica lengthens it for higher ballots, and while
+    /// decisions are slow. Recovery begins without this timeout if the first votes are so split
+    /// that no take request can get `q`.
     pub ballot_timeout: Span,
-    /// How long a version stays reserved for the client to which the replica offered it. Offers to blocked `in`s last longer while
-    /// clients answer slowly.
+    /// How long a version stays reserved for the client to which the replica offered it. Offers to
+    /// blocked `in`s last longer while clients answer slowly.
     pub reservation: Span,
     /// Limits on what clients and peers may use.
     pub limits: Limits,
@@ -35,7 +38,8 @@ pub struct Options {
     pub roots: VerifiedRoots,
 }
 
-/// The [`Options`] that handlers read. They omit the private key, so handlers can sign only through the kernel.
+/// The [`Options`] that handlers read. They omit the private key, so handlers can sign only through
+/// the kernel.
 #[derive(Debug)]
 pub(super) struct PublicOptions {
     pub(super) id: ReplicaId,
@@ -59,27 +63,30 @@ impl From<Options> for PublicOptions {
     }
 }
 
-/// Limits of one replica; the defaults are those of [`crate::limits`]. The settings file of a replica can change those
-/// for waiting and stored bytes.
-/// Tests lower the others, so that a few entries are enough to reach them.
+/// Limits of one replica; the defaults are those of [`crate::limits`]. The settings file of a
+/// replica can change those for waiting and stored bytes. Tests lower the others, so that a few
+/// entries are enough to reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of undecided take requests of one client key. Also limits the instances that the promises of
-    /// one peer may open for this client key.
+    /// Maximum number of undecided take requests of one client key. Also limits the instances that
+    /// the promises of one peer may open for this client key.
     pub open_votes_per_client: usize,
     /// Maximum memory for the waiters and absence checks of one client key, in bytes.
     pub waiting_bytes_per_client: usize,
-    /// Size of each of the three quotas of a client key in a zone, in bytes. `Input::Capacity` overrides it.
+    /// Size of each of the three quotas of a client key in a zone, in bytes.
+    /// `Input::Capacity` overrides it.
     pub stored_bytes_per_client: u64,
     /// The bytes that all zones share. `Input::Capacity` overrides it.
     pub store_bytes: u64,
     /// With this many undecided take requests of one client key, further ones wait.
     pub window: usize,
-    /// The decisions of one client key's takes may use as many bytes as a quota, but at least this many.
+    /// The decisions of one client key's takes may use as many bytes as a quota, but at least this
+    /// many.
     pub takes_bytes_min: u64,
     /// Maximum number of contents that are added to a new index in one step.
     pub index_chunk: usize,
-    /// Maximum number of matching versions that the replica examines for one read. Contested versions do not count.
+    /// Maximum number of matching versions that the replica examines for one read. Contested
+    /// versions do not count.
     pub scanned_entries: usize,
     /// Maximum number of versions in a page of a listing, or of events in a page of the journal.
     pub page_entries: usize,
@@ -87,7 +94,8 @@ pub struct Limits {
     pub contents_per_status: usize,
     /// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
     pub reply_bytes: usize,
-    /// Maximum total size of the take requests that first became known through one replica's promises, over all pending instances.
+    /// Maximum total size of the take requests that first became known through one replica's
+    /// promises, over all pending instances.
     pub promised_bytes_per_replica: usize,
     /// Maximum number of decisions in a message of the stream to a peer.
     pub applied_batch: usize,

@@ -13,11 +13,11 @@ use crate::time::Time;
 /// The results of one or more inputs. The driver handles them, and empties the lists.
 #[derive(Debug, Default)]
 pub struct Outputs {
-    /// Records to append to the write-ahead log in this order. When they are durable, the driver reports
-    /// [`Input::Synced`](super::Input::Synced).
+    /// Records to append to the write-ahead log in this order. When they are durable, the driver
+    /// reports [`Input::Synced`](super::Input::Synced).
     pub records: Vec<(Lsn, Record)>,
-    /// Records that a restart does not need. The driver may delete them once `records` and all earlier records are durable.
-    /// Deleting them late, or never, only costs disk space.
+    /// Records that a restart does not need. The driver may delete them once `records` and
+    /// all earlier records are durable. Deleting them late, or never, only costs disk space.
     pub obsolete: Vec<Lsn>,
     /// Messages to send. Losing, repeating or reordering them is safe, but may delay operations.
     pub send: Vec<Outgoing>,
@@ -46,7 +46,8 @@ pub enum Event {
         by: Principal,
         why: String,
     },
-    /// The [anchors](super::Replica::anchors_in) in this entry may have changed. The change may not be durable yet.
+    /// The [anchors](super::Replica::anchors_in) in this entry may have changed. The change may not
+    /// be durable yet.
     AnchorChanged(VersionId, Timeliness),
 }
 
@@ -69,7 +70,8 @@ pub struct EntryAnchors {
     pub lsn: Lsn,
 }
 
-/// The effects of handlers that do not depend on the disk. Records and messages pass through the kernel.
+/// The effects of handlers that do not depend on the disk. Records and messages pass through the
+/// kernel.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     pub(super) events: Vec<Event>,

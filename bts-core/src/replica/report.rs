@@ -15,7 +15,8 @@ use crate::message::{NearLimit, SpacesPage, StatusReport};
 pub struct Charges {
     /// The used bytes of its three quotas in all zones.
     pub stored_bytes: u64,
-    /// The bytes of its waiters, absence checks and deferred requests, and of the replies that wait for the disk.
+    /// The bytes of its waiters, absence checks and deferred requests, and of the replies that wait
+    /// for the disk.
     pub waiting_bytes: usize,
     /// Its undecided take requests. A long one counts as several.
     pub open_votes: usize,
@@ -25,7 +26,8 @@ pub struct Charges {
     pub sessions: usize,
 }
 
-/// Returns a status report without evidence, waiters and accused clients. Clients cannot increase its size or its cost.
+/// Returns a status report without evidence, waiters and accused clients. Clients cannot increase
+/// its size or its cost.
 pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> StatusReport {
     let configuration = &ctx.options.configuration;
     let of_replicas = |counts: &BTreeMap<PublicKey, u64>| {
@@ -63,9 +65,10 @@ pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> Stat
     }
 }
 
-/// Returns the part of this replica's state that the client may see. An operator sees all quotas, accusations against
-/// anybody, and the waiters in the spaces that it may read. Other clients see the quotas and waiters of their own client key,
-/// and accusations against replicas and against themselves.
+/// Returns the part of this replica's state that the client may see. An operator sees all quotas,
+/// accusations against anybody, and the waiters in the spaces that it may read. Other clients see
+/// the quotas and waiters of their own client key, and accusations against replicas and against
+/// themselves.
 pub(super) fn report(
     ctx: &Context,
     readers: &Readers,
@@ -111,12 +114,13 @@ fn near_limits(ctx: &Context, is_shown: impl FnMut(&NearLimit) -> bool) -> Vec<N
     shown.take(REPORTED_LIMITS_MAX).collect()
 }
 
-/// Returns a page of the spaces that the client may read, with its own usage. Of the other spaces that the policy
-/// names, it sees only its own usage. Operators see all spaces and clients.
+/// Returns a page of the spaces that the client may read, with its own usage. Of the other
+/// spaces that the policy names, it sees only its own usage. Operators see all spaces and clients.
 pub(super) fn spaces(ctx: &Context, client: &PublicKey, after: Option<&SpaceName>) -> SpacesPage {
     let (policy, accounts) = (ctx.options.configuration.policy(), &ctx.accounts);
     let is_operator = policy.operators.contains(client);
-    // Either way, the replica skips only spaces that the policy names. So clients cannot make a page expensive.
+    // Either way, the replica skips only spaces that the policy names. So clients cannot make a
+    // page expensive.
     let names: Box<dyn Iterator<Item = SpaceName>> =
         if is_operator || policy.others.read.includes(client) {
             Box::new(accounts.spaces_after(after).cloned())

@@ -1,4 +1,5 @@
-//! The timers of a replica. Most are never cancelled, so each handler must tolerate a timer that fires too early or needlessly.
+//! The timers of a replica. Most are never cancelled, so each handler must tolerate a timer that
+//! fires too early or needlessly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +8,9 @@ use crate::ids::{PublicKey, ReplicaId};
 use crate::message::FetchTarget;
 use crate::time::Time;
 
-/// The contents that expire one after the other. Each author has its own lanes, so that its expiries do not delay those of others.
-/// Keys have a lane of their own, so that the author's tuples do not delay the end of its locks.
+/// The contents that expire one after the other. Each author has its own lanes, so that its
+/// expiries do not delay those of others. Keys have a lane of their own, so that the author's
+/// tuples do not delay the end of its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ExpiryLane {
     pub(super) author: PublicKey,
@@ -27,7 +29,8 @@ pub(super) enum Timer {
     Fetch(FetchTarget),
     /// Garbage-collects the decisions that nobody needs, and asks peers about old ones.
     Collect,
-    /// Advances a pending instance: its ballot times out, first votes are late, or messages must be repeated.
+    /// Advances a pending instance: its ballot times out, first votes are late, or messages must be
+    /// repeated.
     Instance(HashedId),
     /// Offers versions of this author to further blocked `in`s.
     Offers(PublicKey),
@@ -45,9 +48,11 @@ pub(super) enum Timer {
     Refetch(ReplicaId),
     /// Repeats the messages of further instances to a peer that has connected.
     Repeat(ReplicaId),
-    /// Announces the decisions that the replica has applied, and resumes the paused streams of peers.
+    /// Announces the decisions that the replica has applied, and resumes the paused streams of
+    /// peers.
     Announce,
-    /// Sends first votes. This timer only wakes the replica, which sends due votes after every input.
+    /// Sends first votes. This timer only wakes the replica, which sends due votes after every
+    /// input.
     Votes,
 }
 

@@ -1,5 +1,5 @@
-//! Checks new entries (R-4.1, R-4.2b). They come from the `out` of their creator, from a write-back, from a peer, or with a take
-//! request. Quotas limit them.
+//! Checks new entries (R-4.1, R-4.2b). They come from the `out` of their creator, from a
+//! write-back, from a peer, or with a take request. Quotas limit them.
 
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::crypto::sign::Kind;
@@ -10,8 +10,8 @@ use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::outputs::Principal;
 use crate::verified::Verified;
 
-/// Checks whether policy and limits allow an `out`. They allow an entry that was already removed. Otherwise a creator whose
-/// entry is taken early would wait forever.
+/// Checks whether policy and limits allow an `out`. They allow an entry that was already
+/// removed. Otherwise a creator whose entry is taken early would wait forever.
 pub(super) fn admit_out(
     ctx: &Context,
     from: ClientId,
@@ -58,7 +58,8 @@ pub(super) fn admit_write_back(
     Some(held)
 }
 
-/// Answers a write-back. If the version is contested, or the replica still holds an earlier one, the reply waits for the decision.
+/// Answers a write-back. If the version is contested, or the replica still holds an earlier one,
+/// the reply waits for the decision.
 pub(super) fn answer_write_back(
     ctx: &mut Context,
     from: ClientId,
@@ -99,9 +100,10 @@ pub(super) fn report_second_content(ctx: &mut Context, content: &HeldContent) {
     }
 }
 
-/// Returns whether the replica must not store an entry, because the policy forbids it, or because it is old. Entries that the
-/// replica already holds or has removed are never forbidden, because an earlier generation may have allowed them. Nor are
-/// replacements, which are decided.
+/// Returns whether the replica must not store an entry, because the policy forbids it, or because
+/// it is old. Entries that the replica already holds or has removed are never forbidden,
+/// because an earlier generation may have allowed them. Nor are replacements, which are
+/// decided.
 pub(super) fn is_forbidden(ctx: &Context, content: &HeldContent) -> bool {
     let ContentProof::Entry(entry) = &content.proof else {
         return false;

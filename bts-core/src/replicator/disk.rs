@@ -1,4 +1,5 @@
-//! The operations that the replicator gives to its driver, and the disk on which the driver runs them.
+//! The operations that the replicator gives to its driver, and the disk on which the driver runs
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,8 @@ use crate::hash::Digest;
 use crate::ids::PublicKey;
 use crate::time::Time;
 
-/// The files of one replica, by their [names](FileRef::name). A file is a *part* until it is whole and synced. The only errors are
-/// [`FileRefusal::DiskFull`] and [`FileRefusal::DiskFailed`].
+/// The files of one replica, by their [names](FileRef::name). A file is a *part* until it is whole
+/// and synced. The only errors are [`FileRefusal::DiskFull`] and [`FileRefusal::DiskFailed`].
 pub trait Disk {
     /// Verifies a file from its beginning. It counts up to its first wrong or missing block.
     fn examine(&self, file: &FileRef) -> Result<Held, FileRefusal>;
@@ -47,7 +48,8 @@ pub struct Listed {
     pub bytes: u64,
 }
 
-/// An access to the disk. Disk operations may run at the same time, because the replicator starts only one that changes each file.
+/// An access to the disk. Disk operations may run at the same time, because the replicator starts
+/// only one that changes each file.
 #[derive(Clone, Debug)]
 pub struct DiskOp(pub(super) Access);
 
@@ -79,7 +81,8 @@ pub(super) struct Reading {
     pub(super) began: Time,
 }
 
-/// The result of a [`DiskOp`]. Only [`DiskOp::run`] creates one, so the replicator believes only blocks that were verified.
+/// The result of a [`DiskOp`]. Only [`DiskOp::run`] creates one, so the replicator believes only
+/// blocks that were verified.
 #[derive(Clone, Debug)]
 pub struct Done(pub(super) Outcome);
 

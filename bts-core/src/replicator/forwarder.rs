@@ -1,6 +1,7 @@
 //! Passes the blocks of uploads to the successors that their writers name.
 //!
-//! A failure only ends the route. The writer names the successor in each request, so its next one begins a new route.
+//! A failure only ends the route. The writer names the successor in each request, so its next one
+//! begins a new route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -11,7 +12,8 @@ use crate::file::{Block, FileRef, FileReply, FileRequest, Successor, WINDOW_BLOC
 use crate::hash::Digest;
 use crate::ids::{PublicKey, VersionId};
 
-/// A replica forwards at most this many blocks for each one that it receives. The surplus is for new routes.
+/// A replica forwards at most this many blocks for each one that it receives. The surplus is for
+/// new routes.
 const CREDIT_PER_BLOCK: u64 = 2;
 
 /// The uploads whose writers are connected, by the names of their files.
@@ -61,12 +63,14 @@ struct Peer {
 }
 
 impl Forwarder {
-    /// Returns the replica that the connected writer of this provisional anchor has named as the predecessor.
+    /// Returns the replica that the connected writer of this provisional anchor has named as the
+    /// predecessor.
     pub(super) fn predecessor(&self, name: &Digest, entry: &VersionId) -> Option<PublicKey> {
         self.under_anchor(name, entry)?.predecessor
     }
 
-    /// Notes a request of a writer. If a file has several provisional anchors, that of the latest request counts.
+    /// Notes a request of a writer. If a file has several provisional anchors, that of the latest
+    /// request counts.
     pub(super) fn on_put(
         &mut self,
         connection: Connection,
@@ -101,7 +105,8 @@ impl Forwarder {
         self.insert(name, upload);
     }
 
-    /// Notes that the block with this index has arrived under a provisional anchor, and is on the disk.
+    /// Notes that the block with this index has arrived under a provisional anchor, and is on the
+    /// disk.
     pub(super) fn on_received(&mut self, name: &Digest, entry: &VersionId, index: u64) {
         if self.under_anchor(name, entry).is_none() {
             return;

@@ -14,9 +14,11 @@ use crate::hash::Digest;
 use crate::ids::{PublicKey, VersionId};
 use crate::time::{Span, Time};
 
-/// A replica waits this long before it fetches a file that was just stored. The last blocks of the writer may still arrive.
+/// A replica waits this long before it fetches a file that was just stored. The last blocks of the
+/// writer may still arrive.
 const FETCH_DELAY: Span = Span::from_millis(3_000);
-/// A replica that lacks a new file is not ready once it has fetched no block of any file for this long.
+/// A replica that lacks a new file is not ready once it has fetched no block of any file for this
+/// long.
 pub(super) const OVERDUE_AFTER: Span = Span::from_millis(30_000);
 /// The pause after a fetch that has brought nothing doubles within these limits.
 const PAUSE_MIN: Span = Span::from_millis(250);
@@ -36,10 +38,12 @@ pub(super) struct File {
     pub(super) pins: usize,
     /// `None` until the disk was examined.
     pub(super) held: Option<Held>,
-    /// Whether the replica has given the file room on the disk. Some of its bytes may then be there.
+    /// Whether the replica has given the file room on the disk. Some of its bytes may then be
+    /// there.
     pub(super) has_room: bool,
     pub(super) disk_op: DiskOpState,
-    /// When the last disk operation that changed the file has ended. Earlier observations of the disk may be out of date.
+    /// When the last disk operation that changed the file has ended. Earlier observations of the
+    /// disk may be out of date.
     pub(super) changed_at: Time,
     /// The blocks that wait for the disk. A running `Append` is for the first.
     pub(super) writes: VecDeque<Write>,
@@ -91,15 +95,18 @@ pub(super) struct Repair {
 /// What the lack of a stored file means for the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// The file was stored while the replica served. The replica stays ready until this time, and then while it gets blocks.
+    /// The file was stored while the replica served. The replica stays ready until this time, and
+    /// then while it gets blocks.
     Recent(Time),
     /// The replica is not ready.
     Overdue,
-    /// The replica is not ready, and wishes for no other set of replicas. No client can add such files.
+    /// The replica is not ready, and wishes for no other set of replicas. No client can add such
+    /// files.
     Inherited,
 }
 
-/// All files, with what follows from their states. Only [`Index::update`] changes a file, so that the two agree.
+/// All files, with what follows from their states. Only [`Index::update`] changes a file, so that
+/// the two agree.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     files: BTreeMap<Digest, File>,
@@ -232,7 +239,8 @@ impl File {
         self.stored_anchors > 0
     }
 
-    /// A stored file counts from its first moment, because the replica has to fetch it. Any other one counts until it is deleted.
+    /// A stored file counts from its first moment, because the replica has to fetch it. Any other
+    /// one counts until it is deleted.
     fn is_charged(&self) -> bool {
         self.has_room || self.is_stored()
     }
@@ -358,7 +366,8 @@ impl Index {
         all
     }
 
-    /// Checks whether a file may get room on the disk. Quotas never keep a replica from fetching a stored file.
+    /// Checks whether a file may get room on the disk. Quotas never keep a replica from
+    /// fetching a stored file.
     pub(super) fn check_room(
         &self,
         file: &File,

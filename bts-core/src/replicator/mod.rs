@@ -1,7 +1,8 @@
-//! The file *replicator*: the state machine that decides which files a replica stores, fetches, pins and deletes, and what it reports about
-//! them. Its driver moves the bytes.
+//! The file *replicator*: the state machine that decides which files a replica stores, fetches,
+//! pins and deletes, and what it reports about them. Its driver moves the bytes.
 //!
-//! The replicator lives as long as the process, and learns only the anchors from the [`Replica`]. No vote depends on a file.
+//! The replicator lives as long as the process, and learns only the anchors from the [`Replica`].
+//! No vote depends on a file.
 //!
 //! | anchors of a file | the replica holds it | the replica lacks it |
 //! |---|---|---|
@@ -9,8 +10,8 @@
 //! | only provisional anchors | signs for it, and serves it | accepts blocks from the author, within the quotas |
 //! | a stored one | the same, and counts it | also fetches it, and says that it is behind |
 //!
-//! `index` has the state of each file, `requests` answers the connections, and `work` starts the disk operations and fetches.
-//! `forwarder` passes the blocks of uploads on to other replicas.
+//! `index` has the state of each file, `requests` answers the connections, and `work` starts the
+//! disk operations and fetches. `forwarder` passes the blocks of uploads on to other replicas.
 
 mod disk;
 mod forwarder;
@@ -61,9 +62,11 @@ pub struct Replicator {
 
 #[derive(Debug)]
 enum Phase {
-    /// The replicator has never known the anchors, so it changes nothing on the disk. The disk has these files.
+    /// The replicator has never known the anchors, so it changes nothing on the disk. The disk has
+    /// these files.
     Waiting(Listing),
-    /// The anchors are those of a replica in this configuration. A replica that was removed keeps them, and so its files.
+    /// The anchors are those of a replica in this configuration. A replica that was removed keeps
+    /// them, and so its files.
     Started(Arc<Configuration>, Box<Signer>),
 }
 
@@ -92,20 +95,25 @@ pub struct Limits {
 /// An event that the replicator handles.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The process has moved on to this configuration. For a backup, the driver passes this at the instant of the snapshot.
+    /// The process has moved on to this configuration. For a backup, the driver passes this at the
+    /// instant of the snapshot.
     Reconfigured(Arc<Configuration>),
-    /// The replica has replayed its write-ahead log, and its peers accept this log. [`Input::started`] creates this.
+    /// The replica has replayed its write-ahead log, and its peers accept this log.
+    /// [`Input::started`] creates this.
     Started(Arc<Configuration>, Vec<EntryAnchors>),
     /// The replica has reported [`Event::AnchorChanged`](crate::replica::Event::AnchorChanged).
     Changed(EntryAnchors, Timeliness),
     /// All records up to this one are durable.
     Synced(Lsn),
-    /// A request from the holder of this public key. The replicator answers it with one [`Action::Reply`], perhaps later.
+    /// A request from the holder of this public key. The replicator answers it with one
+    /// [`Action::Reply`], perhaps later.
     Request(Connection, PublicKey, FileRequest),
     Closed(Connection),
-    /// A fetch has brought the block with this index. The replicator replies [`FileReply::Has`] if it wants further ones.
+    /// A fetch has brought the block with this index. The replicator replies [`FileReply::Has`] if
+    /// it wants further ones.
     Fetched(Connection, Digest, u64, Block),
-    /// A fetch has ended. If no replica had the next block, this has the answers of all that could be reached.
+    /// A fetch has ended. If no replica had the next block, this has the answers of all that could
+    /// be reached.
     FetchEnded(Digest, Lacking),
     /// The reply of a successor, or `None` if it cannot be reached.
     Forwarded(Forwarding, Option<FileReply>),
@@ -124,8 +132,9 @@ pub enum Action {
     Reply(Connection, FileReply),
     /// Runs a disk operation, and passes [`Input::Done`].
     Run(DiskOp),
-    /// Fetches the rest of a file from the current and the previous replicas. Passes [`Input::Fetched`] for each block, and then
-    /// [`Input::FetchEnded`]. The driver may end a fetch at any time.
+    /// Fetches the rest of a file from the current and the previous replicas. Passes
+    /// [`Input::Fetched`] for each block, and then [`Input::FetchEnded`]. The driver may end a
+    /// fetch at any time.
     Fetch(FileRef, Chain),
     /// Sends a request to a successor, after the earlier ones, and passes [`Input::Forwarded`].
     Forward(Forwarding, FileRequest),
@@ -134,8 +143,9 @@ pub enum Action {
 }
 
 impl Limits {
-    /// Returns how much of the disk uploads may use. Clients can upload different files to different replicas, and each replica has
-    /// to fetch all that are stored. At least `q-f` of the `n` replicas have charged for each of these.
+    /// Returns how much of the disk uploads may use. Clients can upload different files to
+    /// different replicas, and each replica has to fetch all that are stored. At least `q-f` of the
+    /// `n` replicas have charged for each of these.
     pub fn total_bytes_max(disk_bytes: u64, size: ClusterSize) -> u64 {
         let holders = size.quorum() - size.faults();
         disk_bytes / size.replicas() as u64 * holders as u64
@@ -152,7 +162,8 @@ impl Input {
 }
 
 impl Replicator {
-    /// Creates the replicator of a process whose disk has the files of this listing. The whole ones must be durable.
+    /// Creates the replicator of a process whose disk has the files of this listing. The whole ones
+    /// must be durable.
     pub fn new(
         key: SigningKey,
         configuration: Arc<Configuration>,
@@ -256,8 +267,8 @@ impl Replicator {
         }
     }
 
-    /// Replaces all anchors. The replica inherits the stored files that it lacks. After a checkpoint, nobody waits for them, so those that
-    /// were new stay so.
+    /// Replaces all anchors. The replica inherits the stored files that it lacks. After a
+    /// checkpoint, nobody waits for them, so those that were new stay so.
     fn on_started(
         &mut self,
         now: Time,
@@ -315,7 +326,8 @@ impl Replicator {
         }
     }
 
-    /// Replaces the anchors of an entry by those that the record `lsn` has left. Returns the files of the old and the new ones.
+    /// Replaces the anchors of an entry by those that the record `lsn` has left. Returns the files
+    /// of the old and the new ones.
     fn replace_anchors(
         &mut self,
         now: Time,

@@ -51,8 +51,8 @@ impl Replicator {
         out.push(Action::Reply(connection, reply));
     }
 
-    /// Returns the reply to the writer of a whole file. A crash must not take away the anchor, because the replica would then
-    /// delete a file for which it has signed.
+    /// Returns the reply to the writer of a whole file. A crash must not take away the anchor,
+    /// because the replica would then delete a file for which it has signed.
     pub(super) fn acknowledge(&self, entry: &VersionId, root: Root) -> FileReply {
         let is_durable = self
             .anchored(entry, root)
@@ -172,14 +172,16 @@ impl Replicator {
             && known.is_some_and(|known| known.lets_read(client))
     }
 
-    /// Returns the file with this root that an anchor in this entry names, and the record since which the entry does.
+    /// Returns the file with this root that an anchor in this entry names, and the record since
+    /// which the entry does.
     fn anchored(&self, entry: &VersionId, root: Root) -> Option<(&FileRef, Lsn)> {
         let mut anchors = self.entries.get(entry)?.iter();
         let (anchor, lsn) = anchors.find(|(anchor, _)| anchor.file.root == root)?;
         Some((&anchor.file, *lsn))
     }
 
-    /// Notes that the writer of a provisional anchor is connected, and whom it names as neighbours. Returns the name of the file.
+    /// Notes that the writer of a provisional anchor is connected, and whom it names as neighbours.
+    /// Returns the name of the file.
     fn follow_writer(
         &mut self,
         connection: Connection,
@@ -201,8 +203,9 @@ impl Replicator {
         Ok(name)
     }
 
-    /// Returns the name of a file whose writer is connected, and has named this predecessor. The predecessor's connection also
-    /// carries the blocks of other authors, so none may have to wait long.
+    /// Returns the name of a file whose writer is connected, and has named this predecessor
+    /// . The predecessor's connection also carries the blocks of other authors, so none may
+    /// have to wait long.
     fn expected(&self, from: PublicKey, entry: &VersionId, root: Root) -> Option<Digest> {
         let name = self.anchored(entry, root)?.0.name();
         let file = self.index.get(&name)?;
@@ -215,7 +218,8 @@ impl Replicator {
         PublicKey(self.key.verifying_key().to_bytes())
     }
 
-    /// A removed replica never starts again, so it tells an operator at once that it lacks a file.
+    /// A removed replica never starts again, so it tells an operator at once that it lacks a file
+    ///
     fn is_removed(&self) -> bool {
         self.latest.replica_of(&self.own_key()).is_none()
     }

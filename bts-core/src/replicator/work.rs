@@ -1,4 +1,5 @@
-//! Starts the disk operations and fetches that make the disk agree with the anchors, and handles their results.
+//! Starts the disk operations and fetches that make the disk agree with the anchors, and handles
+//! their results.
 
 use super::disk::{Access, DiskOp, Done, Held, Listing, Outcome, Reading};
 use super::index::{DiskOpState, File, OVERDUE_AFTER, Supplier, Urgency, Write};
@@ -152,7 +153,8 @@ impl Replicator {
         self.advance(now, &name, out);
     }
 
-    /// Compares the index with a listing that began at the time `began`, and repeats the disk operations that have failed.
+    /// Compares the index with a listing that began at the time `began`, and repeats the disk
+    /// operations that have failed.
     pub(super) fn on_audited(
         &mut self,
         now: Time,
@@ -199,14 +201,15 @@ impl Replicator {
         }
     }
 
-    /// Returns the next file to become overdue, with the time of that. The writers choose how much a replica has to fetch, so only a
-    /// standstill counts.
+    /// Returns the next file to become overdue, with the time of that. The writers choose how much
+    /// a replica has to fetch, so only a standstill counts.
     fn next_overdue(&self) -> Option<(Time, Digest)> {
         let (at, name) = self.index.next_overdue()?;
         Some((at.max(self.progress_at + OVERDUE_AFTER), name))
     }
 
-    /// Credits the supplier of a block, if the disk operation that has just succeeded has appended one.
+    /// Credits the supplier of a block, if the disk operation that has just succeeded has appended
+    /// one.
     fn note_appended(&mut self, now: Time, name: &Digest) {
         if let Some(file) = self.index.get(name)
             && file.disk_op == DiskOpState::Appending
@@ -222,7 +225,8 @@ impl Replicator {
         }
     }
 
-    /// Notes that a fetched block has reached the disk. If its file was lost, a replica has returned that may have the other lost ones too.
+    /// Notes that a fetched block has reached the disk. If its file was lost, a replica has
+    /// returned that may have the other lost ones too.
     fn on_repaired(&mut self, now: Time, name: &Digest) {
         let Some(repair) = self.index.get(name).and_then(|file| file.repair.as_ref()) else {
             return;
@@ -293,7 +297,8 @@ impl Replicator {
         out.push(Action::Reply(reading.connection, reply));
     }
 
-    /// Examines a file again, because the disk has contradicted the index at the time `seen_at` or later.
+    /// Examines a file again, because the disk has contradicted the index at the time `seen_at` or
+    /// later.
     fn doubt(&mut self, now: Time, seen_at: Time, name: &Digest, out: &mut Vec<Action>) {
         let is_settled = |file: &&File| !file.is_busy() && file.changed_at < seen_at;
         let Some(file) = self.index.get(name).filter(is_settled) else {

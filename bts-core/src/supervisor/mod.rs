@@ -1,13 +1,16 @@
-//! The supervisor, a state machine between a replica and its write-ahead log (WAL). It has three tasks:
+//! The supervisor, a state machine between a replica and its write-ahead log (WAL). It has three
+//! tasks:
 //!
-//! - **Group commit.** The disk writes one batch at a time. The records that arrive meanwhile form the next one.
-//! - **Rollback detection** (R-1.2). The supervisor stores the id and length of a peer's WAL before it accepts that WAL.
-//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free disk space every second while
-//!   the disk is low or full.
+//! - **Group commit.** The disk writes one batch at a time. The records that arrive meanwhile form
+//!   the next one.
+//! - **Rollback detection** (R-1.2). The supervisor stores the id and length of a peer's WAL before
+//!   it accepts that WAL.
+//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for
+//!   free disk space every second while the disk is low or full.
 //!
-//! The driver reports each event to the supervisor, and then executes each [`Supervisor::next_action`]. The replica gets inputs
-//! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_disk_op`] to
-//! the disk.
+//! The driver reports each event to the supervisor, and then executes each
+//! [`Supervisor::next_action`]. The replica gets inputs only from these actions, and its outputs go
+//! through [`Supervisor::append`]. The driver passes each [`Supervisor::next_disk_op`] to the disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
@@ -21,19 +24,22 @@ use crate::time::{Span, Time};
 
 /// How often the supervisor checks for free disk space while the disk is low or full.
 const DISK_CHECK_INTERVAL: Span = Span::from_millis(1000);
-/// Limits on the number and the bytes of the records in the next batch. At either limit, the driver stops receiving. These limits
-/// also bound how much of the disk's headroom new entries can use before the replica refuses them.
+/// Limits on the number and the bytes of the records in the next batch. At either limit, the driver
+/// stops receiving. These limits also bound how much of the disk's headroom new entries can use
+/// before the replica refuses them.
 const BACKLOG_RECORDS_MAX: usize = 16_384;
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
-/// The supervisor of one replica. `H` is the driver's handle of a handshake that waits for the disk.
+/// The supervisor of one replica. `H` is the driver's handle of a handshake that waits for the
+/// disk.
 #[derive(Debug)]
 pub struct Supervisor<H> {
     acceptance: WalAcceptance,
     peer_wals: PeerWals,
     /// When [`Self::save_peers`] last had an effect.
     peers_saved_at: Time,
-    /// The connected peers, each with the record at which it expects this replica's stream of decisions to continue.
+    /// The connected peers, each with the record at which it expects this replica's stream of
+    /// decisions to continue.
     connected: BTreeMap<ReplicaId, u64>,
     /// The durable part of the WAL.
     own: ReportedWal,
@@ -61,8 +67,8 @@ pub enum Action<H> {
     Refuse,
 }
 
-/// Work for the disk. If a batch does not fit, the driver rebuilds the replica from the WAL, and then calls
-/// [`Supervisor::on_restored`].
+/// Work for the disk. If a batch does not fit, the driver rebuilds the replica from the WAL, and
+/// then calls [`Supervisor::on_restored`].
 #[derive(Debug)]
 pub enum DiskOp {
     /// Write and sync this batch, and call [`Supervisor::on_synced`].
@@ -84,7 +90,8 @@ pub struct WriteBatch {
     pub peers: Option<Peers>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
-    /// Whether the write also serves to free disk space while the disk is low. Such a batch is written even if it has no records.
+    /// Whether the write also serves to free disk space while the disk is low. Such a batch is
+    /// written even if it has no records.
     pub frees_disk_space: bool,
 }
 
@@ -92,12 +99,14 @@ pub struct WriteBatch {
 struct RunningDiskOp<H> {
     checks_disk_space: bool,
     stores_acceptance: bool,
-    /// The handshakes that wait for this disk operation. `None` unless it stores the states of the peers' WALs.
+    /// The handshakes that wait for this disk operation. `None` unless it stores the states of the
+    /// peers' WALs.
     handshakes: Option<Vec<H>>,
 }
 
 impl<H> Supervisor<H> {
-    /// Starts with the content of a WAL: the states of the peers' WALs, whether it was ever accepted, and its history.
+    /// Starts with the content of a WAL: the states of the peers' WALs, whether it was ever
+    /// accepted, and its history.
     pub fn new(size: ClusterSize, peers: Peers, was_accepted: bool, own: ReportedWal) -> Self {
         let mut new = Self {
             acceptance: WalAcceptance::new(size, was_accepted),
@@ -122,7 +131,8 @@ impl<H> Supervisor<H> {
         self.acceptance.verdict()
     }
 
-    /// Returns what the reconfigurer must know about the WALs. The replica's own began in this generation.
+    /// Returns what the reconfigurer must know about the WALs. The replica's own began in this
+    /// generation.
     pub fn wal_view(&self, generation: u64) -> WalView {
         self.peer_wals.view(generation, self.own.history.clone())
     }
@@ -136,7 +146,8 @@ impl<H> Supervisor<H> {
         self.running.is_some()
     }
 
-    /// Returns whether so many records wait for the disk that the driver must stop receiving messages.
+    /// Returns whether so many records wait for the disk that the driver must stop receiving
+    /// messages.
     pub fn is_backlogged(&self) -> bool {
         let WriteBatch { records, bytes, .. } = &self.next_batch;
         records.len() >= BACKLOG_RECORDS_MAX || *bytes >= BACKLOG_BYTES_MAX
@@ -156,7 +167,8 @@ impl<H> Supervisor<H> {
         self.actions.pop_front()
     }
 
-    /// Begins the next disk operation, unless one is running or there is nothing to do. Obsolete records alone do not start a write.
+    /// Begins the next disk operation, unless one is running or there is nothing to do. Obsolete
+    /// records alone do not start a write.
     pub fn next_disk_op(&mut self, now: Time) -> Option<DiskOp> {
         let checks_disk_space = self.deadline().is_some_and(|at| at <= now);
         if !checks_disk_space && (self.is_busy() || self.disk.is_full()) {
@@ -188,8 +200,8 @@ impl<H> Supervisor<H> {
         Some(DiskOp::Write(std::mem::take(next)))
     }
 
-    /// Tracks the connections and the WAL positions of peers, and forwards the input if the replica may handle it. `PeerConnected`
-    /// means that the peer has accepted the WAL.
+    /// Tracks the connections and the WAL positions of peers, and forwards the input if the replica
+    /// may handle it. `PeerConnected` means that the peer has accepted the WAL.
     pub fn on_input(&mut self, input: Input) {
         let is_admitted = self.wal_verdict().admits(&input);
         match input {
@@ -208,7 +220,8 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Moves the replica's records into the next batch. Drops its messages if the peers have rejected the WAL.
+    /// Moves the replica's records into the next batch. Drops its messages if the peers have
+    /// rejected the WAL.
     pub fn append(&mut self, out: &mut Outputs) {
         if !self.wal_verdict().may_send() {
             out.send.clear();
@@ -224,7 +237,8 @@ impl<H> Supervisor<H> {
         self.peer_wals.check(peer, reported)
     }
 
-    /// Answers a handshake once the states of all peers' WALs are durable. If the disk is too full for that, drops the handle.
+    /// Answers a handshake once the states of all peers' WALs are durable. If the disk is too full
+    /// for that, drops the handle.
     pub fn on_handshake(&mut self, handshake: H) {
         self.add_peers_to_batch();
         let running = self.running.as_mut();
@@ -244,8 +258,9 @@ impl<H> Supervisor<H> {
         self.update_acceptance(|acceptance| acceptance.on_rejected(peer));
     }
 
-    /// Adds the durable positions of the peers' WALs to the next batch, at most once per `interval`. The replica then recognizes an
-    /// older copy of a peer's WAL even after its own restart.
+    /// Adds the durable positions of the peers' WALs to the next batch, at most once per
+    /// `interval`. The replica then recognizes an older copy of a peer's WAL even after its own
+    /// restart.
     pub fn save_peers(&mut self, now: Time, interval: Span) {
         if now >= self.peers_saved_at + interval {
             self.peers_saved_at = now;
@@ -277,8 +292,9 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Notes that a write failed on a full disk, and that the driver has restored the replica from the WAL, which ends at
-    /// `position`. Drops the records that are not durable, and the handshakes that wait.
+    /// Notes that a write failed on a full disk, and that the driver has restored the replica from
+    /// the WAL, which ends at `position`. Drops the records that are not durable, and the
+    /// handshakes that wait.
     pub fn on_restored(&mut self, now: Time, position: Lsn, why: String) {
         (self.next_batch, self.running) = (WriteBatch::default(), None);
         self.handshakes.clear();
@@ -293,7 +309,8 @@ impl<H> Supervisor<H> {
     fn end_disk_op(&mut self, now: Time) -> RunningDiskOp<H> {
         let disk_op = self.running.take().expect("a disk operation is running");
         if disk_op.checks_disk_space {
-            // The interval begins now. Otherwise a slow disk would never be idle, and the driver could never shut down.
+            // The interval begins now. Otherwise a slow disk would never be idle, and the driver
+            // could never shut down.
             self.check_disk_space_at = now + DISK_CHECK_INTERVAL;
         }
         disk_op
@@ -324,7 +341,8 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Repeats `PeerConnected`. A replica misses this input before its WAL is accepted, and loses it when it is restored.
+    /// Repeats `PeerConnected`. A replica misses this input before its WAL is accepted, and loses
+    /// it when it is restored.
     fn announce_peers(&mut self) {
         for (peer, stream_next) in &self.connected {
             let connected = Input::PeerConnected(*peer, *stream_next);
@@ -332,9 +350,11 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Tells the replica if the state of the disk has changed. Ignores changes of the text that gives the reason.
+    /// Tells the replica if the state of the disk has changed. Ignores changes of the text that
+    /// gives the reason.
     fn on_disk_measured(&mut self, now: Time, disk: DiskState) {
-        // Only `on_restored` makes the disk `Full`, because the replica must first drop the records that are not durable.
+        // Only `on_restored` makes the disk `Full`, because the replica must first drop the records
+        // that are not durable.
         debug_assert!(
             !disk.is_full(),
             "a disk operation that succeeds finds free space"

@@ -1,4 +1,5 @@
-//! Runs the supervisor through random histories in which writes take time, fail, or are cut short by a crash.
+//! Runs the supervisor through random histories in which writes take time, fail, or are cut short
+//! by a crash.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ fn supervisor_pauses_between_slow_checks_for_disk_space() {
 }
 
 proptest! {
-    /// A8: the assertions of [`World`] hold after each step. When the faults end, all work completes.
+    /// A8: the assertions of [`World`] hold after each step. When the faults end, all
+    /// work completes.
     #[test]
     fn supervisor_is_safe_and_live(steps in prop::collection::vec((0..40u8, 1..4u16), 0..120)) {
         let mut world = World::start(Wal::default());
@@ -48,7 +50,8 @@ struct Wal {
     is_accepted: bool,
 }
 
-/// A model of the replica: the records that it has logged, and the inputs that it has received since its last restore.
+/// A model of the replica: the records that it has logged, and the inputs that it has received
+/// since its last restore.
 #[derive(Default)]
 struct Replica {
     logged: Lsn,

@@ -64,8 +64,8 @@ fn none_needs_q_answers_in_round_2() {
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
-/// The "empty" of s2 arrives after round 2 was sent. It does not count for this round 2, because there may be no instant at which
-/// all three replicas had no match.
+/// The "empty" of s2 arrives after round 2 was sent. It does not count for this round 2, because
+/// there may be no instant at which all three replicas had no match.
 #[test]
 fn none_b3_late_empty_does_not_count_for_the_current_round_2() {
     let (mut harness, request) = Harness::reading();
@@ -147,8 +147,9 @@ fn none_b3_is_returned_although_one_replica_reports_an_entry() {
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
-/// A swap declined the tuple that it found. The tuple is removed before the client reads it again, so the client searches again.
-/// Meanwhile s3 answers the first search late. This answer does not count in the new search.
+/// A swap declined the tuple that it found. The tuple is removed before the client reads it again,
+/// so the client searches again. Meanwhile s3 answers the first search late. This answer does not
+/// count in the new search.
 #[test]
 fn none_after_a_declined_tuple_needs_new_answers() {
     let mut harness = Harness::of_four();
@@ -173,7 +174,8 @@ fn none_after_a_declined_tuple_needs_new_answers() {
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
-/// A connection has ended, and the absence check may be lost with it. The replica says so, and the client repeats round 1 there.
+/// A connection has ended, and the absence check may be lost with it. The replica says so, and the
+/// client repeats round 1 there.
 #[test]
 fn none_survives_a_reconnect() {
     let (mut harness, request) = Harness::reading();

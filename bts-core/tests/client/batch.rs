@@ -1,5 +1,5 @@
-//! Tests of batching. Messages that are created together share one signature, and an operation may end before its message
-//! is signed.
+//! Tests of batching. Messages that are created together share one signature, and an
+//! operation may end before its message is signed.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,8 @@ fn batch_omits_operations_cancelled_before_signing() {
     assert_eq!(harness.settled_below(), TakeNumber(1), "number 0 is used");
 }
 
-/// The chosen entry is removed before the take request is signed. So the client takes the other one.
+/// The chosen entry is removed before the take request is signed. So the client takes the other
+/// one.
 #[test]
 fn batch_omits_takes_of_entries_removed_before_signing() {
     for taken in 0..2 {
@@ -136,7 +137,8 @@ fn read_two(harness: &mut Harness, first: u64, held_ms: u64) {
     assert_eq!(harness.done().len(), 2);
 }
 
-/// Replicas answer reads at once, and writes when they are stored. The longer time of writes does not mean that they are busy.
+/// Replicas answer reads at once, and writes when they are stored. The longer time of writes does
+/// not mean that they are busy.
 #[test]
 fn batch_is_not_delayed_because_writes_take_longer() {
     let mut harness = Harness::of_four();

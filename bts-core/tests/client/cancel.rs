@@ -1,4 +1,5 @@
-//! Tests of cancelling. An operation without effect ends, and one that may have had an effect is finished in the background.
+//! Tests of cancelling. An operation without effect ends, and one that may have had an effect is
+//! finished in the background.
 
 use bts_core::client::{Input, Outcome};
 use bts_core::codec;
@@ -86,7 +87,8 @@ fn cancel_swap_that_wins_takes_effect() {
     assert!(harness.outs().is_empty());
 }
 
-/// The client repeats the take request of a cancelled operation until it knows the outcome, however long this takes.
+/// The client repeats the take request of a cancelled operation until it knows the outcome, however
+/// long this takes.
 #[test]
 fn cancel_sent_take_is_repeated_until_it_ends() {
     let mut harness = Harness::of_four();

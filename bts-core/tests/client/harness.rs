@@ -1,4 +1,5 @@
-//! Drives the state machine of a client step by step. The test has the keys of all replicas, and sets the clock.
+//! Drives the state machine of a client step by step. The test has the keys of all replicas, and
+//! sets the clock.
 
 use std::ops::Range;
 
@@ -93,7 +94,8 @@ impl Harness {
         self.collect_outputs(out);
     }
 
-    /// Gives the client one of several inputs that arrive together. Messages that need a signature wait for the others.
+    /// Gives the client one of several inputs that arrive together. Messages that need a signature
+    /// wait for the others.
     pub(crate) fn input_in_batch(&mut self, input: Input) {
         let mut out = Outputs::default();
         self.client
@@ -247,7 +249,8 @@ impl Harness {
         (request, read)
     }
 
-    /// Returns the take request that was just sent to all replicas, and the message that each of them got.
+    /// Returns the take request that was just sent to all replicas, and the message that each of
+    /// them got.
     pub(crate) fn take_request(&mut self) -> (RequestId, TakeRequest, Vec<TakeMessage>) {
         let takes = self.takes();
         assert_eq!(takes.len(), self.keys.replicas.len(), "a take goes to all");

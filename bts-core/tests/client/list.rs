@@ -40,7 +40,8 @@ fn last_pages(harness: &mut Harness, asked: &[(u16, RequestId)], candidates: Vec
     harness.answer_each(asked, &page(candidates, None));
 }
 
-/// Lets the client stop waiting for stragglers. Then all replicas but the faulty replica 3 acknowledge its write-backs.
+/// Lets the client stop waiting for stragglers. Then all replicas but the faulty replica 3
+/// acknowledge its write-backs.
 fn acknowledge_write_backs(harness: &mut Harness) {
     harness.pass_ms(25);
     harness.assert_pending();
@@ -49,7 +50,8 @@ fn acknowledge_write_backs(harness: &mut Harness) {
     harness.answer_each(&asked, &ReplyBody::Ack);
 }
 
-/// Creates a client of four replicas that has begun a listing. Returns its request to each replica too.
+/// Creates a client of four replicas that has begun a listing. Returns its request to each replica
+/// too.
 fn listing() -> (Harness, Vec<(u16, RequestId)>) {
     let mut harness = Harness::of_four();
     let asked = list(&mut harness, None);
@@ -129,8 +131,8 @@ fn list_empty_space() {
     assert!(listed(harness.outcome()).is_empty());
 }
 
-/// the part is sorted, and ranks tell what belongs to it. A faulty creator has signed two contents for entry 0. Replicas name
-/// both, although only one is in this part.
+/// the part is sorted, and ranks tell what belongs to it. A faulty creator has signed two
+/// contents for entry 0. Replicas name both, although only one is in this part.
 #[test]
 fn list_r47_part_has_the_ranks_in_its_range() {
     let mut harness = Harness::of_four();
@@ -158,8 +160,8 @@ fn list_r47_part_has_the_ranks_in_its_range() {
     );
 }
 
-/// all replicas have given a vote for a take request, so the entry may be taken already. It is written back, and the
-/// replicas reply when they know the outcome.
+/// all replicas have given a vote for a take request, so the entry may be taken already. It
+/// is written back, and the replicas reply when they know the outcome.
 #[test]
 fn list_contested_entry_is_decided_before_the_listing_ends() {
     for is_taken in [false, true] {
@@ -194,8 +196,8 @@ fn list_page_that_leads_backwards_is_refused() {
     assert!(listed(harness.outcome()).is_empty(), "the others suffice");
 }
 
-/// a faulty replica always has another page, with an invented entry. The listing still ends, because `q` replicas have
-/// finished.
+/// a faulty replica always has another page, with an invented entry. The listing still ends,
+/// because `q` replicas have finished.
 #[test]
 fn list_ends_although_one_replica_always_has_another_page() {
     let mut harness = Harness::of_four();
@@ -230,8 +232,9 @@ fn list_next_pages_are_requested_when_q_replicas_have_answered() {
     assert_eq!(to, [3]);
 }
 
-/// a faulty replica names many entries that a malicious client has signed but never written. The client must not write
-/// them back, because they would be stored beyond the limits of the malicious client.
+/// a faulty replica names many entries that a malicious client has signed but never written.
+/// The client must not write them back, because they would be stored beyond the limits of the
+/// malicious client.
 #[test]
 fn list_entries_of_one_replica_are_not_written_back_if_all_have_finished() {
     let (mut harness, asked) = listing();
@@ -273,8 +276,9 @@ fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_removed() {
     assert_eq!(listed(harness.outcome()), [present.id]);
 }
 
-/// two replicas named an entry before it was taken. Another one replies "removed" to the write-back, which is not
-/// enough, and the fourth is silent. So the client writes the entry back to the two as well.
+/// two replicas named an entry before it was taken. Another one replies "removed" to the
+/// write-back, which is not enough, and the fourth is silent. So the client writes the entry back
+/// to the two as well.
 #[test]
 fn list_entry_with_old_reports_is_written_back() {
     let (mut harness, asked) = listing();
@@ -293,8 +297,8 @@ fn list_entry_with_old_reports_is_written_back() {
     assert!(listed(harness.outcome()).is_empty());
 }
 
-/// A faulty replica reports an entry with an invented hash. The client must not leave out the entry because no other replica has
-/// this content.
+/// A faulty replica reports an entry with an invented hash. The client must not leave out the entry
+/// because no other replica has this content.
 #[test]
 fn list_d5_invented_hash_hides_no_entry() {
     let (mut harness, asked) = listing();
@@ -309,8 +313,9 @@ fn list_d5_invented_hash_hides_no_entry() {
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
-/// a faulty replica lists an entry with an invalid signature, before a correct one sends the valid entry. The client must
-/// not leave the entry out, because it may have been present throughout.
+/// a faulty replica lists an entry with an invalid signature, before a correct one sends the
+/// valid entry. The client must not leave the entry out, because it may have been present
+/// throughout.
 #[test]
 fn list_invalid_signature_hides_no_entry() {
     let (mut harness, asked) = listing();
@@ -323,8 +328,9 @@ fn list_invalid_signature_hides_no_entry() {
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
-/// replicas 5 and 6 are faulty. Two correct replicas list an entry before it is removed. Replica 5 sends it with an
-/// invalid signature first, and replica 6 does not send it when asked. The client must still find out that it was removed.
+/// replicas 5 and 6 are faulty. Two correct replicas list an entry before it is removed.
+/// Replica 5 sends it with an invalid signature first, and replica 6 does not send it when asked.
+/// The client must still find out that it was removed.
 #[test]
 fn list_ends_although_a_faulty_replica_withholds_a_content() {
     let mut harness = Harness::new(7, 2);
@@ -349,8 +355,8 @@ fn list_ends_although_a_faulty_replica_withholds_a_content() {
     assert!(listed(harness.outcome()).is_empty());
 }
 
-/// replica 3 is faulty and leaves an entry out, and replica 2 is slow. The client's own swap of the entry exceeds its
-/// quota, so it may never end. The listing must not wait for it.
+/// replica 3 is faulty and leaves an entry out, and replica 2 is slow. The client's own swap
+/// of the entry exceeds its quota, so it may never end. The listing must not wait for it.
 #[test]
 fn list_does_not_wait_for_a_swap_beyond_the_quota() {
     let mut harness = Harness::of_four();
@@ -364,8 +370,8 @@ fn list_does_not_wait_for_a_swap_beyond_the_quota() {
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
-/// A faulty replica lists a replacement that the client may not see. The others do not report its status, so the client must not
-/// wait for it.
+/// A faulty replica lists a replacement that the client may not see. The others do not report its
+/// status, so the client must not wait for it.
 #[test]
 fn list_g1_secret_replacement_is_not_waited_for() {
     let (mut harness, asked) = listing();

@@ -1,5 +1,5 @@
-//! Tests of the client's state machine. Each test plays the replicas, and checks what the client sends and returns. The marks in
-//! names are those of docs/attacks.md.
+//! Tests of the client's state machine. Each test plays the replicas, and checks what the client
+//! sends and returns. The marks in names are those of docs/attacks.md.
 
 mod absent;
 mod batch;

@@ -15,7 +15,8 @@ fn block(harness: &mut Harness) -> (RequestId, ReplicaId) {
     (request, read.full)
 }
 
-/// Lets replica `i` offer the entry to `to[i]`. Asserts that the client takes it, without waiting for another reply.
+/// Lets replica `i` offer the entry to `to[i]`. Asserts that the client takes it, without waiting
+/// for another reply.
 fn offer(harness: &mut Harness, entry: &Entry, to: [(RequestId, ReplicaId); 4]) {
     for (replica, (request, full)) in (0..).zip(to) {
         let report = if full.0 == replica { in_full } else { by_hash };

@@ -130,8 +130,8 @@ fn inspect_ends_with_all_reports_or_by_cancel() {
     assert!(matches!(harness.outcome(), Outcome::Inspected(reports) if reports.len() == 4));
 }
 
-/// The client repeats an `out` that exceeds its quota at least every 5 seconds. So it notices before its timeout that the `out`
-/// fits.
+/// The client repeats an `out` that exceeds its quota at least every 5 seconds. So it notices
+/// before its timeout that the `out` fits.
 #[test]
 fn out_beyond_the_quota_is_repeated_every_5_seconds() {
     let mut harness = Harness::of_four();

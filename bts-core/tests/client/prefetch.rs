@@ -1,5 +1,6 @@
-//! Tests of candidate prefetch (R-4.3c). A client that takes in a loop asks for its next candidates during each take. So the next
-//! take can begin with its take request. Candidates are used only for takes, and only for as long as a reservation lasts.
+//! Tests of candidate prefetch (R-4.3c). A client that takes in a loop asks for its next candidates
+//! during each take. So the next take can begin with its take request. Candidates are used only for
+//! takes, and only for as long as a reservation lasts.
 
 use bts_core::client::TakeCallback;
 use bts_core::ids::RequestId;
@@ -106,8 +107,8 @@ fn take_r43c_contested_entry_is_not_prefetched() {
     harness.read_request();
 }
 
-/// After successful takes of prefetched entries, the client asks for twice as many the next time. While it has enough, it does
-/// not ask.
+/// After successful takes of prefetched entries, the client asks for twice as many the next time.
+/// While it has enough, it does not ask.
 #[test]
 fn take_r43c_number_of_prefetched_entries_doubles() {
     let (mut harness, _) = looping();
@@ -121,8 +122,8 @@ fn take_r43c_number_of_prefetched_entries_doubles() {
     }
 }
 
-/// If the replicas have no further match, the client does not prefetch. This is so in a hand-off, or if it swaps one tuple again
-/// and again.
+/// If the replicas have no further match, the client does not prefetch. This is so in a hand-off,
+/// or if it swaps one tuple again and again.
 #[test]
 fn take_r43c_no_prefetch_without_further_matches() {
     let (mut harness, _) = looping();
@@ -135,7 +136,8 @@ fn take_r43c_no_prefetch_without_further_matches() {
     harness.replies(0..4, request, &ReplyBody::Voted);
 }
 
-/// If another client has taken a prefetched entry, the client drops its candidates, and begins again with one at a time.
+/// If another client has taken a prefetched entry, the client drops its candidates, and begins
+/// again with one at a time.
 #[test]
 fn take_r43c_lost_candidate_drops_the_others() {
     let (mut harness, _) = looping();
@@ -151,7 +153,8 @@ fn take_r43c_lost_candidate_drops_the_others() {
     harness.read_request();
 }
 
-/// Two operations of one client do not compete for an entry. The second one waits until the first one has ended.
+/// Two operations of one client do not compete for an entry. The second one waits until the first
+/// one has ended.
 #[test]
 fn take_r43_operations_of_one_client_do_not_compete() {
     let mut harness = Harness::of_four();
@@ -165,7 +168,8 @@ fn take_r43_operations_of_one_client_do_not_compete() {
     assert_eq!(harness.takes(), []);
     harness.replies(0..4, sent_take, &ReplyBody::Voted);
     harness.assert_taken(&one);
-    // A replica that does not know this yet names the entry again. The client does not try it again.
+    // A replica that does not know this yet names the entry again. The client does not try it
+    // again.
     let named_both = || found(vec![in_full(&one), in_full(&two)]);
     harness.sent();
     harness.replies(0..3, request, &named_both());
@@ -173,8 +177,8 @@ fn take_r43_operations_of_one_client_do_not_compete() {
     assert_eq!(take.id, two.id);
 }
 
-/// An operation waits because another one of the client is taking the entry. It continues when the take request of the other one is
-/// refused.
+/// An operation waits because another one of the client is taking the entry. It continues when the
+/// take request of the other one is refused.
 #[test]
 fn take_r43_operation_continues_when_another_take_is_refused() {
     let mut harness = Harness::of_four();
@@ -190,8 +194,8 @@ fn take_r43_operation_continues_when_another_take_is_refused() {
     assert_eq!((take.id, take.replacement), (one.id, None));
 }
 
-/// Takes a prefetched entry. If the client also asks for further candidates, all replicas name these entries. Returns how many it
-/// asked for.
+/// Takes a prefetched entry. If the client also asks for further candidates, all replicas name
+/// these entries. Returns how many it asked for.
 fn take_prefetched(harness: &mut Harness, seqs: std::ops::RangeInclusive<u64>) -> Option<u8> {
     harness.take(false, None);
     let to_first = harness.sent().into_iter().filter(|sent| sent.to == 0);
@@ -238,7 +242,8 @@ fn first_take(harness: &mut Harness) -> Entry {
     other
 }
 
-/// Begins to take the second entry. Returns the request numbers of the take request and of the prefetch.
+/// Begins to take the second entry. Returns the request numbers of the take request and of the
+/// prefetch.
 fn second_take(harness: &mut Harness) -> (RequestId, RequestId) {
     harness.take(false, None);
     let sent = harness.sent();
@@ -253,7 +258,8 @@ fn second_take(harness: &mut Harness) -> (RequestId, RequestId) {
     }
 }
 
-/// Lets all replicas vote for a take request, and discards the outcome and the requests that follow.
+/// Lets all replicas vote for a take request, and discards the outcome and the requests that
+/// follow.
 fn win(harness: &mut Harness, request: RequestId) {
     harness.replies(0..4, request, &ReplyBody::Voted);
     harness.outcome();

@@ -54,8 +54,8 @@ fn read_rotates_the_start_and_the_full_replica() {
     assert_eq!(starts.len(), 4);
 }
 
-/// The content must have the hash that the quorum reports. Otherwise the replica that sends the content could invent the tuple.
-/// The client asks another replica.
+/// The content must have the hash that the quorum reports. Otherwise the replica that sends the
+/// content could invent the tuple. The client asks another replica.
 #[test]
 fn read_d5_content_with_another_hash_is_refused() {
     let (mut harness, request) = Harness::reading();
@@ -87,8 +87,8 @@ fn read_d5_content_with_another_hash_is_refused() {
     harness.assert_found(&entry);
 }
 
-/// Only `s0` reports an entry, by its hash, and then does not send the content. When `s1` reports the entry too, the client asks
-/// `s1`.
+/// Only `s0` reports an entry, by its hash, and then does not send the content. When `s1` reports
+/// the entry too, the client asks `s1`.
 #[test]
 fn read_content_is_requested_from_later_reporters() {
     let (mut harness, request) = Harness::reading();
@@ -171,7 +171,8 @@ fn read_reply_with_entries_of_other_spaces_is_invalid() {
     assert_eq!(harness.events.len(), 1);
 }
 
-/// An invalid reply does not count. So two valid replies are no quorum, and the client waits for a third.
+/// An invalid reply does not count. So two valid replies are no quorum, and the client waits for a
+/// third.
 #[test]
 fn read_invalid_reply_does_not_count() {
     let (mut harness, request) = Harness::reading();

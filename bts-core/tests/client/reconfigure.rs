@@ -20,7 +20,8 @@ pub(crate) fn reconfigure(harness: &mut Harness, policy: Policy) {
     (0..4).for_each(|replica| harness.input(Input::Connected(ReplicaId(replica))));
 }
 
-/// The old replicas may have dropped the entry in their merge, so their acknowledgements prove nothing.
+/// The old replicas may have dropped the entry in their merge, so their acknowledgements prove
+/// nothing.
 #[test]
 fn reconfigure_out_needs_a_quorum_of_the_new_replicas() {
     let mut harness = Harness::of_four();
@@ -55,8 +56,8 @@ fn reconfigure_take_is_repeated_until_its_outcome_is_known() {
     assert!(matches!(harness.outcome(), Outcome::Taken(..)));
 }
 
-/// The replicas garbage-collect the outcomes of an excluded client's take requests. So it must not continue, even if it is admitted
-/// again.
+/// The replicas garbage-collect the outcomes of an excluded client's take requests. So it must not
+/// continue, even if it is admitted again.
 #[test]
 fn reconfigure_exclusion_ends_all_operations_for_good() {
     let mut harness = Harness::of_four();
@@ -69,7 +70,8 @@ fn reconfigure_exclusion_ends_all_operations_for_good() {
     assert!(harness.sent().is_empty());
 }
 
-/// A new client with an old cluster file passes through configurations that do not admit it. A faulty replica accepts it there.
+/// A new client with an old cluster file passes through configurations that do not admit it. A
+/// faulty replica accepts it there.
 #[test]
 fn reconfigure_admission_by_a_faulty_replica_does_not_exclude_a_new_client() {
     let keys = |number, policy| Keys::of(0..4, 1, CLUSTER, number, policy, None);
@@ -106,7 +108,8 @@ fn enter(harness: &mut Harness, number: u64) {
     ));
 }
 
-/// the replicas would call the entry removed, and the take request lost, whatever has happened to them.
+/// the replicas would call the entry removed, and the take request lost, whatever has
+/// happened to them.
 #[test]
 fn reconfigure_r98_old_requests_end_with_an_unknown_outcome() {
     let (mut harness, ..) = Harness::taking();

@@ -19,7 +19,8 @@ fn sessions_r64_last_watermark_needs_q_acknowledgements() {
     assert_eq!(harness.outcome(), Outcome::Settled);
 }
 
-/// Otherwise replicas could collect the decision and answer `Removed`, and the winner would believe that it has lost.
+/// Otherwise replicas could collect the decision and answer `Removed`, and the winner would believe
+/// that it has lost.
 #[test]
 fn sessions_a5_last_watermark_covers_only_known_outcomes() {
     let (mut harness, _, request) = Harness::taking();

@@ -13,7 +13,8 @@ use crate::harness::{Entry, Harness, any, space, tuple};
 use crate::reports::{found, found_entry, in_full, quota_full};
 
 impl Harness {
-    /// Creates a client of four replicas that has begun an `rdp`. Returns the number of its request too.
+    /// Creates a client of four replicas that has begun an `rdp`. Returns the number of its request
+    /// too.
     pub(crate) fn reading() -> (Self, RequestId) {
         let mut harness = Self::of_four();
         harness.rdp();
@@ -49,7 +50,8 @@ impl Harness {
         self.invoke(take(any(), wait, with))
     }
 
-    /// Begins a take or a swap. Three replicas report one entry, and the client sends its take request for this entry.
+    /// Begins a take or a swap. Three replicas report one entry, and the client sends its take
+    /// request for this entry.
     pub(crate) fn take_until_sent(
         &mut self,
         wait: bool,
@@ -65,7 +67,8 @@ impl Harness {
         (handle, entry, request)
     }
 
-    /// Begins an `inp`, to which these replicas report two entries. Returns the take request, its entry, and the other entry.
+    /// Begins an `inp`, to which these replicas report two entries. Returns the take request, its
+    /// entry, and the other entry.
     pub(crate) fn take_one_of_two(&mut self, from: Range<u16>) -> (RequestId, Entry, Entry) {
         self.take(false, None);
         let (request, _) = self.read_request();
@@ -79,7 +82,8 @@ impl Harness {
         }
     }
 
-    /// Lets these replicas answer the read that was just sent with this entry. Returns the request of the read.
+    /// Lets these replicas answer the read that was just sent with this entry. Returns the request
+    /// of the read.
     pub(crate) fn answer_read(&mut self, from: Range<u16>, entry: &Entry) -> RequestId {
         let (request, _) = self.read_request();
         self.replies(from, request, &found_entry(entry));
@@ -93,7 +97,8 @@ impl Harness {
         }
     }
 
-    /// Runs an `out` that replicas answer after 300 ms, so that the client expects slow replies afterwards.
+    /// Runs an `out` that replicas answer after 300 ms, so that the client expects slow replies
+    /// afterwards.
     pub(crate) fn raise_rtt_estimate(&mut self) {
         self.out(tuple(0));
         let request = self.sent()[0].request;
@@ -103,14 +108,16 @@ impl Harness {
         self.sent();
     }
 
-    /// Begins a swap that finds this entry, declines it, and reads it again. Returns the requests of both reads.
+    /// Begins a swap that finds this entry, declines it, and reads it again. Returns the requests
+    /// of both reads.
     pub(crate) fn declining(&mut self, entry: &Entry) -> (RequestId, RequestId) {
         self.take(false, Some(Box::new(|_| None)));
         let search = self.answer_read(0..3, entry);
         (search, self.read_request().0)
     }
 
-    /// Begins a swap that all replicas refuse, because the quota of the client is full. Returns the entry that it would swap.
+    /// Begins a swap that all replicas refuse, because the quota of the client is full. Returns the
+    /// entry that it would swap.
     pub(crate) fn swap_beyond_quota(&mut self) -> Entry {
         let (_, entry, request) = self.take_until_sent(false, swap_for(tuple(2)));
         self.replies(0..4, request, &quota_full());

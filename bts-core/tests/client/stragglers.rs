@@ -6,8 +6,8 @@ use bts_core::message::ReplyBody;
 use crate::harness::Harness;
 use crate::reports::empty;
 
-/// Begins an `rdp`. `s0`, `s1` and `s2` answer, and only `s0` and `s1` name the entry. So the read waits for `s3`, or writes the
-/// entry back.
+/// Begins an `rdp`. `s0`, `s1` and `s2` answer, and only `s0` and `s1` name the entry. So the read
+/// waits for `s3`, or writes the entry back.
 fn begin(harness: &mut Harness) {
     harness.rdp();
     let entry = harness.entry(1);

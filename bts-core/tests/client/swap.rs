@@ -1,4 +1,5 @@
-//! Tests of swaps. A swap ends when its take request has won, or when it has declined the tuple and read it again.
+//! Tests of swaps. A swap ends when its take request has won, or when it has declined the
+//! tuple and read it again.
 
 use bts_core::client::{Outcome, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
@@ -10,7 +11,8 @@ use crate::harness::{Harness, any, tuple};
 use crate::reports::{by_hash, content_of, found, found_entry};
 use crate::steps::{swap_for, take};
 
-/// A worker that swaps one tuple again and again begins with its take request. The replacement of its last swap is the next entry.
+/// A worker that swaps one tuple again and again begins with its take request. The replacement of
+/// its last swap is the next entry.
 #[test]
 fn swap_r43c_takes_its_own_replacement_next() {
     let mut harness = Harness::of_four();
@@ -72,8 +74,8 @@ fn swap_requests_missing_content() {
     assert!(matches!(harness.outcome(), Outcome::Swapped(taken, _) if taken.id == entry.id));
 }
 
-/// If a swap declines the tuple, the client reads it again like `rdp`. The first replies were only hints, and may be about an
-/// entry that is not durable.
+/// If a swap declines the tuple, the client reads it again like `rdp`. The first replies were only
+/// hints, and may be about an entry that is not durable.
 #[test]
 fn swap_declined_tuple_is_read_again() {
     let mut harness = Harness::of_four();

@@ -1,4 +1,5 @@
-//! Tests of `inp` and `in` (R-4.3b). The client tries one entry after the other, until it has taken one.
+//! Tests of `inp` and `in` (R-4.3b). The client tries one entry after the other, until it has taken
+//! one.
 
 use bts_core::client::Outcome;
 use bts_core::content::TakeRequest;
@@ -57,8 +58,8 @@ fn take_is_lost_if_f_plus_1_replicas_say_so() {
     assert_eq!(takes[0].number, TakeNumber(1), "a number of its own (E4)");
 }
 
-/// A replica may name an entry before it has stored it (A9). If it loses the entry in a crash, it cannot vote without the
-/// content.
+/// A replica may name an entry before it has stored it (A9). If it loses the entry in a crash, it
+/// cannot vote without the content.
 #[test]
 fn take_a9_content_is_sent_to_replicas_that_lost_it() {
     let (mut harness, entry, request) = Harness::taking();
@@ -78,8 +79,9 @@ fn take_a9_content_is_sent_to_replicas_that_lost_it() {
     harness.assert_taken(&entry);
 }
 
-/// The take request may win without the client knowing, so the client never gives up. It repeats the take request to all
-/// replicas, also to those that have voted: they may know the outcome by now.
+/// The take request may win without the client knowing, so the client never gives up. It repeats
+/// the take request to all replicas, also to those that have voted: they may know the outcome by
+/// now.
 #[test]
 fn take_is_repeated_while_replicas_do_not_answer() {
     let (mut harness, entry, request) = Harness::taking();
@@ -99,8 +101,8 @@ fn take_is_repeated_while_replicas_do_not_answer() {
     assert!(again.iter().all(|sent| is_same(&payload_of(&sent.2.take))));
 }
 
-/// When `q` replicas have voted, the last vote is late or missing. The client soon repeats its take request, and then less and
-/// less often.
+/// When `q` replicas have voted, the last vote is late or missing. The client soon repeats its take
+/// request, and then less and less often.
 #[test]
 fn take_is_repeated_soon_after_q_votes() {
     let (mut harness, _, request) = Harness::taking();
@@ -117,7 +119,8 @@ fn take_is_repeated_soon_after_q_votes() {
     assert!((20..100).contains(&again), "{again} in a minute");
 }
 
-/// The time that a request has waited, for example for quota, says nothing about the speed of the replicas.
+/// The time that a request has waited, for example for quota, says nothing about the speed of the
+/// replicas.
 #[test]
 fn take_that_has_waited_for_an_hour_is_repeated_soon_after_q_votes() {
     let (mut harness, _, request) = Harness::taking();
@@ -183,7 +186,8 @@ fn take_b6_reserved_entries_are_tried_last() {
     }
 }
 
-/// The only candidate is reserved for another client. The client waits for a while, and then takes it.
+/// The only candidate is reserved for another client. The client waits for a while, and then takes
+/// it.
 #[test]
 fn take_b6_only_candidate_is_taken_after_its_reservation() {
     let (mut harness, request) = Harness::searching();
@@ -195,7 +199,8 @@ fn take_b6_only_candidate_is_taken_after_its_reservation() {
     assert_eq!(harness.takes().len(), 4);
 }
 
-/// A take frees disk space, so it must not wait for the client's own swap of the same entry, which exceeds the quota.
+/// A take frees disk space, so it must not wait for the client's own swap of the same entry, which
+/// exceeds the quota.
 #[test]
 fn take_does_not_wait_for_a_swap_beyond_the_quota() {
     let mut harness = Harness::of_four();
@@ -208,7 +213,8 @@ fn take_does_not_wait_for_a_swap_beyond_the_quota() {
     harness.assert_taken(&entry);
 }
 
-/// Replica 3 is faulty. It sends the entry with an invalid signature before the others send it. Replica 2 still gets the entry.
+/// Replica 3 is faulty. It sends the entry with an invalid signature before the others send it.
+/// Replica 2 still gets the entry.
 #[test]
 fn take_sends_a_valid_content_although_one_was_forged() {
     let (mut harness, search) = Harness::searching();

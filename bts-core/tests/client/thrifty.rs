@@ -1,5 +1,5 @@
-//! Tests of thrifty reads (R-4.2e). A client with many open requests sends a read to a quorum, and to the others only if these do
-//! not suffice.
+//! Tests of thrifty reads (R-4.2e). A client with many open requests sends a read to a quorum, and
+//! to the others only if these do not suffice.
 
 use bts_core::client::{Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId};
@@ -15,7 +15,8 @@ fn asked(harness: &mut Harness) -> (Vec<u16>, Option<RequestId>) {
     (receivers(&sent), sent.first().map(|(_, request)| *request))
 }
 
-/// Begins a read that leaves out one replica. Returns the replicas that are asked, the request, and the one that is left out.
+/// Begins a read that leaves out one replica. Returns the replicas that are asked, the request, and
+/// the one that is left out.
 fn begin_read(harness: &mut Harness) -> (Vec<u16>, RequestId, u16) {
     harness.rdp();
     let (asked, request) = asked(harness);
@@ -83,7 +84,8 @@ fn thrifty_r42e_last_replica_is_asked_if_the_others_do_not_suffice() {
     harness.assert_found(&entry);
 }
 
-/// The client leaves out the same replica as long as the others suffice. When they do not, it leaves out another one.
+/// The client leaves out the same replica as long as the others suffice. When they do not, it
+/// leaves out another one.
 #[test]
 fn thrifty_r42e_last_replica_changes_when_the_others_do_not_suffice() {
     let mut harness = Harness::thrifty(4, 1, 0);

@@ -1,4 +1,5 @@
-//! The time and the bytes of an upload, with faulty replicas at each place of its pipeline. The replicas are counters.
+//! The time and the bytes of an upload, with faulty replicas at each place of its pipeline
+//! . The replicas are counters.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use bts_core::ids::{ReplicaId, Seq, Session, SpaceName, VersionId};
 use bts_core::time::Time;
 use bts_test_signing::{Keys, key, signer};
 
-/// A file of 256 MiB. Each link carries a block in a step, which makes about 100 Mbit/s, and a round trip takes 80 ms.
+/// A file of 256 MiB. Each link carries a block in a step, which makes about 100 Mbit/s, and a
+/// round trip takes 80 ms.
 const BLOCKS: u64 = 4096;
 const STEP_US: u64 = 5_000;
 const ROUND_TRIP: u64 = 16;
@@ -28,7 +30,8 @@ enum Fault {
     Claims(u64),
     /// It forwards nothing, and signs at once.
     Signs,
-    /// It forwards nothing, and fails whenever it gets a block from the writer. So it leaves the pipeline, and joins it again.
+    /// It forwards nothing, and fails whenever it gets a block from the writer. So it leaves the
+    /// pipeline, and joins it again.
     Flaps,
 }
 
@@ -214,7 +217,8 @@ fn r822_file_crosses_the_writers_link_once() {
     }
 }
 
-/// Without pipelines, the writer would send a copy to each correct replica, and to each liar that asks for one.
+/// Without pipelines, the writer would send a copy to each correct replica, and to each liar that
+/// asks for one.
 #[test]
 fn r822_faulty_replicas_cost_no_more_than_without_pipelines() {
     let mut all = vec![Fault::Fails, Fault::Freezes, Fault::Signs, Fault::Flaps];

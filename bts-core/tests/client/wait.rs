@@ -72,7 +72,8 @@ fn wait_entry_pushed_by_few_is_written_back() {
     assert!(matches!(harness.outcome(), Outcome::Found(_)));
 }
 
-/// If replicas answer late, the writer also reaches them late. So the client waits longer for their notifications.
+/// If replicas answer late, the writer also reaches them late. So the client waits longer for their
+/// notifications.
 #[test]
 fn wait_write_back_is_delayed_if_replicas_are_slow() {
     let mut harness = Harness::of_four();
@@ -86,8 +87,8 @@ fn wait_write_back_is_delayed_if_replicas_are_slow() {
     assert_eq!(harness.write_backs().len(), 3);
 }
 
-/// A replica drops waiters when the connection ends. So the client repeats the request on a new connection, even if
-/// it was answered before.
+/// A replica drops waiters when the connection ends. So the client repeats the request on a new
+/// connection, even if it was answered before.
 #[test]
 fn wait_request_is_repeated_on_a_new_connection() {
     let mut harness = Harness::of_four();
@@ -131,7 +132,8 @@ fn wait_r44_pushes_to_an_in_start_its_take() {
     assert_eq!(harness.cancels(), [request; 4]);
 }
 
-/// If all entries that the replicas named are removed, the client asks again. The replicas may hold more matches than they named.
+/// If all entries that the replicas named are removed, the client asks again. The replicas may hold
+/// more matches than they named.
 #[test]
 fn wait_request_is_repeated_if_all_candidates_are_removed() {
     let mut harness = Harness::of_four();

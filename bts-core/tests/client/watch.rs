@@ -42,7 +42,8 @@ impl Fixture {
         fixture
     }
 
-    /// Sends the last page of a replica, and then a notice, so that the client asks for the next page.
+    /// Sends the last page of a replica, and then a notice, so that the client asks for the next
+    /// page.
     fn send(&mut self, from: u16, changes: &[JournalEvent], has_gap: bool) -> ReplyBody {
         let next = Cursor::at(Lsn(self.harness.time().as_micros()));
         let page = ReplyBody::Journal(Box::new(JournalPage {

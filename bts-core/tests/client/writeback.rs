@@ -1,4 +1,5 @@
-//! Tests of entries that fewer than `q` replicas report as uncontested. The client writes them back (R-4.2b), or drops them.
+//! Tests of entries that fewer than `q` replicas report as uncontested. The client writes them back
+//! (R-4.2b), or drops them.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::NewTuple;
@@ -42,8 +43,8 @@ fn writeback_r42b_entry_reported_by_fewer_than_q() {
     harness.assert_found(&entry);
 }
 
-/// A faulty replica names removed entries, one after the other. A read writes back one of them at a time. Meanwhile it
-/// writes back the entry that a correct replica reports.
+/// A faulty replica names removed entries, one after the other. A read writes back one of them at a
+/// time. Meanwhile it writes back the entry that a correct replica reports.
 #[test]
 fn writeback_of_invented_entries_does_not_delay_others() {
     let (mut harness, request) = Harness::reading();
@@ -74,7 +75,8 @@ fn writeback_r42b_contested_entry_is_written_back() {
     harness.assert_found(&entry);
 }
 
-/// The writer has signed two contents for one id. `s2` stores the first one, which says nothing about the second one.
+/// The writer has signed two contents for one id. `s2` stores the first one, which says nothing
+/// about the second one.
 #[test]
 fn writeback_a2_ack_counts_for_the_content_that_was_sent() {
     let mut harness = Harness::of_four();
@@ -90,8 +92,8 @@ fn writeback_a2_ack_counts_for_the_content_that_was_sent() {
     harness.assert_found(&other);
 }
 
-/// A replica reports an entry, and later says that it has nothing: it has lost the entry in a power failure. The client writes
-/// the entry back to this replica too.
+/// A replica reports an entry, and later says that it has nothing: it has lost the entry in a power
+/// failure. The client writes the entry back to this replica too.
 #[test]
 fn writeback_reaches_replicas_that_lost_the_entry() {
     let (mut harness, request) = Harness::reading();
@@ -109,8 +111,9 @@ fn writeback_reaches_replicas_that_lost_the_entry() {
     harness.assert_found(&entry);
 }
 
-/// The client ignores an entry with an invalid signature if fewer than `q` replicas report it, and blames the sender. The same
-/// holds for a replacement whose proof is `q` first votes, which do not decide.
+/// The client ignores an entry with an invalid signature if fewer than `q` replicas report it, and
+/// blames the sender. The same holds for a replacement whose proof is `q` first votes, which do not
+/// decide.
 #[test]
 fn writeback_forged_entry_is_not_relayed() {
     let signer = Harness::of_four();
@@ -184,8 +187,8 @@ fn writeback_a7_replacement_travels_with_its_decision() {
     harness.assert_found(&replacement);
 }
 
-/// A faulty replica sends a replacement with an invalid proof. The client blames only this replica. Others report the same hash,
-/// because the hash does not cover the proof.
+/// A faulty replica sends a replacement with an invalid proof. The client blames only this replica.
+/// Others report the same hash, because the hash does not cover the proof.
 #[test]
 fn writeback_only_the_sender_of_an_invalid_proof_is_blamed() {
     let (mut harness, request) = Harness::reading();
@@ -210,8 +213,8 @@ fn writeback_only_the_sender_of_an_invalid_proof_is_blamed() {
     panic!("the replacement that s0 holds is not written back");
 }
 
-/// The only report of a replacement has an invalid proof. When correct replicas report the same replacement, the client returns
-/// it.
+/// The only report of a replacement has an invalid proof. When correct replicas report the same
+/// replacement, the client returns it.
 #[test]
 fn writeback_replacement_is_returned_after_an_invalid_proof() {
     let mut harness = Harness::of_four();

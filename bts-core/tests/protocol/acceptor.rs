@@ -1,5 +1,5 @@
-//! Tests of what an acceptor refuses. The model check in `tests/src/model/instance` would not notice if some of these
-//! refusals were missing.
+//! Tests of what an acceptor refuses. The model check in `tests/src/model/instance` would
+//! not notice if some of these refusals were missing.
 
 use bts_core::consensus::acceptor::{Acceptor, Refusal};
 use bts_core::ids::Ballot;

@@ -19,7 +19,8 @@ fn pair(left: Digest, right: Digest) -> Digest {
         .finish()
 }
 
-/// Returns the root as docs/wire.md defines it: nodes are paired from the left, and a single last one moves up.
+/// Returns the root as docs/wire.md defines it: nodes are paired from the left, and a single last
+/// one moves up.
 fn literal_root(mut level: Vec<Digest>) -> Digest {
     while level.len() > 1 {
         let pairs = level.chunks(2);
@@ -81,8 +82,8 @@ fn batch_inner_nodes_and_messages_have_different_hashes() {
     assert_ne!(top, as_leaf);
 }
 
-/// The proposer of ballot `b` is replica `((h(id) mod n) + (b-1) mod (f+1)) mod n`. The test computes this with 128 bits, so that
-/// nothing overflows.
+/// The proposer of ballot `b` is replica `((h(id) mod n) + (b-1) mod (f+1)) mod n`. The test
+/// computes this with 128 bits, so that nothing overflows.
 #[test]
 fn ballot_proposer_is_as_defined() {
     for (n, f) in [(1, 0), (4, 1), (6, 1), (7, 2), (40, 13)] {

@@ -1,5 +1,5 @@
-//! Compares the choice of values with `reference.rs`, for everything that three promises can contain, and for random
-//! promises in larger clusters.
+//! Compares the choice of values with `reference.rs`, for everything that three promises
+//! can contain, and for random promises in larger clusters.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::reference::permitted;
 use crate::signed_statements::{Pick, ReportedVotes, Statements, reported};
 use crate::support::{check_property, some_hash};
 
-/// Returns the values that `bts-core` permits after these promises for `ballot`, by replicas 0, 1 and so on.
+/// Returns the values that `bts-core` permits after these promises for `ballot`, by replicas 0, 1
+/// and so on.
 fn permitted_by_core(
     signed: &Statements,
     ballot: u32,
@@ -35,8 +36,8 @@ fn permitted_by_core(
     permits
 }
 
-/// Returns whether these promises are possible with at most `f` faulty replicas: all prepared certificates of one ballot are for
-/// one take request.
+/// Returns whether these promises are possible with at most `f` faulty replicas: all prepared
+/// certificates of one ballot are for one take request.
 fn is_possible(promises: &[ReportedVotes]) -> bool {
     let mut certificates: Vec<_> = promises
         .iter()
@@ -48,7 +49,8 @@ fn is_possible(promises: &[ReportedVotes]) -> bool {
     ballots.len() == certificates.len()
 }
 
-/// Returns everything that a promise for ballot 2 can contain, in an instance with two take requests.
+/// Returns everything that a promise for ballot 2 can contain, in an instance with two take
+/// requests.
 fn everything() -> Vec<ReportedVotes> {
     let mut certificates = vec![None];
     for ballot in 0..=1 {
@@ -140,8 +142,8 @@ fn choose_needs_exactly_p_promises_of_one_ballot() {
     assert_eq!(choose(size, &ballots), Err(BadPromises::Mixed));
 }
 
-/// (A4) The policy restricts the free choice only. A take request that may have been decided is proposed even if the policy seems
-/// to forbid it.
+/// (A4) The policy restricts the free choice only. A take request that may have been decided is
+/// proposed even if the policy seems to forbid it.
 #[test]
 fn choose_a4_policy_restricts_only_the_free_choice() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
@@ -166,8 +168,8 @@ fn choose_a4_policy_restricts_only_the_free_choice() {
     assert_eq!(permitted_by_core(&signed, 1, &free), [0].into());
 }
 
-/// A promise is invalid if the policy allows none of its take requests. So no recovery starts without a take request that it
-/// can choose.
+/// A promise is invalid if the policy allows none of its take requests. So no recovery starts
+/// without a take request that it can choose.
 #[test]
 fn promise_needs_an_allowed_take() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
@@ -196,8 +198,9 @@ fn choose_d3_free_choice_is_among_allowed_takes() {
     assert_eq!(hashes, [0, 1].map(|take| signed.hash(take)).into());
 }
 
-/// (D3) A proposal contains the take requests of all first votes, also forbidden ones, because the promises are checked with
-/// them. Of the other take requests it contains only those that the policy allows.
+/// (D3) A proposal contains the take requests of all first votes, also forbidden ones, because the
+/// promises are checked with them. Of the other take requests it contains only those that the
+/// policy allows.
 #[test]
 fn choose_d3_proposal_contains_the_takes_that_acceptors_need() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false, false]);

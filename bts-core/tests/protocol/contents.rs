@@ -1,4 +1,5 @@
-//! Entries and take requests are accepted only if they are well-formed and signed by their author.
+//! Entries and take requests are accepted only if they are well-formed and signed by their author
+//!
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
@@ -47,7 +48,8 @@ fn signed_kinds_are_not_interchangeable() {
     }
 }
 
-/// (C7) The signatures of clients stay valid if replicas are replaced, but are invalid in another cluster.
+/// (C7) The signatures of clients stay valid if replicas are replaced, but are invalid in another
+/// cluster.
 #[test]
 fn entry_c7_is_bound_to_the_cluster_and_not_to_its_configuration() {
     let here = Keys::of_four();
@@ -122,7 +124,8 @@ fn entry_and_take_lists_are_bounded_while_decoding() {
     assert!(matches!(refused, Some(InvalidMessage::Undecodable(_))));
 }
 
-/// a tuple that a swap put in place can be swapped again, so a take request may name any version.
+/// a tuple that a swap put in place can be swapped again, so a take request may name any
+/// version.
 #[test]
 fn take_of_any_version_is_well_formed() {
     let cluster = Keys::of_four();
@@ -188,8 +191,8 @@ fn entry_and_take_every_flipped_bit_is_refused() {
     }
 }
 
-/// The received bytes are hashed, not a new encoding of the message. So a longer encoding than necessary is valid, and has a hash
-/// of its own.
+/// The received bytes are hashed, not a new encoding of the message. So a longer encoding than
+/// necessary is valid, and has a hash of its own.
 #[test]
 fn payload_is_hashed_as_received() {
     let cluster = Keys::of_four();

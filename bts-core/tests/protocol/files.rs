@@ -1,4 +1,5 @@
-//! Chains of blocks, and exhaustive checks of what readers and replicas conclude from `f` lies.
+//! Chains of blocks, and exhaustive checks of what readers and replicas conclude from `f` lies
+//!
 
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::file::{
@@ -125,7 +126,8 @@ fn configuration(replicas: u8, faults: usize) -> Configuration {
     Configuration::new(ClusterId([0; 32]), 0, keys.collect(), faults, policy).expect("a legal size")
 }
 
-/// Returns all combinations of answers from the replicas that lack a stored file or lie: all but `q-f`.
+/// Returns all combinations of answers from the replicas that lack a stored file or lie: all but
+/// `q-f`.
 fn answers(configuration: &Configuration) -> Vec<Lacking> {
     let size = configuration.size();
     let mut all = vec![Lacking::default()];

@@ -1,5 +1,6 @@
-//! Tests the wire format byte by byte. `golden.txt` contains one message and one stored record of every kind, signed with publicly
-//! known keys. Released lines never change (docs/compatibility.md).
+//! Tests the wire format byte by byte. `golden.txt` contains one message and one stored record of
+//! every kind, signed with publicly known keys. Released lines never change
+//! (docs/compatibility.md).
 
 use std::collections::BTreeSet;
 use std::convert::identity;
@@ -133,7 +134,8 @@ fn wire_hashes_golden_vectors() {
     ]);
 }
 
-/// Every variant of the enums has a line: the tags in use are 0, 1, 2 and so on, and the next one is unknown.
+/// Every variant of the enums has a line: the tags in use are 0, 1, 2 and so on, and the next one
+/// is unknown.
 #[test]
 fn wire_golden_vectors_cover_every_tag() {
     let samples = Samples::new();

@@ -1,4 +1,5 @@
-//! Keys, logs, expiry and watches: samples of their messages, the form of their take requests, and the rights for them.
+//! Keys, logs, expiry and watches: samples of their messages, the form of their take requests, and
+//! the rights for them.
 
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakeRequest};
@@ -204,7 +205,8 @@ fn log_r82_values_are_permanent() {
     }
 }
 
-/// anybody can make a take request without a signature, so it must not be able to do anything else.
+/// anybody can make a take request without a signature, so it must not be able to do
+/// anything else.
 #[test]
 fn expiry_r85_take_has_exactly_one_form() {
     let samples = Samples::new();

@@ -1,5 +1,5 @@
-//! Tests of messages and consensus, mostly with malicious input: signatures, certificates, promises, the choice of values, the
-//! acceptor and the codec.
+//! Tests of messages and consensus, mostly with malicious input: signatures, certificates,
+//! promises, the choice of values, the acceptor and the codec.
 
 mod acceptor;
 mod batches;

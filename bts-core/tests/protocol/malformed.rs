@@ -1,4 +1,5 @@
-//! The decoder and the verifier answer malicious bytes with an error, quickly, and without much more memory than the bytes take.
+//! The decoder and the verifier answer malicious bytes with an error, quickly, and without much
+//! more memory than the bytes take.
 
 use std::collections::BTreeSet;
 
@@ -100,8 +101,8 @@ fn codec_cut_messages_are_refused() {
     }
 }
 
-/// Puts a huge number at every position of every message. The decoder must not allocate memory for a huge length, nor count a
-/// huge number of elements that take no bytes.
+/// Puts a huge number at every position of every message. The decoder must not allocate memory for
+/// a huge length, nor count a huge number of elements that take no bytes.
 #[test]
 fn codec_huge_lengths_are_refused() {
     let huge: [&[u8]; 4] = [
@@ -122,8 +123,9 @@ fn codec_huge_lengths_are_refused() {
     assert!(refused > 10_000, "too few lengths were refused: {refused}");
 }
 
-/// The decoding library allocates memory for a text or byte string before it checks that the bytes are there. So the limit on
-/// memory depends on the size of the frame: a short frame that claims a long text is refused by this limit.
+/// The decoding library allocates memory for a text or byte string before it checks that the bytes
+/// are there. So the limit on memory depends on the size of the frame: a short frame that claims a
+/// long text is refused by this limit.
 #[test]
 fn codec_memory_limit_depends_on_frame_size() {
     let claims = |bytes: &[u8]| match codec::decode_peer::<Tuple>(bytes) {
@@ -139,7 +141,8 @@ fn codec_memory_limit_depends_on_frame_size() {
     }
 }
 
-/// Decoded small integers take ten times as much memory as their bytes. The limit on memory must not refuse them.
+/// Decoded small integers take ten times as much memory as their bytes. The limit on memory must
+/// not refuse them.
 #[test]
 fn codec_small_integers_stay_within_the_limit() {
     let integers = vec![Field::from(1u8); 2040];
@@ -180,7 +183,8 @@ fn codec_frames_beyond_the_limit_are_refused() {
     );
 }
 
-/// The limit on memory does not refuse a frame that the limit on bytes allows, even if it is full of small numbers.
+/// The limit on memory does not refuse a frame that the limit on bytes allows, even if it is full
+/// of small numbers.
 #[test]
 fn codec_full_frames_of_small_numbers_decode() {
     for elements in [100, 4_092, 65_532, 1_048_570, CLIENT_FRAME_BYTES_MAX - 5] {
@@ -191,7 +195,8 @@ fn codec_full_frames_of_small_numbers_decode() {
     }
 }
 
-/// Random bytes cause no panic. If they can be decoded, the result can be encoded and decoded again.
+/// Random bytes cause no panic. If they can be decoded, the result can be encoded and decoded
+/// again.
 #[test]
 fn codec_random_bytes_never_panic() {
     let random = prop::collection::vec(any::<u8>(), 0..200);
@@ -257,8 +262,8 @@ impl Change {
     }
 }
 
-/// Altered messages that can still be decoded reach the verifier. It must not panic, and must accept only the statements of the
-/// unaltered samples.
+/// Altered messages that can still be decoded reach the verifier. It must not panic, and must
+/// accept only the statements of the unaltered samples.
 #[test]
 fn verifier_refuses_altered_messages() {
     let samples = Samples::new();
@@ -360,7 +365,8 @@ impl Accepted {
     }
 }
 
-/// Tuples with fields of every type and value can be encoded and decoded again. Floats keep their bits.
+/// Tuples with fields of every type and value can be encoded and decoded again. Floats keep their
+/// bits.
 #[test]
 fn codec_any_tuple_round_trips() {
     let field = prop_oneof![

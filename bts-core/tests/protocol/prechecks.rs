@@ -1,4 +1,5 @@
-//! A precheck stands only for the bytes that it has verified, and only in its configuration.
+//! A precheck stands only for the bytes that it has verified, and only in its configuration
+//!
 
 use std::sync::Arc;
 

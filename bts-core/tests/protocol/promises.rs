@@ -14,7 +14,8 @@ use crate::support::{
     WRITER, edited, entry_id, id_in, keys_after_a_checkpoint, some_hash, swap_by,
 };
 
-/// A cluster, a take request of the instance that all promises here are about, and some take requests of other instances.
+/// A cluster, a take request of the instance that all promises here are about, and some take
+/// requests of other instances.
 struct Fixture {
     cluster: Keys,
     take: Verified<TakeRequest>,

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::signed_statements::{Pick, ReportedVotes, Statements};
 
-/// Returns every value that may be proposed after these promises. Cases a and b give at most one value.
+/// Returns every value that may be proposed after these promises. Cases a and b give at most one
+/// value.
 pub(crate) fn permitted(signed: &Statements, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
     let a = highest_prepared(promises);
     if !a.is_empty() {

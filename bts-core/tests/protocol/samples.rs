@@ -1,4 +1,5 @@
-//! One message of every kind, signed with publicly known keys. `golden.rs` compares their bytes, and `malformed.rs` alters them.
+//! One message of every kind, signed with publicly known keys. `golden.rs` compares their bytes,
+//! and `malformed.rs` alters them.
 
 use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::{

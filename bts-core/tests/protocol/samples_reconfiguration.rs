@@ -1,4 +1,5 @@
-//! Samples of the messages about changes of the configuration, and of a certificate inherited from an earlier configuration.
+//! Samples of the messages about changes of the configuration, and of a certificate inherited from
+//! an earlier configuration.
 
 use bts_core::configuration::{Genesis, ReplicaInfo};
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};

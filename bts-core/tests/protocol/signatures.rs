@@ -1,5 +1,6 @@
-//! All replicas must agree on which signatures are valid (R-2.5, A12). So the verifier refuses crafted signatures that plain
-//! Ed25519 verification accepts, and those that a careless cache would accept.
+//! All replicas must agree on which signatures are valid (R-2.5, A12). So the verifier refuses
+//! crafted signatures that plain Ed25519 verification accepts, and those that a careless cache
+//! would accept.
 
 use std::sync::Arc;
 
@@ -47,8 +48,8 @@ fn vote_with(signature: [u8; 64], replica: u16) -> SignedVote {
     }
 }
 
-/// A faulty replica chooses the nonce 0, so that the point R is the neutral element. Then `s = H(R, A, M) a` satisfies the
-/// equation, and only strict verification refuses the signature.
+/// A faulty replica chooses the nonce 0, so that the point R is the neutral element. Then
+/// `s = H(R, A, M) a` satisfies the equation, and only strict verification refuses the signature.
 #[test]
 fn signature_a12_with_a_small_order_point_is_refused() {
     let cluster = Keys::of_four();
@@ -137,8 +138,9 @@ fn signature_a12_is_not_malleable() {
     );
 }
 
-/// The verifier caches the Merkle roots of valid votes. It must still refuse such a vote if it comes with another signature.
-/// Other replicas would refuse that vote, and blame the replica that relays it.
+/// The verifier caches the Merkle roots of valid votes. It must still refuse such a vote if it
+/// comes with another signature. Other replicas would refuse that vote, and blame the replica that
+/// relays it.
 #[test]
 fn signature_a12_is_checked_even_if_the_root_is_known() {
     let cluster = Keys::of_four();

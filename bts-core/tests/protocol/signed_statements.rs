@@ -1,5 +1,5 @@
-//! Signed statements about one instance. Each is made once and kept, because exhaustive checks would be too slow with a signature
-//! at every step.
+//! Signed statements about one instance. Each is made once and kept, because exhaustive checks
+//! would be too slow with a signature at every step.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -52,7 +52,8 @@ pub(crate) struct Statements {
 }
 
 impl Statements {
-    /// Creates one take request of the entry for each flag. The flag says whether the policy allows the take request.
+    /// Creates one take request of the entry for each flag. The flag says whether the policy allows
+    /// the take request.
     pub(crate) fn new(cluster: Keys, allowed: &[bool]) -> Self {
         let id = entry_id();
         let take = |seed| swap_by(&cluster, seed, &id);
@@ -128,7 +129,8 @@ impl Statements {
         Ok(promise)
     }
 
-    /// Returns the choice that these promises for `ballot` allow. They are of the replicas 0, 1 and so on.
+    /// Returns the choice that these promises for `ballot` allow. They are of the replicas 0, 1 and
+    /// so on.
     pub(crate) fn choose(
         &self,
         ballot: u32,

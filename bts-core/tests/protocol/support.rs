@@ -127,7 +127,8 @@ pub(crate) fn refusal(new: NewTuple) -> Option<InvalidMessage> {
     refusal
 }
 
-/// Asserts that a message is valid, and that it is not with any bit flipped. Returns how many of these copies can be decoded.
+/// Asserts that a message is valid, and that it is not with any bit flipped. Returns how many of
+/// these copies can be decoded.
 pub(crate) fn assert_flips_are_refused<T: Serialize + DeserializeOwned>(
     message: &T,
     is_valid: impl Fn(T) -> bool,

@@ -1,5 +1,5 @@
-//! Tests of counting votes: one per replica and kind, quorums for prepared certificates and decisions, and evidence only against
-//! faulty replicas.
+//! Tests of counting votes: one per replica and kind, quorums for prepared certificates and
+//! decisions, and evidence only against faulty replicas.
 
 use bts_core::consensus::certificate::{CertificateKind, SignedVote, Statement, VoteKind};
 use bts_core::consensus::tally::Votes;
@@ -68,8 +68,8 @@ fn tally_makes_valid_decisions() {
     }
 }
 
-/// `q` first votes or `q` prepare votes of one ballot make a prepared certificate. Prepare votes are for a higher ballot, so
-/// their certificate replaces the other.
+/// `q` first votes or `q` prepare votes of one ballot make a prepared certificate. Prepare votes
+/// are for a higher ballot, so their certificate replaces the other.
 #[test]
 fn tally_makes_the_highest_prepared_certificate() {
     let cluster = Keys::of_four();
@@ -98,7 +98,8 @@ fn tally_makes_the_highest_prepared_certificate() {
     assert_eq!(votes.decision(size), None);
 }
 
-/// Correct replicas vote for different take requests in different ballots. Only the vote of the highest ballot counts.
+/// Correct replicas vote for different take requests in different ballots. Only the vote of the
+/// highest ballot counts.
 #[test]
 fn tally_votes_in_different_ballots_are_no_equivocation() {
     let cluster = Keys::of_four();

@@ -138,7 +138,8 @@ fn vote_a12_has_one_encoding() {
     };
     let canonical = stmt.to_payload(0);
     assert!(signature(canonical.clone()).is_ok());
-    // The hash has 32 bytes, between its length and the generation. The byte 251 announces a number of two bytes.
+    // The hash has 32 bytes, between its length and the generation. The byte 251 announces a number
+    // of two bytes.
     let mut wasteful = canonical.clone();
     let length = canonical.len() - 34;
     wasteful.splice(length..=length, [251, 32, 0]);

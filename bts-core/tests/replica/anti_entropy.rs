@@ -1,5 +1,5 @@
-//! Tests of anti-entropy. A replica gets all entries and decisions that it lacks from its peers, and nothing else. A
-//! faulty peer can neither keep it busy nor deceive it.
+//! Tests of anti-entropy. A replica gets all entries and decisions that it lacks from its
+//! peers, and nothing else. A faulty peer can neither keep it busy nor deceive it.
 
 use bts_core::content::Content;
 use bts_core::counters;
@@ -73,7 +73,8 @@ impl World {
     }
 }
 
-/// A replica has missed an `out`. It gets the entry although no client reads or takes it, and no replica reconnects.
+/// A replica has missed an `out`. It gets the entry although no client reads or takes it, and no
+/// replica reconnects.
 #[test]
 fn anti_entropy_r66_missed_entry_is_fetched() {
     let mut world = World::of_four();
@@ -86,7 +87,8 @@ fn anti_entropy_r66_missed_entry_is_fetched() {
     assert_eq!(fetched, Some(1));
 }
 
-/// Two replicas store different contents during a partition. If the counters are equal, the contents have one id.
+/// Two replicas store different contents during a partition. If the counters are equal, the
+/// contents have one id.
 #[test]
 fn anti_entropy_r66_both_replicas_fetch_what_they_lack() {
     for other_seq in [2, 1] {
@@ -104,7 +106,8 @@ fn anti_entropy_r66_both_replicas_fetch_what_they_lack() {
     }
 }
 
-/// A replica does not fetch an entry again that it has removed. A peer that still holds it learns that it was removed.
+/// A replica does not fetch an entry again that it has removed. A peer that still holds it learns
+/// that it was removed.
 #[test]
 fn anti_entropy_r66_removed_entry_is_not_fetched_again() {
     let (mut world, client, target) = World::with_entry(&[0, 1]);
@@ -165,7 +168,8 @@ fn anti_entropy_r66_an_empty_replica_catches_up() {
     assert!(progress(&mut world, &client, 0, 1).is_caught_up);
 }
 
-/// If two replicas differ in 10 of 5000 entries, they exchange a few lists, and only the contents that are missing.
+/// If two replicas differ in 10 of 5000 entries, they exchange a few lists, and only the contents
+/// that are missing.
 #[test]
 fn anti_entropy_r66_only_differences_are_transferred() {
     let (mut world, client) = World::with_client(&[0, 1]);
@@ -193,8 +197,8 @@ fn invented(id: &VersionId, count: u64) -> Vec<(VersionId, ContentHash)> {
     (1..=count).map(lie).collect()
 }
 
-/// A faulty peer keeps listing entries that no replica can send. The replica asks for a limited number of them, and then compares
-/// only one range with this peer every few seconds.
+/// A faulty peer keeps listing entries that no replica can send. The replica asks for a limited
+/// number of them, and then compares only one range with this peer every few seconds.
 #[test]
 fn anti_entropy_peer_that_lists_invented_entries_is_asked_rarely() {
     let (mut world, _, target) = World::with_entry(&[0]);
@@ -226,8 +230,8 @@ fn anti_entropy_peer_that_lists_invented_entries_is_asked_rarely() {
     assert!(asked < 40 * 33, "{asked}");
 }
 
-/// The replica ignores answers about another range than it asked for, answers that would make it ask forever, and lists that are
-/// out of order.
+/// The replica ignores answers about another range than it asked for, answers that would make it
+/// ask forever, and lists that are out of order.
 #[test]
 fn anti_entropy_unrequested_answers_are_ignored() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -259,7 +263,8 @@ fn anti_entropy_unrequested_answers_are_ignored() {
     assert_eq!(ignored, Some(4));
 }
 
-/// The replica ignores a content that it has not requested from this peer, and does not store a forged one.
+/// The replica ignores a content that it has not requested from this peer, and does not store a
+/// forged one.
 #[test]
 fn anti_entropy_r66_forged_or_unrequested_contents_are_ignored() {
     let (mut world, client) = World::with_client(&[0]);
@@ -298,7 +303,8 @@ fn anti_entropy_digests_are_answered_at_a_bounded_rate() {
     assert_eq!(answers.count(), 1, "each peer has its own limit");
 }
 
-/// If a peer lists nothing, the replica asks whether a few of its entries were removed, not about all of them.
+/// If a peer lists nothing, the replica asks whether a few of its entries were removed, not about
+/// all of them.
 #[test]
 fn anti_entropy_r66_peer_without_entries_is_asked_about_few() {
     let (mut world, client) = World::with_client(&[0]);
@@ -311,8 +317,8 @@ fn anti_entropy_r66_peer_without_entries_is_asked_about_few() {
     assert!((1..50).contains(&world.sent(asks_for_decision)));
 }
 
-/// A replica holds entries that were taken without its knowledge. It asks a peer that does not list them, applies the decisions,
-/// and at once asks about more entries.
+/// A replica holds entries that were taken without its knowledge. It asks a peer that does not list
+/// them, applies the decisions, and at once asks about more entries.
 #[test]
 fn anti_entropy_r66_missed_decisions_are_fetched() {
     let (mut world, client) = World::with_client(&[0]);
@@ -340,7 +346,8 @@ fn anti_entropy_r66_missed_decisions_are_fetched() {
     }
 }
 
-/// Entries that exceed their writer's quota do not stop a replica from fetching entries of other writers.
+/// Entries that exceed their writer's quota do not stop a replica from fetching entries of other
+/// writers.
 #[test]
 fn anti_entropy_h5_entries_of_a_full_quota_do_not_block_others() {
     let mut world = World::with_limits(&[0, 1], |limits| limits.stored_bytes_per_client = 300_000);

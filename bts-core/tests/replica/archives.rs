@@ -57,7 +57,8 @@ fn archives_r92_of_similar_replicas_share_their_chunks() {
     );
 }
 
-/// Each replica has other certificates. With all of them, a change would need `n` times the disk space of a store of keys.
+/// Each replica has other certificates. With all of them, a change would need `n` times the disk
+/// space of a store of keys.
 #[test]
 fn archives_r92_need_only_the_certificates_of_winners_that_few_replicas_name() {
     let (world, client) = World::with_client(&ALL);

@@ -1,4 +1,5 @@
-//! The merge of a backup, beside a faulty replica that writes its snapshot late or relays later decisions.
+//! The merge of a backup, beside a faulty replica that writes its snapshot late or relays later
+//! decisions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tests of a replica that was away. It gets everything that it missed, and operators can watch its progress.
+//! Tests of a replica that was away. It gets everything that it missed, and operators can
+//! watch its progress.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::hash::Digest;
@@ -79,8 +80,8 @@ fn is_answer(message: &PeerMessage) -> bool {
     )
 }
 
-/// The operations that ran while replica 0 was cut off. They took the entries in `old`, which replica 0 holds. Of the new
-/// entries, only those in `left` are still present.
+/// The operations that ran while replica 0 was cut off. They took the entries in `old`, which
+/// replica 0 holds. Of the new entries, only those in `left` are still present.
 struct Outage {
     old: Vec<Target>,
     left: Vec<Target>,
@@ -143,8 +144,9 @@ impl Outage {
     }
 }
 
-/// Entries were written and taken while a replica was away, and the streams of decisions do not mention them any more.
-/// Anti-entropy still brings the entries that are left, and removes those that were taken.
+/// Entries were written and taken while a replica was away, and the streams of decisions do not
+/// mention them any more. Anti-entropy still brings the entries that are left, and removes those
+/// that were taken.
 #[test]
 fn catch_up_r66_only_remaining_entries_are_fetched() {
     let (mut world, client) = World::with_client(&[0, 1]);
@@ -172,7 +174,8 @@ fn catch_up_r66_only_remaining_entries_are_fetched() {
     );
 }
 
-/// The peers have garbage-collected the decisions that the replica missed, and say only that the entries are removed.
+/// The peers have garbage-collected the decisions that the replica missed, and say only that the
+/// entries are removed.
 ///
 /// To try more operations:
 /// `BTS_OUTAGE=100000 cargo test --release -p bts-core --test replica catch_up_r66_collected`
@@ -191,8 +194,8 @@ fn catch_up_r66_collected_decisions_do_not_prevent_catching_up() {
     outage.await_catch_up(&mut world, &client);
 }
 
-/// A faulty peer lists the same entries as a correct one, but does not send them. The replica soon gets all of them from the
-/// correct peer.
+/// A faulty peer lists the same entries as a correct one, but does not send them. The replica soon
+/// gets all of them from the correct peer.
 #[test]
 fn catch_up_peer_that_sends_no_contents_delays_little() {
     let (mut world, client) = World::with_client(&[0, 1]);
@@ -234,9 +237,9 @@ fn catch_up_peer_that_sends_no_contents_delays_little() {
     assert!((1..1_000).contains(&of_faulty), "{of_faulty}");
 }
 
-/// A5: a faulty replica announces a decision about a version that does not exist. The others answer that this version is
-/// collected. A late replica must not conclude that the whole entry is, because the winner of the real version does not know yet
-/// that it won.
+/// A5: a faulty replica announces a decision about a version that does not exist. The others answer
+/// that this version is collected. A late replica must not conclude that the whole entry is,
+/// because the winner of the real version does not know yet that it won.
 #[test]
 fn catch_up_a5_invented_version_does_not_remove_the_entry() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -249,8 +252,9 @@ fn catch_up_a5_invented_version_does_not_remove_the_entry() {
     world.assert_state(&client, &[0, 1, 2], &target, State::Decided);
 }
 
-/// A5: the others have collected the decision that ended an entry, but they keep an earlier swap, whose winner does not know
-/// that it won. A late replica must get this swap, or it would tell the winner that it lost.
+/// A5: the others have collected the decision that ended an entry, but they keep an earlier swap,
+/// whose winner does not know that it won. A late replica must get this swap, or it would tell the
+/// winner that it lost.
 #[test]
 fn catch_up_a5_swap_before_a_collected_take_is_fetched() {
     let (mut world, [writer, winner, last]) = World::with_clients(&[0, 1, 2]);
@@ -273,8 +277,9 @@ fn catch_up_a5_swap_before_a_collected_take_is_fetched() {
     world.assert_state(&winner, &[0, 1, 2], &target, State::Decided);
 }
 
-/// A replica that was away removes versions without their decisions, which the others have collected. It also collects the proof of
-/// the version that it held, because such proofs count for the client that swaps.
+/// A replica that was away removes versions without their decisions, which the others have
+/// collected. It also collects the proof of the version that it held, because such proofs count for
+/// the client that swaps.
 #[test]
 fn catch_up_r67_proof_of_a_version_removed_without_decision_is_collected() {
     let (mut world, client) = World::with_client(&ALL);
@@ -299,8 +304,9 @@ fn catch_up_r67_proof_of_a_version_removed_without_decision_is_collected() {
     }
 }
 
-/// Peers announce decisions that they then collect, so the replica never applies them. These announcements must not use up the
-/// limited memory for them. Otherwise the replica would miss a later swap, and a read would wait forever.
+/// Peers announce decisions that they then collect, so the replica never applies them. These
+/// announcements must not use up the limited memory for them. Otherwise the replica would miss a
+/// later swap, and a read would wait forever.
 #[test]
 fn catch_up_r42d_announcements_of_collected_decisions_free_their_memory() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -335,9 +341,10 @@ fn catch_up_r42d_announcements_of_collected_decisions_free_their_memory() {
     assert!(is_answered, "{answer:?}");
 }
 
-/// A replica that is behind receives split first votes and a prepared certificate for version 1 of an entry. Then it removes this
-/// version without its decision, which others have collected. A take request of version 1 that arrives late must not make it log
-/// anything about that version: the replica could not restart from such a log.
+/// A replica that is behind receives split first votes and a prepared certificate for version 1 of
+/// an entry. Then it removes this version without its decision, which others have collected. A take
+/// request of version 1 that arrives late must not make it log anything about that version: the
+/// replica could not restart from such a log.
 #[test]
 fn catch_up_r45_version_removed_without_decision_is_not_voted_on() {
     let (mut world, client, first) = World::with_entry(&[0]);

@@ -1,5 +1,5 @@
-//! Checks that nothing leaks: one client key with a quota of 1 MiB uses ever new names and sessions. The variable
-//! `BTS_GENERATIONS` sets the length of the run.
+//! Checks that nothing leaks: one client key with a quota of 1 MiB uses ever new names and
+//! sessions. The variable `BTS_GENERATIONS` sets the length of the run.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,8 @@ fn plan() -> Plan {
     }
 }
 
-/// In two generations of four, s3 is down. In the others it replays the earlier logs, and puts them into its snapshot.
+/// In two generations of four, s3 is down. In the others it replays the earlier logs, and puts them
+/// into its snapshot.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a test has no arguments")]
 fn churn_r99_leaves_nothing_behind() {
@@ -108,7 +109,8 @@ fn replay(world: &mut World, records: &[Record]) {
     }
 }
 
-/// Four new sessions each write a tuple and take it. The first two also lock and release a name, or write and delete a key.
+/// Four new sessions each write a tuple and take it. The first two also lock and release a name, or
+/// write and delete a key.
 fn work(world: &mut World, step: u64) {
     let generation = world.keys.configuration.generation();
     for number in (4 * step..).take(4) {

@@ -1,4 +1,5 @@
-//! Tests of logs from which obsolete records were deleted. They lead to the same state as the whole log.
+//! Tests of logs from which obsolete records were deleted. They lead to the same state as
+//! the whole log.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,8 @@ fn states(world: &mut World, client: &Client, at: u16, targets: &[Target]) -> Ve
         .collect()
 }
 
-/// Runs a random history of four replicas, with writes, swaps and takes. One client never settles, and one replica is away for a
-/// part of the time.
+/// Runs a random history of four replicas, with writes, swaps and takes. One client never settles,
+/// and one replica is away for a part of the time.
 fn random_run(seed: u64) -> (World, Client, Vec<Target>) {
     let mut rng = Rng(seed);
     let (mut world, [client, crashed]) = World::with_clients(&ALL);
@@ -84,8 +85,8 @@ fn random_run(seed: u64) -> (World, Client, Vec<Target>) {
     (world, client, all)
 }
 
-/// Returns whether the answers before and after a restart agree. A garbage-collected swap may return, because no record says
-/// that it was collected.
+/// Returns whether the answers before and after a restart agree. A garbage-collected swap may
+/// return, because no record says that it was collected.
 fn is_same(before: &[State], after: &[State], all: &[Target]) -> bool {
     let is_swapped = |id: &VersionId| all.iter().any(|target| target.id == id.next());
     let mut pairs = all.iter().zip(before.iter().zip(after));
@@ -95,7 +96,8 @@ fn is_same(before: &[State], after: &[State], all: &[Target]) -> bool {
     })
 }
 
-/// A replica has the same state after a restart, whichever obsolete records were deleted from its log.
+/// A replica has the same state after a restart, whichever obsolete records were deleted from its
+/// log.
 #[test]
 fn compaction_shortened_log_restores_the_same_state() {
     for seed in 0..if cfg!(debug_assertions) { 30 } else { 100 } {

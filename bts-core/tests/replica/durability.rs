@@ -1,4 +1,5 @@
-//! Tests that votes, promises and acknowledgements leave only when the records behind them are durable (R-3.2, A9).
+//! Tests that votes, promises and acknowledgements leave only when the records behind them are
+//! durable (R-3.2, A9).
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{ClientBody, FetchTarget, PeerMessage, ReadMode, ReplyBody};
@@ -103,8 +104,8 @@ fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
     }
 }
 
-/// A notification does not overtake an answer that the replica computed earlier. The client believes the later message, and the
-/// notification is not repeated.
+/// A notification does not overtake an answer that the replica computed earlier. The client
+/// believes the later message, and the notification is not repeated.
 #[test]
 fn durability_push_does_not_overtake_an_earlier_answer() {
     for mode in [ReadMode::Rd, ReadMode::In] {

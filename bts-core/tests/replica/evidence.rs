@@ -8,7 +8,8 @@ use bts_test_signing::statement;
 
 use crate::support::World;
 
-/// Lets replica 3 send one commit vote to replica 0, and another to its peers. Returns the evidence that replica 0 reports.
+/// Lets replica 3 send one commit vote to replica 0, and another to its peers. Returns the evidence
+/// that replica 0 reports.
 fn equivocation() -> (World, Evidence, Statement) {
     let (mut world, client, target) = World::with_entry(&[0]);
     let false_vote = world.votes(&[3], 0, VoteKind::Commit, 1, &client.take(&target, 1));

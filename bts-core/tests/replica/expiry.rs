@@ -1,4 +1,5 @@
-//! Tests of expiry: when replicas agree that a content has expired, and how they remove it.
+//! Tests of expiry: when replicas agree that a content has expired, and how they remove it
+//!
 
 use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
@@ -48,7 +49,8 @@ pub(crate) fn expiry_of(world: &World, target: &Target) -> SignedBytes {
     take.signed().clone()
 }
 
-/// Returns how often the only real replica has told its three peers that a content has expired, and its number of first votes.
+/// Returns how often the only real replica has told its three peers that a content has expired, and
+/// its number of first votes.
 fn announced_and_voted(world: &World) -> (usize, usize) {
     let expired = world.sent(|message| matches!(message, PeerMessage::Expired(..)));
     (expired / 3, world.votes_of(0, VoteKind::First).len())
@@ -93,7 +95,8 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
     assert_eq!(announced_and_voted(&world), (3, 2));
 }
 
-/// Returns a replica that has just begun to serve again, and has a lease of 20 seconds with 19 left.
+/// Returns a replica that has just begun to serve again, and has a lease of 20 seconds with 19
+/// left.
 fn resumed_with_lease() -> (World, Target) {
     let (mut world, client) = World::with_client(&[0]);
     let attributes = lease_of(client.at.key, 20_000);
@@ -152,7 +155,8 @@ fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_removed() {
     }
 }
 
-/// Any client can name the entry of another one as a parent. The removal of this entry must not start all timers at once.
+/// Any client can name the entry of another one as a parent. The removal of this entry must not
+/// start all timers at once.
 #[test]
 fn expiry_r73_many_children_start_in_batches() {
     let (mut world, client, parent) = World::with_entry(&[0]);
@@ -175,8 +179,8 @@ fn expiry_r73_many_children_start_in_batches() {
     assert_eq!(announced(&world), 256);
 }
 
-/// A replica announces only a window of expiries while its peers are silent, and a smaller one after each second. It follows a peer
-/// to other contents, but not without limit.
+/// A replica announces only a window of expiries while its peers are silent, and a smaller one
+/// after each second. It follows a peer to other contents, but not without limit.
 #[test]
 fn expiry_r74_announcements_wait_for_the_window() {
     let (mut world, client) = World::with_client(&[0]);
@@ -254,10 +258,12 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     assert!(!votes.is_empty() && votes.iter().all(|vote| vote.hash == expiry.hash()));
 }
 
-/// A restart treats a logged expiry request as agreed. So a promise does not name one that the replica knows only from votes.
+/// A restart treats a logged expiry request as agreed. So a promise does not name one that the
+/// replica knows only from votes.
 #[test]
 fn expiry_r85_promise_names_no_unagreed_request() {
-    // Hashes rank the take requests of disconnected clients, so the expiry request comes first for some of these numbers.
+    // Hashes rank the take requests of disconnected clients, so the expiry request comes first for
+    // some of these numbers.
     for number in 0..8 {
         let (mut world, client, target) = expiring(&[0], u64::MAX);
         let expiry = world.verified(&expiry_of(&world, &target));

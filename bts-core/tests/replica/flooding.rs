@@ -1,5 +1,6 @@
-//! Tests with clients that have many waiters, or many entries that others may not see. These
-//! clients must neither hide tuples from others nor make the requests of others expensive.
+//! Tests with clients that have many waiters, or many entries that others may not see (R-4.2,
+//! These clients must neither hide tuples from others nor make the requests of
+//! others expensive.
 
 use bts_core::content::Attributes;
 use bts_core::ids::{ClientId, Session};
@@ -29,7 +30,8 @@ fn shaped(number: usize) -> Template {
     (0..12).map(field).collect()
 }
 
-/// However many entries a reader may not see, it finds those that it may see. An index contains, for each client, exactly these.
+/// However many entries a reader may not see, it finds those that it may see. An index contains,
+/// for each client, exactly these.
 #[test]
 fn flooding_h1_restricted_entries_do_not_hide_others() {
     let (mut world, [writer, reader, taker]) = World::with_clients(&[0]);
@@ -76,7 +78,8 @@ fn flooding_h2_pushes_to_many_blocked_reads_are_spread_out() {
     assert_eq!(world.pushes(&flooder), 1000, "all get a push in the end");
 }
 
-/// A replica sends a limited number of entries to a waiter. It sends more when the client repeats its request.
+/// A replica sends a limited number of entries to a waiter. It sends more when the client repeats
+/// its request.
 #[test]
 fn flooding_h2_pushes_per_request_are_limited() {
     let (mut world, [writer, idle]) = World::with_clients(&[0]);
@@ -90,8 +93,8 @@ fn flooding_h2_pushes_per_request_are_limited() {
     assert_eq!(world.pushes(&idle), limit + 1);
 }
 
-/// When a client repeats a blocked read, the replica drops the notifications that are still queued for this read. Otherwise a client
-/// could fill the memory by repeating its reads fast.
+/// When a client repeats a blocked read, the replica drops the notifications that are still queued
+/// for this read. Otherwise a client could fill the memory by repeating its reads fast.
 #[test]
 fn flooding_h2_repeated_read_drops_its_pending_pushes() {
     let (mut world, [writer, flooder]) = World::with_clients(&[0]);
@@ -129,7 +132,8 @@ fn flooding_b4_unused_offers_to_one_key_do_not_delay_other_keys() {
     assert!(offers <= 20 * 16, "{offers} offers of one entry");
 }
 
-/// Each template shape makes every `out` more expensive, so a client key can wait only with a limited number of them.
+/// Each template shape makes every `out` more expensive, so a client key can wait only with a
+/// limited number of them.
 #[test]
 fn flooding_h3_shapes_of_blocked_operations_are_limited() {
     let (mut world, [client, other]) = World::with_clients(&[0]);
@@ -145,7 +149,8 @@ fn flooding_h3_shapes_of_blocked_operations_are_limited() {
     assert!(wait(&other, WAITING_SHAPES_PER_CLIENT_MAX), "another key");
 }
 
-/// The limit on the bytes of waiting templates covers absence checks and waiters, and all sessions of a client key.
+/// The limit on the bytes of waiting templates covers absence checks and waiters, and all sessions
+/// of a client key.
 #[test]
 fn flooding_long_templates_are_limited_by_their_bytes() {
     let mut world = World::with_real(&[0]);
@@ -177,7 +182,8 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
     assert!(world.find(&client, long(1000), ReadMode::Rdp).1.is_some());
 }
 
-/// The limit also applies if a client registers short templates, and then repeats each request with a long one.
+/// The limit also applies if a client registers short templates, and then repeats each request with
+/// a long one.
 #[test]
 fn flooding_reissued_reads_are_limited_by_their_bytes() {
     let (mut world, client) = World::with_client(&[0]);
@@ -195,8 +201,8 @@ fn flooding_reissued_reads_are_limited_by_their_bytes() {
     assert!((100..=280).contains(&reissued.count()));
 }
 
-/// A blocked read that has got its maximum of notifications does not count until the client repeats it. Meanwhile the client can
-/// register other reads, so the limit applies to repeated reads too.
+/// A blocked read that has got its maximum of notifications does not count until the client repeats
+/// it. Meanwhile the client can register other reads, so the limit applies to repeated reads too.
 #[test]
 fn flooding_h3_shapes_are_limited_for_reissued_reads_too() {
     let (mut world, [client, writer]) = World::with_clients(&[0]);
@@ -246,7 +252,8 @@ fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
     assert!(!world.find_tasks(&reader, ReadMode::Rdp).is_empty());
 }
 
-/// A client that ignores offers makes the replica repeat them. One tick repeats only a few, and authors take turns.
+/// A client that ignores offers makes the replica repeat them. One tick repeats only a few, and
+/// authors take turns.
 #[test]
 fn flooding_r73_offers_are_repeated_in_small_steps() {
     let (mut world, client) = World::with_client(&[0]);
@@ -299,8 +306,8 @@ fn flooding_h5_further_contents_cause_little_work_for_others() {
     );
 }
 
-/// Two `in`s wait for different contents of one entry. Each gets a notification for its content, also if that content arrives while the
-/// entry is being offered.
+/// Two `in`s wait for different contents of one entry. Each gets a notification for its content,
+/// also if that content arrives while the entry is being offered.
 #[test]
 fn flooding_h5_later_content_reaches_every_waiter() {
     for kinds in [["a", "b"], ["b", "a"]] {
@@ -319,7 +326,8 @@ fn flooding_h5_later_content_reaches_every_waiter() {
     }
 }
 
-/// Listing a whole space takes one template for each length. If each needed an index, they would evict all others of the client.
+/// Listing a whole space takes one template for each length. If each needed an index, they would
+/// evict all others of the client.
 #[test]
 fn flooding_wildcards_of_all_lengths_share_one_index() {
     let (mut world, client) = World::with_client(&[0]);

@@ -1,5 +1,6 @@
-//! Tests of a full disk. While its headroom lasts, a replica handles everything that frees disk space. With a
-//! full disk it answers reads, gives no votes or promises, and loses none that it gave before.
+//! Tests of a full disk. While its headroom lasts, a replica handles everything that frees
+//! disk space. With a full disk it answers reads, gives no votes or promises, and loses none that
+//! it gave before.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{
@@ -49,7 +50,8 @@ fn low_disk_r33_allows_only_operations_that_do_not_grow() {
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
-/// When disk space is freed, the replica accepts new entries, and at once fetches those that it missed.
+/// When disk space is freed, the replica accepts new entries, and at once fetches those that it
+/// missed.
 #[test]
 fn low_disk_r33_catches_up_when_disk_space_is_freed() {
     let (mut world, client, _) = with_disk(DiskState::Low);
@@ -64,7 +66,8 @@ fn low_disk_r33_catches_up_when_disk_space_is_freed() {
     world.out(&client, 3, task(3), &[0]);
 }
 
-/// A faulty proposer of a ballot cannot use up the headroom by choosing a take request that stores more than it removes.
+/// A faulty proposer of a ballot cannot use up the headroom by choosing a take request that stores
+/// more than it removes.
 #[test]
 fn low_disk_r33_headroom_is_not_used_by_free_choices_of_a_recovery() {
     let votes = |disk: DiskState, replacement: Tuple| {
@@ -85,8 +88,9 @@ fn low_disk_r33_headroom_is_not_used_by_free_choices_of_a_recovery() {
     assert_eq!(votes(low(), beyond_limit), 0);
 }
 
-/// A malicious client sends one replica a take request that stores more than it removes. The first replica has a full disk and
-/// refuses this take request in every ballot, and another one is silent. A worker must still be able to take the entry.
+/// A malicious client sends one replica a take request that stores more than it removes. The first
+/// replica has a full disk and refuses this take request in every ballot, and another one is
+/// silent. A worker must still be able to take the entry.
 #[test]
 fn low_disk_r33_refused_take_does_not_block_others() {
     let (mut world, [malicious, worker]) = World::with_clients(&[0, 1, 2]);
@@ -158,7 +162,8 @@ fn full_disk_replica_promises_and_logs_nothing() {
     assert_eq!(world.replica(0).deadline(), None, "nothing is due");
 }
 
-/// When disk space is freed, the timers of pending instances run, and refused requests succeed when they are repeated.
+/// When disk space is freed, the timers of pending instances run, and refused requests succeed when
+/// they are repeated.
 #[test]
 fn full_disk_replica_continues_when_disk_space_is_freed() {
     let (mut world, client, target) = with_disk(DiskState::Full);

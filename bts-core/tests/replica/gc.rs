@@ -1,4 +1,5 @@
-//! Tests of garbage collection: what replicas collect, when, and how they answer afterwards.
+//! Tests of garbage collection: what replicas collect, when, and how they
+//! answer afterwards.
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FetchTarget, PeerMessage};
@@ -8,7 +9,8 @@ use crate::queries::{ACK, State, VOTED, assert_refused};
 use crate::signed_messages::{Client, Target, applied, collected, task};
 use crate::support::{ALL, Plan, SECOND, World};
 
-/// Creates one real replica in a cluster of five, and returns three versions of an entry, of which the last is present.
+/// Creates one real replica in a cluster of five, and returns three versions of an entry, of which
+/// the last is present.
 fn three_versions_in_a_cluster_of_five() -> (World, Client, [Target; 3]) {
     let mut world = World::new(Plan {
         n: 5,
@@ -68,7 +70,8 @@ fn gc_a6_decision_is_kept_until_others_have_logged_it() {
     world.assert_state(&client, &ALL, &target, State::Collected);
 }
 
-/// A6: a replica keeps a decision while its replacement is present, because the decision is the proof of the replacement.
+/// A6: a replica keeps a decision while its replacement is present, because the decision is the
+/// proof of the replacement.
 #[test]
 fn gc_a6_decision_is_kept_while_its_replacement_is_present() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
@@ -87,7 +90,8 @@ fn gc_a6_decision_is_kept_while_its_replacement_is_present() {
     }
 }
 
-/// E2: a replica has missed several swaps, and the others have collected the first. It still gets the tuple of the last one.
+/// E2: a replica has missed several swaps, and the others have collected the first. It still gets
+/// the tuple of the last one.
 #[test]
 fn gc_e2_versions_after_collected_ones_are_fetched() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
@@ -114,7 +118,8 @@ fn gc_e2_versions_after_collected_ones_are_fetched() {
     world.assert_state(&client, &ALL, &fourth, State::Collected);
 }
 
-/// E2: a replacement does not stay if the replica had heard that it was taken before it applied the swap.
+/// E2: a replacement does not stay if the replica had heard that it was taken before it applied the
+/// swap.
 #[test]
 fn gc_e2_replacement_that_was_taken_earlier_is_removed() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -134,7 +139,8 @@ fn gc_e2_replacement_that_was_taken_earlier_is_removed() {
     assert_eq!(world.replica(0).present_contents().count(), 0);
 }
 
-/// After a restart, a replica does not know which peers have logged a decision, and they may have collected it. So it asks them.
+/// After a restart, a replica does not know which peers have logged a decision, and they may have
+/// collected it. So it asks them.
 #[test]
 fn gc_asks_peers_after_a_restart() {
     let (mut world, client, target) = World::with_entry(&ALL);
@@ -154,8 +160,8 @@ fn gc_asks_peers_after_a_restart() {
     world.assert_state(&client, &[2], &target, State::Collected);
 }
 
-/// After a restart, the replacement of a kept decision is taken. No peer mentions this decision any more, so the replica must ask
-/// whether it is still needed.
+/// After a restart, the replacement of a kept decision is taken. No peer mentions this decision any
+/// more, so the replica must ask whether it is still needed.
 #[test]
 fn gc_asks_peers_after_a_restart_if_the_replacement_is_removed() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
@@ -169,7 +175,8 @@ fn gc_asks_peers_after_a_restart_if_the_replacement_is_removed() {
     world.assert_state(&client, &[2], &target, State::Collected);
 }
 
-/// An entry with a tombstone stays removed after a restart, even if its content or its decision arrives again.
+/// An entry with a tombstone stays removed after a restart, even if its content or its decision
+/// arrives again.
 #[test]
 fn gc_removed_entry_stays_removed_after_a_restart() {
     let (mut world, client) = World::with_client(&ALL);
@@ -192,8 +199,8 @@ fn gc_removed_entry_stays_removed_after_a_restart() {
     }
 }
 
-/// An entry that is swapped again and again uses a bounded amount of memory and log, if its takers settle. One crashed taker
-/// changes nothing.
+/// An entry that is swapped again and again uses a bounded amount of memory and log, if its takers
+/// settle. One crashed taker changes nothing.
 #[test]
 fn gc_repeated_swaps_use_bounded_memory_and_log() {
     let (mut world, [client, crashed]) = World::with_clients(&ALL);
@@ -211,8 +218,8 @@ fn gc_repeated_swaps_use_bounded_memory_and_log() {
     assert!(late <= early + 2, "the log grows: {sizes:?}");
 }
 
-/// A replica collects a decision if `f + 1` others have, even if it knows of fewer than `n - f` that logged it, and the winner has
-/// settled nothing here.
+/// A replica collects a decision if `f + 1` others have, even if it knows of fewer than `n - f`
+/// that logged it, and the winner has settled nothing here.
 #[test]
 fn gc_r67_decision_that_f_plus_1_peers_collected_is_collected() {
     let (mut world, client, versions) = three_versions_in_a_cluster_of_five();
@@ -241,7 +248,8 @@ fn gc_claims_of_one_peer_remove_nothing() {
     }
 }
 
-/// The limit on unsettled take requests counts their numbers, so a session may not use one number for two entries.
+/// The limit on unsettled take requests counts their numbers, so a session may not use one number
+/// for two entries.
 #[test]
 fn gc_h6_take_number_cannot_be_reused() {
     let (mut world, client) = World::with_client(&[0]);
@@ -256,7 +264,8 @@ fn gc_h6_take_number_cannot_be_reused() {
     assert_eq!(vote(&mut world, 8), VOTED);
 }
 
-/// Replicas ask their peers whether they still need a decision. The answer does not contain the decision, which can be long.
+/// Replicas ask their peers whether they still need a decision. The answer does not contain the
+/// decision, which can be long.
 #[test]
 fn gc_peer_that_has_the_decision_is_not_sent_it_again() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -275,8 +284,8 @@ fn gc_peer_that_has_the_decision_is_not_sent_it_again() {
     assert_eq!(world.sent(tells), 0);
 }
 
-/// A faulty replica announces decisions about invented versions of a collected entry. The others answer that these versions are
-/// collected. The replica must not log each of them.
+/// A faulty replica announces decisions about invented versions of a collected entry. The others
+/// answer that these versions are collected. The replica must not log each of them.
 #[test]
 fn gc_invented_versions_leave_no_records() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
@@ -296,8 +305,9 @@ fn gc_invented_versions_leave_no_records() {
     assert_eq!(world.log_of(2).len(), before);
 }
 
-/// A replica sends a kept decision to a peer that reports that it lacks the decision. The stream alone does not suffice, because
-/// it does not repeat a collected decision that a restart has brought back.
+/// A replica sends a kept decision to a peer that reports that it lacks the decision. The stream
+/// alone does not suffice, because it does not repeat a collected decision that a restart has
+/// brought back.
 #[test]
 fn gc_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
     let (mut world, client, target) = World::with_entry(&[1]);
@@ -308,7 +318,8 @@ fn gc_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
     assert_eq!(sent(&world), before + 1);
 }
 
-/// A restart brings back collected swaps. With them, the replica's snapshot would differ from those of its peers in every chunk.
+/// A restart brings back collected swaps. With them, the replica's snapshot would differ from those
+/// of its peers in every chunk.
 #[test]
 fn gc_r91_replica_catches_up_until_it_has_collected_replayed_decisions() {
     for outage in [0..0, 30..120] {

@@ -89,7 +89,8 @@ fn with_small_quotas() -> Plan {
     plan
 }
 
-/// Lets new sessions of this client key write and take a tuple, until this many more bytes are forgettable.
+/// Lets new sessions of this client key write and take a tuple, until this many more bytes are
+/// forgettable.
 fn leave_garbage(world: &mut World, owner: u8, bytes: u64) {
     let forgettable = |world: &mut World| world.replica(0).summary().forgettable_bytes;
     let (before, first) = (forgettable(world), world.generation().first_seq().0);
@@ -235,7 +236,8 @@ fn generation_r98_only_recent_messages_are_accepted() {
     assert_eq!(world.state(&client, 0, &present), State::Decided);
 }
 
-/// The next merge could drop such a content although a client has read it, because an old entry needs `f+1` snapshots.
+/// The next merge could drop such a content although a client has read it, because an old entry
+/// needs `f+1` snapshots.
 #[test]
 fn generation_r98_old_entry_gets_no_further_content() {
     let (mut world, client) = World::with_client(&ALL);
@@ -251,7 +253,8 @@ fn generation_r98_old_entry_gets_no_further_content() {
     assert_eq!(world.state(&client, 0, &present), State::Present);
 }
 
-/// The decision of a swap would make its replacement present again, so the tombstone outlasts the entry's own age.
+/// The decision of a swap would make its replacement present again, so the tombstone outlasts the
+/// entry's own age.
 #[test]
 fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
     let (mut world, present, _) = with_present_and_taken();
@@ -358,7 +361,8 @@ fn drop_r911_of_a_client_removes_what_it_has_made_permanent() {
     world.assert_current(&alice, &set);
 }
 
-/// A claim keeps the access lists of its task, which contain the creator. A patch must not shield other lists from the drop.
+/// A claim keeps the access lists of its task, which contain the creator. A patch must not shield
+/// other lists from the drop.
 #[test]
 fn drop_r911_of_a_client_spares_only_claims_that_the_creator_can_still_take() {
     let (mut world, [alice, mallory]) = World::with_clients(&ALL);

@@ -187,8 +187,8 @@ fn index_r42_build_continues_after_its_read_is_cancelled() {
     assert_eq!(answered(&world, again), Some(1), "at once");
 }
 
-/// A client with many different shapes of templates could keep a replica busy with building and dropping indexes. So it must wait
-/// if it uses too many shapes, while others need not.
+/// A client with many different shapes of templates could keep a replica busy with building and
+/// dropping indexes. So it must wait if it uses too many shapes, while others need not.
 #[test]
 fn index_r42_client_with_too_many_shapes_is_delayed() {
     let (mut world, greedy) = with_20_tasks();
@@ -234,7 +234,8 @@ fn index_r42_repeated_read_is_kept_once() {
     assert_eq!(world.replies.len(), before + 1);
 }
 
-/// An index is kept until all reads that waited for it are answered, however many shapes are in use.
+/// An index is kept until all reads that waited for it are answered, however many shapes are in
+/// use.
 #[test]
 fn index_r42_is_kept_until_its_readers_are_answered() {
     let (mut world, _) = with_20_tasks();
@@ -304,8 +305,8 @@ fn index_r71_reads_that_wait_are_limited_per_client() {
     }
 }
 
-/// A listing waits until a swap is decided. Meanwhile its index is dropped. The decision must not make the replica build the
-/// index in one step, which would delay all clients.
+/// A listing waits until a swap is decided. Meanwhile its index is dropped. The decision must not
+/// make the replica build the index in one step, which would delay all clients.
 #[test]
 fn index_r42_deferred_listing_waits_for_its_index() {
     let (mut world, writer) = with_20_tasks();

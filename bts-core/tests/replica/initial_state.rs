@@ -1,5 +1,5 @@
-//! Tests of the initial state of a configuration. It contains the entries and decisions of the old one, and the proofs
-//! of these decisions.
+//! Tests of the initial state of a configuration. It contains the entries and decisions of
+//! the old one, and the proofs of these decisions.
 
 use std::collections::BTreeSet;
 
@@ -52,8 +52,8 @@ pub(crate) fn next_configuration(world: &World, state: &Merged, empty: &[u16]) -
     World::with_keys(Plan::default(), keys, Some((&initial, empty)))
 }
 
-/// The gaps in the counters of one session fill several records. A single record would be too long to decode, and no next
-/// configuration could begin.
+/// The gaps in the counters of one session fill several records. A single record would be too long
+/// to decode, and no next configuration could begin.
 #[test]
 fn initial_state_c7_gaps_of_one_session_fill_several_records() {
     let (world, client) = World::with_client(&ALL);
@@ -100,8 +100,8 @@ fn initial_state_c7_contains_the_same_after_a_second_reconfiguration() {
     assert!(removed > 0 && recovered > 0, "{removed} {recovered}");
 }
 
-/// Creates a cluster with a swap and a take. Returns the ids of a present entry, of the replacement, and of the swapped entry,
-/// and the decision of the swap.
+/// Creates a cluster with a swap and a take. Returns the ids of a present entry, of the
+/// replacement, and of the swapped entry, and the decision of the swap.
 fn cluster_with_swap() -> (World, Client, [VersionId; 3], Decision) {
     let (mut world, client) = World::with_client(&ALL);
     let [entry, swapped] = [1, 2].map(|n| world.out(&client, n, task(n), &[0, 1, 2]));
@@ -115,7 +115,8 @@ fn cluster_with_swap() -> (World, Client, [VersionId; 3], Decision) {
     (world, client, ids, decision)
 }
 
-/// C7, A8: a replaced replica begins with an empty log and catches up. Clients can read and take all entries there.
+/// C7, A8: a replaced replica begins with an empty log and catches up. Clients can read and take
+/// all entries there.
 #[test]
 fn initial_state_c7_replica_without_data_catches_up() {
     let (world, _, [entry, replacement, swapped], _) = cluster_with_swap();
@@ -135,8 +136,8 @@ fn initial_state_c7_replica_without_data_catches_up() {
     assert!(world.is_removed(&reader, 3, &swapped));
 }
 
-/// C7: the next configuration accepts only the certificates that it has inherited. Others of the old configuration are
-/// invalid, also if they claim to be inherited.
+/// C7: the next configuration accepts only the certificates that it has inherited. Others of the
+/// old configuration are invalid, also if they claim to be inherited.
 #[test]
 fn initial_state_c7_only_its_own_certificates_are_valid() {
     let (world, _, [entry, _, swapped], old) = cluster_with_swap();

@@ -38,7 +38,8 @@ impl Fixture {
         self.world.out(&self.client, number, task(number), &[0])
     }
 
-    /// Decides a take request, and lets the replica garbage-collect what it can. Returns the next version.
+    /// Decides a take request, and lets the replica garbage-collect what it can. Returns the next
+    /// version.
     fn take(&mut self, target: &Target, replacement: Option<NewTuple>) -> Target {
         let take = self.client.take_or_swap(target, self.takes, replacement);
         let decision = self.world.decide_take(&[0], &take);
@@ -60,7 +61,8 @@ impl Fixture {
         }
     }
 
-    /// Reads all pages. Returns the numbers of the tasks, negative for taken ones and plus 100 for renewed ones, and the number of gaps.
+    /// Reads all pages. Returns the numbers of the tasks, negative for taken ones and plus 100 for
+    /// renewed ones, and the number of gaps.
     fn read(&mut self, mut cursor: Cursor) -> (Vec<i64>, usize) {
         let (mut changes, mut gaps) = (Vec::new(), 0);
         loop {
@@ -188,7 +190,8 @@ fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
     assert_eq!(notices(&fixture), 2);
 }
 
-/// A malicious client can keep an instance undecided, so the start of a watch must not wait for decisions.
+/// A malicious client can keep an instance undecided, so the start of a watch must not wait for
+/// decisions.
 #[test]
 fn journal_r86_start_waits_for_the_disk_but_not_for_decisions() {
     let (mut world, client, one) = World::with_entry(&[0]);
@@ -233,7 +236,8 @@ fn journal_r86_renewal_has_no_removal_and_other_swaps_are_no_renewals() {
     assert_eq!(fixture.read(later).0, [2, -2]);
 }
 
-/// The start of a watch reaches each replica at another time, and the client delivers only what `f+1` report alike.
+/// The start of a watch reaches each replica at another time, and the client delivers only what
+/// `f+1` report alike.
 #[test]
 fn journal_r86_existing_lease_is_the_same_event_at_each_renewal() {
     let mut fixture = Fixture::new(10);

@@ -42,7 +42,8 @@ impl Client {
 }
 
 impl World {
-    /// Asks these replicas, one after the other, to vote for a take request. Returns the version that a swap writes if it wins.
+    /// Asks these replicas, one after the other, to vote for a take request. Returns the version
+    /// that a swap writes if it wins.
     pub(crate) fn submit(&mut self, client: &Client, take: &SignedBytes, at: &[u16]) -> Version {
         for i in at {
             self.ask_vote(client, *i, take);
@@ -139,7 +140,8 @@ fn key_r81_two_clients_cannot_store_more_than_their_quotas() {
     assert!(world.report(&writer, 0).entries <= 20);
 }
 
-/// a decided write survives, and so does one whose votes nobody has counted. A single vote does not.
+/// a decided write survives, and so does one whose votes nobody has counted. A single vote
+/// does not.
 #[test]
 fn key_r81_survives_a_merge_of_snapshots() {
     let (mut world, client) = World::with_client(&ALL);

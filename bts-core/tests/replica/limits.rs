@@ -1,4 +1,5 @@
-//! Tests of limits and rights: which requests are refused, and when they are accepted again.
+//! Tests of limits and rights: which requests are refused, and when they are
+//! accepted again.
 
 use bts_core::ids::Ballot;
 use bts_core::limits::{CONTENT_OVERHEAD_BYTES, OPEN_VOTE_BYTES, WAITER_OVERHEAD_BYTES};
@@ -59,8 +60,9 @@ fn limits_r73_long_and_competing_take_requests_count_as_open_votes() {
     assert_eq!(world.ask_vote(&rival, 0, &next), VOTED);
 }
 
-/// A client that has reached its limit of open votes cannot start recoveries through faulty replicas instead. The promises of
-/// each replica that name its take requests are limited too. They stop counting when their instance ends.
+/// A client that has reached its limit of open votes cannot start recoveries through faulty
+/// replicas instead. The promises of each replica that name its take requests are limited too. They
+/// stop counting when their instance ends.
 #[test]
 fn limits_recoveries_of_one_client_are_limited() {
     let (mut world, client) = limited();
@@ -99,8 +101,9 @@ fn limits_excess_blocked_operations_are_refused() {
     assert!(is_limit(&answer), "no empty reply: {answer:?}");
 }
 
-/// If a writer signs too many contents for one id, its `out` is refused. But replicas store what a reader writes back. Otherwise
-/// each replica could hold other contents, and clients could return neither the entry nor None.
+/// If a writer signs too many contents for one id, its `out` is refused. But replicas store what a
+/// reader writes back. Otherwise each replica could hold other contents, and clients could return
+/// neither the entry nor None.
 #[test]
 fn limits_a2_excess_contents_are_refused_from_the_writer_but_not_from_readers() {
     let (mut world, client) = World::with_client(&[0]);
@@ -114,8 +117,9 @@ fn limits_a2_excess_contents_are_refused_from_the_writer_but_not_from_readers() 
     assert!(world.is_held(&client, 0, &target));
 }
 
-/// B5: the writer has reached its limit here, but another replica stored this entry before. A reader can write it back. Otherwise
-/// the reader could return neither the entry nor None. The reader may be the writer itself (B7, G8).
+/// B5: the writer has reached its limit here, but another replica stored this entry before. A
+/// reader can write it back. Otherwise the reader could return neither the entry nor None. The
+/// reader may be the writer itself (B7, G8).
 #[test]
 fn limits_b5_write_back_is_not_refused() {
     for reader in [1, 2] {
@@ -130,7 +134,8 @@ fn limits_b5_write_back_is_not_refused() {
     }
 }
 
-/// C3: a process that settles its take requests does not settle those of other processes with its key.
+/// C3: a process that settles its take requests does not settle those of other processes with its
+/// key.
 #[test]
 fn limits_c3_sessions_of_one_key_settle_separately() {
     let (mut world, one) = limited();
@@ -146,8 +151,8 @@ fn limits_c3_sessions_of_one_key_settle_separately() {
     assert_ne!(answer, VOTED, "the take request is of another session");
 }
 
-/// A faulty peer sends promises with long take requests of a malicious client. The bytes of these take requests count against a
-/// limit until their instance ends.
+/// A faulty peer sends promises with long take requests of a malicious client. The bytes of these
+/// take requests count against a limit until their instance ends.
 #[test]
 fn limits_h9_bytes_of_takes_in_promises_are_limited() {
     let mut world = World::with_limits(&[0], |limits| limits.promised_bytes_per_replica = 1500);

@@ -1,5 +1,5 @@
-//! Tests of the replica. The name of a test contains the mark of the attack that it reproduces (docs/attacks.md), or the rule
-//! that it checks.
+//! Tests of the replica. The name of a test contains the mark of the attack that it reproduces
+//! (docs/attacks.md), or the rule that it checks.
 
 mod anti_entropy;
 mod archives;

@@ -1,5 +1,5 @@
-//! Tests of merging the snapshots of a configuration that ends: the resulting state of an entry, and which items do not
-//! count.
+//! Tests of merging the snapshots of a configuration that ends: the resulting state of an
+//! entry, and which items do not count.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
@@ -31,7 +31,8 @@ pub(crate) fn merge_stored(
     )
 }
 
-/// Merges the snapshots of these replicas. `records` returns the log of each, which need not be its own.
+/// Merges the snapshots of these replicas. `records` returns the log of each, which need not be its
+/// own.
 pub(crate) fn merge_dropping(
     world: &World,
     replicas: &[u16],
@@ -82,8 +83,8 @@ pub(crate) fn with_faulty(
     })
 }
 
-/// These replicas give commit votes for a take request, because they have received the votes of s0, s1 and s3 for it. No other
-/// message arrives.
+/// These replicas give commit votes for a take request, because they have received the votes of s0,
+/// s1 and s3 for it. No other message arrives.
 fn prepare(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, at: &[u16]) {
     let kind = match ballot {
         0 => VoteKind::First,
@@ -98,8 +99,8 @@ fn prepare(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, 
     world.pass_ms(300);
 }
 
-/// A8, C7: the commit votes of s0, s1 and s3 decided a take request, but no replica has counted them. The take request wins even
-/// if one of the three loses its log.
+/// A8, C7: the commit votes of s0, s1 and s3 decided a take request, but no replica has counted
+/// them. The take request wins even if one of the three loses its log.
 #[test]
 fn merge_a8_votes_decide_a_take_without_the_replaced_replica() {
     let (mut world, client, target) = World::with_entry(&ALL);
@@ -113,8 +114,8 @@ fn merge_a8_votes_decide_a_take_without_the_replaced_replica() {
     }
 }
 
-/// `F` first votes decided a take request, but no replica has counted them. The take request wins even if one replica hides its
-/// vote or claims another one.
+/// `F` first votes decided a take request, but no replica has counted them. The take request wins
+/// even if one replica hides its vote or claims another one.
 #[test]
 fn merge_c7_first_votes_decide_a_take_that_no_replica_counted() {
     let (mut world, client, target) = World::with_entry(&ALL);
@@ -144,8 +145,8 @@ fn merge_entry_without_enough_votes_stays_present() {
     assert!(merged.is_present(&target.id));
 }
 
-/// One replica has a prepared certificate of ballot 1, another one for an earlier take request in ballot 0: the higher ballot
-/// counts.
+/// One replica has a prepared certificate of ballot 1, another one for an earlier take request in
+/// ballot 0: the higher ballot counts.
 #[test]
 fn merge_c7_highest_prepared_certificate_wins() {
     let (mut world, client, target) = World::with_entry(&ALL);
@@ -171,8 +172,8 @@ fn merge_e5_decision_of_one_replica_suffices() {
     assert!(hidden.is_present(&target.id), "no other replica has voted");
 }
 
-/// Creates a cluster in which s0, s1 and s2 have garbage-collected a taken entry, and s3 has missed the decision. Also returns the
-/// earlier log of s2.
+/// Creates a cluster in which s0, s1 and s2 have garbage-collected a taken entry, and s3 has missed
+/// the decision. Also returns the earlier log of s2.
 fn collected_entry() -> (World, Target, Vec<Record>) {
     let (mut world, client, target) = World::with_entry(&ALL);
     let before = world.records(2);
@@ -201,8 +202,9 @@ fn merge_c1_entry_is_removed_if_enough_replicas_say_so() {
     assert!(merged.removed.is_empty());
 }
 
-/// Some snapshots contain the decision about an entry, others say that it was removed, and a faulty replica says either. The
-/// merged state must contain only one of the two, or no replica could begin with it.
+/// Some snapshots contain the decision about an entry, others say that it was removed, and a faulty
+/// replica says either. The merged state must contain only one of the two, or no replica could
+/// begin with it.
 #[test]
 fn merge_c7_entry_is_either_taken_or_removed() {
     let (world, target, mut kept) = collected_entry();
@@ -223,7 +225,8 @@ fn merge_c7_entry_is_either_taken_or_removed() {
     }
 }
 
-/// s0 says that an entry was removed, s3 has missed that, and s2 lies. Without s1, the three look as if s0 lied.
+/// s0 says that an entry was removed, s3 has missed that, and s2 lies. Without s1, the three
+/// look as if s0 lied.
 #[test]
 fn merge_c7_single_removal_report_needs_further_snapshots() {
     let (world, target, before) = collected_entry();
@@ -269,7 +272,8 @@ fn merge_two_decisions_are_too_many_faults() {
     assert_eq!(result.err(), fault);
 }
 
-/// Merges a snapshot of s0, which `lie` stores, with the true ones of s1 and s2. Returns `None` if it is discarded.
+/// Merges a snapshot of s0, which `lie` stores, with the true ones of s1 and s2. Returns `None` if
+/// it is discarded.
 fn with_stored_lie(world: &World, lie: impl Fn(&MemoryFiles) -> FileId) -> Option<Merged> {
     let files = MemoryFiles::default();
     let of = |i: u16| match i {
@@ -306,7 +310,8 @@ fn merge_discards_a_snapshot_with_an_item_that_is_cut_off() {
     }
 }
 
-/// A faulty replica can leave out records, or report that it has collected entries. All other false records are ignored.
+/// A faulty replica can leave out records, or report that it has collected entries. All other false
+/// records are ignored.
 #[test]
 fn merge_forged_records_discard_their_snapshot() {
     let (world, client, target) = World::with_entry(&ALL);
@@ -339,7 +344,8 @@ fn merge_forged_records_discard_their_snapshot() {
     assert!(!counts(Record::Entry(entry, None)));
 }
 
-/// A faulty replica repeats entries, lists them backwards, and spoils their signatures. Each is merged once, with a valid signature.
+/// A faulty replica repeats entries, lists them backwards, and spoils their signatures. Each is
+/// merged once, with a valid signature.
 #[test]
 fn merge_blames_only_the_liar_for_spoiled_unsorted_and_repeated_entries() {
     let (mut world, client) = World::with_client(&ALL);
@@ -362,8 +368,8 @@ fn merge_blames_only_the_liar_for_spoiled_unsorted_and_repeated_entries() {
     }
 }
 
-/// s0 has collected the decision that Alice won, and dropped its vote. s3 has voted for Bob, and s2 claims so too. Without
-/// s1, these votes would give the entry to Bob as well.
+/// s0 has collected the decision that Alice won, and dropped its vote. s3 has voted for Bob,
+/// and s2 claims so too. Without s1, these votes would give the entry to Bob as well.
 #[test]
 fn merge_c7_votes_for_the_loser_do_not_refute_a_removal() {
     let (mut world, alice, target) = World::with_entry(&ALL);

@@ -1,4 +1,5 @@
-//! Merges the snapshots of random histories. No entry may be lost or present twice, even if one replica lies.
+//! Merges the snapshots of random histories. No entry may be lost or present twice, even if
+//! one replica lies.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ fn lie(world: &World, faulty: u16, rng: &mut Rng) -> Vec<Record> {
     lie
 }
 
-/// Sometimes returns a false report that the entry of this record, or all entries of its session, were removed.
+/// Sometimes returns a false report that the entry of this record, or all entries of its session,
+/// were removed.
 fn removed(world: &World, record: &Record, rng: &mut Rng) -> Option<Record> {
     let id = match record {
         Record::Entry(entry, _) => world.target(entry.clone()).id,
@@ -67,7 +69,8 @@ fn check_state(facts: &Facts, merged: &Merged, case: &str) {
         let last = merged.last_take(id);
         let next = last.map(|take| take.replacement.as_ref().map(|_| take.id.next().version()));
         match next {
-            // The decision that ended the entry may have been garbage-collected before an earlier one.
+            // The decision that ended the entry may have been garbage-collected before an earlier
+            // one.
             None | Some(Some(_)) if present.is_none() => {
                 assert!(facts.ended.contains(&id.at(0)), "{case}: {id} is lost");
             }
@@ -105,7 +108,8 @@ fn check_state(facts: &Facts, merged: &Merged, case: &str) {
     }
 }
 
-/// Checks the merged state without the log of each replica in turn, and with each replica in turn as a faulty replica.
+/// Checks the merged state without the log of each replica in turn, and with each replica in turn
+/// as a faulty replica.
 fn check_history(history: &RandomHistory, rng: &mut Rng, coverage: &mut Coverage) {
     let world = &history.world;
     let all = [0, 1, 2, 3];

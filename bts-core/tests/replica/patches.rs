@@ -1,4 +1,5 @@
-//! Tests of patches: an expiry that writes a replacement, and replacements that faulty replicas forge.
+//! Tests of patches: an expiry that writes a replacement, and replacements that faulty
+//! replicas forge.
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
@@ -122,7 +123,8 @@ fn patch_r810_replacement_expires_and_leaves_nothing() {
     assert_eq!((report.entries, report.kept_decisions), (0, 0));
 }
 
-/// the parent of the content is version 0 of an entry, and the parent of the replacement is version 1.
+/// the parent of the content is version 0 of an entry, and the parent of the replacement is
+/// version 1.
 #[test]
 fn patch_r810_waits_for_parents() {
     let (mut world, client, parent) = World::with_entry_of_settled_client();
@@ -139,7 +141,8 @@ fn patch_r810_waits_for_parents() {
     assert!(world.is_removed(&client, 0, &late.id));
 }
 
-/// the parent was taken or swapped before the child is stored, and the replicas may have collected that decision.
+/// the parent was taken or swapped before the child is stored, and the replicas may have
+/// collected that decision.
 #[test]
 fn patch_r810_applies_if_the_parent_was_removed_before() {
     for (swaps, is_taken, is_collected) in [
@@ -169,7 +172,8 @@ fn patch_r810_applies_if_the_parent_was_removed_before() {
     }
 }
 
-/// A1, R-4.2d: readers that find nothing wait for the decision, and then all readers see the replacement.
+/// A1, R-4.2d: readers that find nothing wait for the decision, and then all readers see the
+/// replacement.
 #[test]
 fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
     let (mut world, client) = World::with_client(&[0]);
@@ -220,7 +224,8 @@ fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
     assert_eq!(events.collect::<Vec<_>>(), [written]);
 }
 
-/// Offers replica 0 a request in every way: from a client, and in the votes, promises and proposals of all peers.
+/// Offers replica 0 a request in every way: from a client, and in the votes, promises and proposals
+/// of all peers.
 fn offer(world: &mut World, client: &Client, target: &Target, take: &SignedBytes) {
     world.submit(client, take, &[0]);
     let hash = world.votes(&[3], 0, VoteKind::First, 0, take).hash;
@@ -236,8 +241,8 @@ fn offer(world: &mut World, client: &Client, target: &Target, take: &SignedBytes
     }
 }
 
-/// A14: tries each request before the replica agrees (so that it defers the messages), after that, and after a restart. Only the
-/// true request gets a prepare vote, and no other one enters the log.
+/// A14: tries each request before the replica agrees (so that it defers the messages), after that,
+/// and after a restart. Only the true request gets a prepare vote, and no other one enters the log.
 #[test]
 fn patch_r810_a14_forged_replacement_gets_no_vote_in_any_ballot() {
     let start = || {
@@ -275,7 +280,8 @@ fn patch_r810_a14_forged_replacement_gets_no_vote_in_any_ballot() {
     }
 }
 
-/// A14, R-9.2: a faulty snapshot claims a vote for a forged request. The true request wins if correct replicas have voted for it.
+/// A14, R-9.2: a faulty snapshot claims a vote for a forged request. The true request wins if
+/// correct replicas have voted for it.
 #[test]
 fn patch_r810_a14_forged_replacement_wins_no_merge() {
     for voters in 0..=3 {
@@ -337,7 +343,8 @@ fn patch_r810_applies_despite_full_quotas_and_low_disks() {
     assert!(ALL.iter().all(|i| world.is_held(&client, *i, &late)));
 }
 
-/// each expiry moves a copy from the copy quota to the full quota of its creator, which would make room for the next copy.
+/// each expiry moves a copy from the copy quota to the full quota of its creator, which
+/// would make room for the next copy.
 #[test]
 fn patch_r810_expiries_cannot_overdraw_a_quota_without_limit() {
     let mut world = World::with_limits(&ALL, |limits| limits.stored_bytes_per_client = 12_000);

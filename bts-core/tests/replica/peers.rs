@@ -1,5 +1,5 @@
-//! Tests of the messages between replicas: streams of decisions, fetches and deferred messages, the order of
-//! versions (R-4.5a), and what removes an entry.
+//! Tests of the messages between replicas: streams of decisions, fetches and deferred
+//! messages, the order of versions (R-4.5a), and what removes an entry.
 
 use bts_core::ids::ReplicaId;
 use bts_core::limits::{DEFERRED_PER_SENDER_MAX, FETCHES_PER_SENDER_MAX};
@@ -31,8 +31,9 @@ fn peers_c5_decisions_are_applied_in_order_of_versions() {
     }
 }
 
-/// A malicious client with many sessions writes back every version of an entry to a replica that has missed all swaps. Then the
-/// decision of the first swap arrives, and each decision allows the next one. Applying them must not use more stack for each.
+/// A malicious client with many sessions writes back every version of an entry to a replica that
+/// has missed all swaps. Then the decision of the first swap arrives, and each decision allows the
+/// next one. Applying them must not use more stack for each.
 #[test]
 fn peers_many_deferred_decisions_do_not_overflow_the_stack() {
     let (mut world, writer) = World::with_client(&[0]);
@@ -51,7 +52,8 @@ fn peers_many_deferred_decisions_do_not_overflow_the_stack() {
     assert!(world.is_removed(&writer, 0, &last.id));
 }
 
-/// When a client disconnects, its deferred messages are dropped. Otherwise each new session would use more memory.
+/// When a client disconnects, its deferred messages are dropped. Otherwise each new session would
+/// use more memory.
 #[test]
 fn peers_deferred_messages_are_dropped_when_the_client_disconnects() {
     let (mut world, [client, other]) = World::with_clients(&[0]);
@@ -65,8 +67,9 @@ fn peers_deferred_messages_are_dropped_when_the_client_disconnects() {
     assert!(world.is_held(&other, 0, &replacement), "it was not swapped");
 }
 
-/// R-4.2b: a client writes back what a swap put in place, to a replica that lacks an earlier swap. `Ack` says that the replica
-/// holds the entry, so the replica first waits for the earlier decision.
+/// R-4.2b: a client writes back what a swap put in place, to a replica that lacks an earlier swap.
+/// `Ack` says that the replica holds the entry, so the replica first waits for the earlier
+/// decision.
 #[test]
 fn peers_c5_write_back_is_acknowledged_after_the_earlier_swap() {
     let (mut world, client) = World::with_client(&[0]);
@@ -80,8 +83,8 @@ fn peers_c5_write_back_is_acknowledged_after_the_earlier_swap() {
     assert_eq!(world.answer(0, &client, request), ACK);
 }
 
-/// A faulty replica announced a decision before it was made, and so a correct replica has asked for it in vain. The correct
-/// replica asks again as soon as others announce the decision.
+/// A faulty replica announced a decision before it was made, and so a correct replica has asked for
+/// it in vain. The correct replica asks again as soon as others announce the decision.
 #[test]
 fn peers_e5_early_announcement_does_not_delay_the_decision() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -94,7 +97,8 @@ fn peers_e5_early_announcement_does_not_delay_the_decision() {
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
-/// E5: three replicas hold an entry, and the decision reaches only two of them. The third one learns of it from their streams.
+/// E5: three replicas hold an entry, and the decision reaches only two of them. The third one
+/// learns of it from their streams.
 #[test]
 fn peers_e5_missed_decision_is_found_through_the_stream() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -117,8 +121,9 @@ fn peers_e5_stream_continues_after_a_reconnect() {
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
-/// E5: s2 hears of a decision, but its requests for it are lost for an hour. The peers do not announce the decision again, so s2
-/// must keep asking. This also holds if a client has mentioned the decision first, for which alone s2 would soon stop asking.
+/// E5: s2 hears of a decision, but its requests for it are lost for an hour. The peers do not
+/// announce the decision again, so s2 must keep asking. This also holds if a client has mentioned
+/// the decision first, for which alone s2 would soon stop asking.
 #[test]
 fn peers_e5_announced_decision_is_requested_until_it_arrives() {
     for is_hinted in [false, true] {
@@ -151,8 +156,8 @@ fn peers_e5_dropped_message_makes_a_replica_ask() {
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
-/// A8: peers remember how far the log of a replica is durable. So a replica tells them after each change of its log, not only
-/// after decisions.
+/// A8: peers remember how far the log of a replica is durable. So a replica tells them after each
+/// change of its log, not only after decisions.
 #[test]
 fn peers_a8_learn_the_durable_position_of_a_log() {
     let (mut world, client) = World::with_client(&[0]);
@@ -179,8 +184,9 @@ fn peers_e5_gap_in_a_stream_is_asked_for() {
     );
 }
 
-/// A faulty peer announces many decisions that do not exist. They must not displace the announcements of other peers. If a peer
-/// has reached its limit, the replica asks this peer to repeat the rest later.
+/// A faulty peer announces many decisions that do not exist. They must not displace the
+/// announcements of other peers. If a peer has reached its limit, the replica asks this peer to
+/// repeat the rest later.
 #[test]
 fn peers_e5_false_announcements_do_not_displace_true_ones() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -260,7 +266,8 @@ fn peers_pending_instances_are_repeated_to_a_new_peer_in_several_steps() {
     assert_eq!(promised(&world), count);
 }
 
-/// A peer sends more promises than the replica may keep while their content is missing. The replica still fetches the content.
+/// A peer sends more promises than the replica may keep while their content is missing. The replica
+/// still fetches the content.
 #[test]
 fn peers_content_is_fetched_for_more_promises_than_are_kept() {
     let (mut world, client) = World::with_client(&[0, 1]);
@@ -276,8 +283,9 @@ fn peers_content_is_fetched_for_more_promises_than_are_kept() {
     assert!(world.is_held(&client, 0, &target));
 }
 
-/// C1: if peers have garbage-collected only earlier versions, nothing is removed without the decision about a later one. If `f + 1`
-/// peers say that the whole entry is collected, the replica removes it.
+/// C1: if peers have garbage-collected only earlier versions, nothing is removed without the
+/// decision about a later one. If `f + 1` peers say that the whole entry is collected, the replica
+/// removes it.
 #[test]
 fn peers_c1_entry_is_removed_only_by_its_decision_or_f_plus_1_peers() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -311,8 +319,8 @@ fn peers_e8_write_back_reaches_all() {
     }
 }
 
-/// The proof of a replacement arrives at a replica that lacks the swap before it. The replica keeps the proof until it has
-/// applied that swap.
+/// The proof of a replacement arrives at a replica that lacks the swap before it. The replica keeps
+/// the proof until it has applied that swap.
 #[test]
 fn peers_c5_proof_of_a_replacement_waits_for_the_previous_swap() {
     let (mut world, client) = World::with_client(&[0]);

@@ -12,8 +12,8 @@ use bts_test_signing::statement;
 use crate::signed_messages::{Client, Target, promise_of, proposal, task};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
-/// a replica enters ballot 1 as soon as no take request can get `q` first votes any more. Votes that are missing count as
-/// possible until they are late.
+/// a replica enters ballot 1 as soon as no take request can get `q` first votes any more.
+/// Votes that are missing count as possible until they are late.
 #[test]
 fn promises_r51_split_votes_enter_ballot_1_at_once() {
     let (mut world, [one, two]) = World::with_clients(&[0]);
@@ -37,7 +37,8 @@ fn promises_r51_split_votes_enter_ballot_1_at_once() {
     assert_eq!(world.ballot(0, &targets[1].id), Ballot(1), "s3 is late");
 }
 
-/// E3: a replica that enters a ballot because of a proposal also sends a promise for it, with its first vote.
+/// E3: a replica that enters a ballot because of a proposal also sends a promise for it, with its
+/// first vote.
 #[test]
 fn promises_e3_proposal_causes_a_promise() {
     let (mut world, client, target) = World::with_proposer(1);
@@ -49,8 +50,8 @@ fn promises_e3_proposal_causes_a_promise() {
     assert_eq!((promise.ballot, promise.first), (Ballot(1), Some(hash)));
 }
 
-/// R-5.1b, E3: a replica that enters a ballot because of a prepared certificate also sends a promise for it. The others need this
-/// promise to start the ballot timeout.
+/// R-5.1b, E3: a replica that enters a ballot because of a prepared certificate also sends a
+/// promise for it. The others need this promise to start the ballot timeout.
 #[test]
 fn promises_e3_prepared_certificate_causes_a_promise() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -158,13 +159,15 @@ fn promises_d2_proposer_repeats_proposal_and_votes() {
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
-/// The proposer of a ballot repeats its proposal while the ballot lasts, also without a new connection.
+/// The proposer of a ballot repeats its proposal while the ballot lasts, also without a new
+/// connection.
 #[test]
 fn promises_d2_proposer_without_votes_repeats_its_proposal() {
     let (mut world, client, target) = World::with_proposer(0);
     let take = client.take(&target, 1);
     world.send_take(&client, &[0], &take);
-    // The timeout of ballot 1 starts when `n-f` replicas have promised, some time after the replica entered it.
+    // The timeout of ballot 1 starts when `n-f` replicas have promised, some time after the replica
+    // entered it.
     world.promises(&[1], 0, 1, &take);
     world.pass(BALLOT_TIMEOUT.times(2));
     world.promises(&[2], 0, 1, &take);
@@ -173,8 +176,9 @@ fn promises_d2_proposer_without_votes_repeats_its_proposal() {
     assert_eq!(proposals(&world), 2);
 }
 
-/// R-5.1a: if clients need long to decide take requests, the ballot timeout grows, because recoveries would slow them down
-/// further. The timeout is at most eight times as long as configured.
+/// R-5.1a: if clients need long to decide take requests, the ballot timeout grows, because
+/// recoveries would slow them down further. The timeout is at most eight times as long as
+/// configured.
 #[test]
 fn promises_r51_ballot_timeout_adapts_to_slow_clients() {
     let (mut world, client) = World::with_client(&[0]);
@@ -206,8 +210,8 @@ fn promises_r51_ballot_timeout_adapts_to_slow_clients() {
     take_lasting(&mut world, timeouts(11), true);
 }
 
-/// A timer runs later than it was due, because the replica was busy. The replica must not ask for another tick at once after it
-/// has repeated its promise.
+/// A timer runs later than it was due, because the replica was busy. The replica must not ask for
+/// another tick at once after it has repeated its promise.
 #[test]
 fn promises_d2_late_timer_is_rescheduled() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -219,7 +223,8 @@ fn promises_d2_late_timer_is_rescheduled() {
     world.step(0, Input::Tick);
 }
 
-/// R-5.1a: no replica waits for the proposer of a ballot if the proposer cannot be reached, because nobody else may propose.
+/// R-5.1a: no replica waits for the proposer of a ballot if the proposer cannot be reached, because
+/// nobody else may propose.
 #[test]
 fn promises_r51_ballot_of_an_unreachable_proposer_is_skipped() {
     for is_reachable in [true, false] {
@@ -237,8 +242,8 @@ fn promises_r51_ballot_of_an_unreachable_proposer_is_skipped() {
     }
 }
 
-/// R-5.1a: a faulty replica promises a high ballot and disconnects, and the other proposer is restarting. The remaining replicas
-/// must not race through the ballots.
+/// R-5.1a: a faulty replica promises a high ballot and disconnects, and the other proposer is
+/// restarting. The remaining replicas must not race through the ballots.
 #[test]
 fn promises_r51_unreachable_proposers_are_skipped_once() {
     let (mut world, client) = World::with_client(&[0, 1]);

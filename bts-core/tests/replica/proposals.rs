@@ -1,5 +1,5 @@
-//! A replica judges a proposal only by the take requests that the proposal contains. Other take requests that the replica
-//! knows do not change the result.
+//! A replica judges a proposal only by the take requests that the proposal contains. Other
+//! take requests that the replica knows do not change the result.
 
 use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::VoteKind;
@@ -16,8 +16,8 @@ fn voted(world: &World) -> bool {
     !world.votes_of(0, VoteKind::Prepare).is_empty()
 }
 
-/// Returns a proposal with promises of replicas 1 to 3. The promises name the take requests in `named`, and the proposal contains
-/// those in `carried`.
+/// Returns a proposal with promises of replicas 1 to 3. The promises name the take requests in
+/// `named`, and the proposal contains those in `carried`.
 fn proposal_naming(
     world: &World,
     target: &Target,
@@ -38,8 +38,9 @@ fn proposal_naming(
     }
 }
 
-/// The promise of a faulty replica names the take request that comes first in the order of the free choice. A faulty client gave
-/// this take request to one voter only. The proposer cannot know it, and proposes the next one.
+/// The promise of a faulty replica names the take request that comes first in the order of the free
+/// choice. A faulty client gave this take request to one voter only. The proposer cannot know it,
+/// and proposes the next one.
 #[test]
 fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
     let (mut world, clients) = World::with_clients::<2>(&[0]);
@@ -65,8 +66,8 @@ fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
     assert_eq!(world.events, [], "nobody is blamed");
 }
 
-/// (A2) A faulty writer signed two contents. The proposer proposes a take request of the content that a voter lacks. The voter
-/// asks the proposer for the content, and then votes.
+/// (A2) A faulty writer signed two contents. The proposer proposes a take request of the content
+/// that a voter lacks. The voter asks the proposer for the content, and then votes.
 #[test]
 fn proposal_a2_voter_requests_missing_content() {
     let (mut world, writer, held) = World::with_proposer(1);
@@ -93,8 +94,9 @@ fn proposal_a2_voter_requests_missing_content() {
     assert!(voted(&world), "{:?}", world.wire);
 }
 
-/// (A2) A replica requests the missing contents of all take requests in a promise, even if the promise is valid because of
-/// another take request. Otherwise a proposer could not propose the take request that all others allow.
+/// (A2) A replica requests the missing contents of all take requests in a promise, even if the
+/// promise is valid because of another take request. Otherwise a proposer could not propose the
+/// take request that all others allow.
 #[test]
 fn promise_a2_proposer_requests_missing_content() {
     let (mut world, [writer, other]) = World::with_clients(&[0]);
@@ -109,8 +111,8 @@ fn promise_a2_proposer_requests_missing_content() {
     assert!(world.wire.contains(&asked), "{:?}", world.wire);
 }
 
-/// A malicious writer sends another content of the entry while promises arrive. A replica must not refuse its own choice because
-/// of this.
+/// A malicious writer sends another content of the entry while promises arrive. A replica must not
+/// refuse its own choice because of this.
 #[test]
 fn proposal_d3_late_content_does_not_invalidate_the_choice() {
     let (mut world, client, held) = World::with_proposer(0);

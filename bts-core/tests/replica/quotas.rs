@@ -1,5 +1,5 @@
-//! Tests of quotas: how much each client key may store, and for whom an entry counts that another client or a replica
-//! sends.
+//! Tests of quotas: how much each client key may store, and for whom an entry counts that
+//! another client or a replica sends.
 
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{PublicKey, Session};
@@ -34,7 +34,8 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
     assert_eq!(answer, ACK, "others have their own quotas");
 }
 
-/// A client with a full quota frees part of it by taking its entries. The decisions count until they are garbage-collected.
+/// A client with a full quota frees part of it by taking its entries. The decisions count until
+/// they are garbage-collected.
 #[test]
 fn quota_r72_takes_free_space() {
     let mut world = limited(3);
@@ -63,7 +64,8 @@ fn quota_r72_full_quota_allows_swaps_that_do_not_grow() {
     assert_eq!(world.ask_vote(&client, 0, &same), VOTED);
 }
 
-/// A client whose backlog has filled its quota must be able to store results, but not without limit.
+/// A client whose backlog has filled its quota must be able to store results, but not without
+/// limit.
 #[test]
 fn quota_r72_swaps_of_own_entries_have_an_overdraft() {
     let mut world = limited(10);
@@ -93,7 +95,8 @@ fn quota_r72_overdraft_is_for_tuples_that_the_client_pays_for() {
     assert_eq!(world.ask_vote(&worker, 0, &own), VOTED);
 }
 
-/// A replica applies a decided swap although its quota refused the first vote. Otherwise it would lack the replacement.
+/// A replica applies a decided swap although its quota refused the first vote. Otherwise it would
+/// lack the replacement.
 #[test]
 fn quota_c6_decided_swap_is_applied_beyond_the_quota() {
     let mut world = limited(1);
@@ -111,8 +114,8 @@ fn quota_c6_decided_swap_is_applied_beyond_the_quota() {
     assert_eq!(present, [target.id.next()]);
 }
 
-/// A client swaps one long tuple for another again and again, and never settles its take requests. The decisions that the replica
-/// must keep count for the client.
+/// A client swaps one long tuple for another again and again, and never settles its take requests.
+/// The decisions that the replica must keep count for the client.
 #[test]
 fn quota_h6_unsettled_swaps_are_limited_by_their_bytes() {
     let mut world = limited(1000);
@@ -133,8 +136,9 @@ fn quota_h6_unsettled_swaps_are_limited_by_their_bytes() {
     assert!((10..20).contains(&swapped), "{swapped} swaps");
 }
 
-/// A client swaps tasks for notices, and another one swaps these for tuples that stay. The replicas must not keep the decisions
-/// about the tasks for as long as these tuples. Otherwise they would soon refuse all swaps of the client.
+/// A client swaps tasks for notices, and another one swaps these for tuples that stay. The replicas
+/// must not keep the decisions about the tasks for as long as these tuples. Otherwise they would
+/// soon refuse all swaps of the client.
 #[test]
 fn quota_h6_remaining_replacements_of_others_do_not_block_swaps() {
     let (mut world, [client, reader]) = World::with_clients(&ALL);
@@ -151,7 +155,8 @@ fn quota_h6_remaining_replacements_of_others_do_not_block_swaps() {
     }
 }
 
-/// A take frees the copy quota, and leaves a tombstone range in the creator's quota, which is full already.
+/// A take frees the copy quota, and leaves a tombstone range in the creator's quota, which is full
+/// already.
 #[test]
 fn quota_r73_copies_that_are_taken_cannot_overdraw_without_limit() {
     let mut world = limited(3);
@@ -188,7 +193,8 @@ fn quota_r73_unsettled_takes_are_limited_by_their_bytes() {
     assert_eq!(taken.count() as u64, 10 + 1);
 }
 
-/// The decisions that prove its replacements overdraw the quota of a correct client. It must still be able to renew its leases.
+/// The decisions that prove its replacements overdraw the quota of a correct client. It must still
+/// be able to renew its leases.
 #[test]
 fn quota_r72_overdrawn_quota_allows_swaps_that_do_not_grow() {
     let mut world = limited(3);
@@ -217,13 +223,15 @@ fn quota_r73_merkle_path_counts() {
     assert!(charged > ENTRY_BYTES + 9 * 32, "{charged}");
 }
 
-/// A replica must remember each gap that a client leaves when it numbers its entries. So gaps count for the client.
+/// A replica must remember each gap that a client leaves when it numbers its entries. So gaps count
+/// for the client.
 #[test]
 fn quota_r72_gaps_between_collected_entries_count() {
     collected_entries_count(|client, number| client.entry(2 * number, task(number)));
 }
 
-/// A client writes each entry in a new session. A replica must remember all of them, so they count too.
+/// A client writes each entry in a new session. A replica must remember all of them, so they count
+/// too.
 #[test]
 fn quota_r72_sessions_of_collected_entries_count() {
     collected_entries_count(|client, number| {
@@ -251,8 +259,9 @@ fn collected_entries_count(entry: impl Fn(&Client, u64) -> SignedBytes) {
     panic!("200 tombstones do not fill the quota");
 }
 
-/// A malicious writer and a faulty replica cannot fill the disk. If the quota of a writer is full, further entries count for the
-/// reader that writes them back, or for the writer if a peer sends them. The reader keeps the full quota for its own entries.
+/// A malicious writer and a faulty replica cannot fill the disk. If the quota of a writer is full,
+/// further entries count for the reader that writes them back, or for the writer if a peer sends
+/// them. The reader keeps the full quota for its own entries.
 #[test]
 fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {
     let mut world = limited(3);
@@ -285,7 +294,8 @@ fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {
     assert_refused!(world.ask_out(&writer, entry()), Limit(_));
 }
 
-/// A take request removes all contents of an entry in one step, so replicas limit how many there can be.
+/// A take request removes all contents of an entry in one step, so replicas limit how many there
+/// can be.
 #[test]
 fn quota_r72_further_contents_of_an_entry_count_more() {
     const KIB: u64 = 1024;
@@ -298,7 +308,8 @@ fn quota_r72_further_contents_of_an_entry_count_more() {
     assert!((4..=16).contains(&written), "{written}");
 }
 
-/// One key can store at most twice its limit, by `out` and by entries that it writes back or that peers relay.
+/// One key can store at most twice its limit, by `out` and by entries that it writes back or that
+/// peers relay.
 #[test]
 fn quota_r72_one_key_fills_at_most_twice_its_limit() {
     let mut world = limited(3);

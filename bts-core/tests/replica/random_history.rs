@@ -1,5 +1,5 @@
-//! Random histories of a small cluster. Clients send anything, and connections come and go. The logs then show which take
-//! requests may have won.
+//! Random histories of a small cluster. Clients send anything, and connections come and go. The
+//! logs then show which take requests may have won.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,7 +150,8 @@ impl RandomHistory {
         Some(keys.decision(&attempt.take, kind, stmt.ballot.0, voters))
     }
 
-    /// Makes a client say that it knows the outcome of all its take requests. If this is false, it harms only the client.
+    /// Makes a client say that it knows the outcome of all its take requests. If this is false, it
+    /// harms only the client.
     fn settle(&mut self) {
         if let Some(client) = self.rng.pick(&self.clients) {
             self.world.settled.insert(client.at, self.next + 1);
@@ -175,8 +176,8 @@ impl RandomHistory {
     }
 }
 
-/// The facts that the logs of some replicas prove by their votes and acknowledgements. Each faulty replica may have added a vote
-/// or an acknowledgement.
+/// The facts that the logs of some replicas prove by their votes and acknowledgements. Each faulty
+/// replica may have added a vote or an acknowledgement.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
     /// Take requests that clients may believe to have won.
@@ -220,8 +221,8 @@ impl Facts {
     }
 }
 
-/// Returns the votes in the logs of these replicas that decide a take request if this many faulty replicas join them, each with
-/// its voters.
+/// Returns the votes in the logs of these replicas that decide a take request if this many faulty
+/// replicas join them, each with its voters.
 fn deciding_votes(
     world: &World,
     correct: &[u16],

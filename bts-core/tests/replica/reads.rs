@@ -1,4 +1,5 @@
-//! Tests of the answers to readers: the two rounds that prove absence, reservations, offers and notifications.
+//! Tests of the answers to readers: the two rounds that prove absence, reservations, offers and
+//! notifications.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
@@ -71,7 +72,8 @@ fn reads_b3_absence_check_belongs_to_one_connection() {
     assert_eq!(world.since(&client, check), Since::UnknownCheck);
 }
 
-/// Old absence checks of an idle session must not keep the other sessions of its client key from reading or waiting.
+/// Old absence checks of an idle session must not keep the other sessions of its client key from
+/// reading or waiting.
 #[test]
 fn reads_b3_oldest_absence_check_of_the_client_key_is_evicted() {
     let mut world = World::with_limits(&[0], |limits| {
@@ -91,8 +93,9 @@ fn reads_b3_oldest_absence_check_of_the_client_key_is_evicted() {
     assert_eq!(world.since(&other, check), Since::Nothing);
 }
 
-/// an entry for which the replica has voted may be taken already, so it is not named. If nothing else matches, the
-/// read is answered when the instance has ended, and the votes leave at once.
+/// an entry for which the replica has voted may be taken already, so it is not named. If
+/// nothing else matches, the read is answered when the instance has ended, and the votes leave at
+/// once.
 #[test]
 fn reads_contested_entries_are_deferred() {
     let (mut world, client) = World::with_client(&[0]);
@@ -126,8 +129,8 @@ fn reads_contested_entries_are_deferred() {
     }
 }
 
-/// R-4.2b: an acknowledgement of a write-back says that the replica has not voted. After a vote, the client is told when the
-/// instance has ended.
+/// R-4.2b: an acknowledgement of a write-back says that the replica has not voted. After a vote,
+/// the client is told when the instance has ended.
 #[test]
 fn reads_write_back_of_a_contested_entry_is_deferred() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -187,8 +190,8 @@ fn empty_answer(world: &World, client: &Client, request: RequestId) -> AbsenceCh
     }
 }
 
-/// A1, C4: a replica that has voted for a swap does not say "empty" for what the swap would put in place. Other replicas may
-/// have applied the swap already.
+/// A1, C4: a replica that has voted for a swap does not say "empty" for what the swap would put in
+/// place. Other replicas may have applied the swap already.
 #[test]
 fn reads_c4_undecided_swap_delays_empty() {
     for swap_wins in [true, false] {
@@ -267,8 +270,8 @@ fn reads_reservation_ends_with_its_client() {
     assert!(!reported(&mut world, &other, ReadMode::Inp)[0].1);
 }
 
-/// B4: a replica offers an entry to one `in` first, and then to 1, 2, 4 and more others, as long as nobody takes it. The
-/// pauses grow too.
+/// B4: a replica offers an entry to one `in` first, and then to 1, 2, 4 and more others, as long as
+/// nobody takes it. The pauses grow too.
 #[test]
 fn reads_b4_number_of_offers_doubles() {
     let (mut world, writer) = World::with_client(&[0]);
@@ -338,8 +341,8 @@ fn reads_cancelled_operation_gets_no_pushes() {
     );
 }
 
-/// A worker waits for a task while others take all tasks but one. The replica names the free task, although it looks at few
-/// entries. No notification would tell the worker later.
+/// A worker waits for a task while others take all tasks but one. The replica names the free task,
+/// although it looks at few entries. No notification would tell the worker later.
 #[test]
 fn reads_h8_contested_entries_do_not_hide_free_ones() {
     for free in 0..6 {

@@ -1,4 +1,5 @@
-//! Tests of the limits with which a stopped replica protects itself from a faulty peer.
+//! Tests of the limits with which a stopped replica protects itself from a faulty peer (R-9.3,
+//!
 
 use std::convert::Infallible;
 
@@ -90,7 +91,8 @@ impl Fixture {
         self.handle(Input::Request(self.keys.key(1), request))
     }
 
-    /// Lets a peer announce a snapshot whose manifest has arrived, and then a second pass. Returns the next request to this peer.
+    /// Lets a peer announce a snapshot whose manifest has arrived, and then a second pass. Returns
+    /// the next request to this peer.
     fn announce(&mut self, peer: u16, list: List, chunks: &[u64]) -> Option<ChangeRequest> {
         let mut manifest = Vec::new();
         for (index, length) in chunks.iter().copied().enumerate() {
@@ -136,8 +138,8 @@ impl Fixture {
 #[test]
 fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
     let is_fetch = |request| matches!(request, Some(ChangeRequest::Fetch { .. }));
-    // The limit of the replica's own store does not matter if `f + 1` peers announce such a snapshot. Otherwise the cluster could
-    // never start again.
+    // The limit of the replica's own store does not matter if `f + 1` peers announce such a
+    // snapshot. Otherwise the cluster could never start again.
     let mut fixture = Fixture::stopped(1 << 20);
     let large = [1 << 20; 1024];
     fixture.announce(1, List::Entries, &[1000]);
@@ -178,7 +180,8 @@ fn reconfigurer_stops_polling_a_peer_whose_status_is_too_large() {
     assert_eq!(fixture.announce(1, List::Notes, &[]), None);
 }
 
-/// A8: the snapshot of a replica that has lost records would be a lie. One that lacks capacity obeys the wishes of others.
+/// A8: the snapshot of a replica that has lost records would be a lie. One that lacks capacity
+/// obeys the wishes of others.
 #[test]
 fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
     for has_lost_records in [true, false] {
@@ -233,7 +236,8 @@ fn reconfigurer_r912_backs_up_and_shows_files_only_for_operators() {
     }
 }
 
-/// Otherwise it could vote twice in one ballot: once while it serves, and once after it has stopped.
+/// Otherwise it could vote twice in one ballot: once while it serves, and once after it has
+/// stopped.
 #[test]
 fn reconfigurer_r916_keeps_its_promise_when_it_stops() {
     let mut fixture = Fixture::serving();

@@ -1,4 +1,5 @@
-//! Tests of recovery in one instance (R-5.1a to ), with four replicas of which some are faulty or cut off.
+//! Tests of recovery in one instance (R-5.1a to ), with four replicas of which some are faulty
+//! or cut off.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
@@ -27,8 +28,9 @@ fn assert_agreement(world: &World, target: &Target) -> TakeHash {
     winners[0].expect("a decision")
 }
 
-/// Two clients take an entry at three replicas. The first of these votes for one take request, and the others vote for the other
-/// take request, which is returned. The fourth replica is silent, so neither take request gets `q` first votes.
+/// Two clients take an entry at three replicas. The first of these votes for one take request, and
+/// the others vote for the other take request, which is returned. The fourth replica is silent, so
+/// neither take request gets `q` first votes.
 fn split_votes(world: &mut World, target: &Target, at: &[u16]) -> TakeHash {
     let (one, two) = (world.client(11), world.client(12));
     let takes = [one.take(target, 1), two.take(target, 1)];
@@ -37,7 +39,8 @@ fn split_votes(world: &mut World, target: &Target, at: &[u16]) -> TakeHash {
     world.hash(&takes[1])
 }
 
-/// if the first votes are split, the replicas still decide one take request, and tell both clients the outcome.
+/// if the first votes are split, the replicas still decide one take request, and tell both
+/// clients the outcome.
 #[test]
 fn recover_split_votes_end_in_one_decision() {
     let (mut world, [one, two]) = World::with_clients(&ALL);
@@ -45,7 +48,8 @@ fn recover_split_votes_end_in_one_decision() {
     let takes = [one.take(&target, 1), two.take(&target, 1)];
     world.send_take(&one, &[0, 1], &takes[0]);
     world.send_take(&two, &[2, 3], &takes[1]);
-    // Then each client sends its take request to the other replicas, which have voted for the other one.
+    // Then each client sends its take request to the other replicas, which have voted for the other
+    // one.
     world.send_take(&one, &[2, 3], &takes[0]);
     world.send_take(&two, &[0, 1], &takes[1]);
     // This is shorter than the ballot timeout, so no timer is needed.
@@ -77,8 +81,8 @@ fn recover_client_crashed_after_one_vote() {
     assert_eq!(winners(&world, &target), vec![won; 4]);
 }
 
-/// three of four replicas have voted for a take request. They decide it by commit votes when the missing vote is late,
-/// without their client and without a higher ballot.
+/// three of four replicas have voted for a take request. They decide it by commit votes when
+/// the missing vote is late, without their client and without a higher ballot.
 #[test]
 fn recover_q_first_votes_are_decided_without_their_client() {
     let (mut world, [crashed, other]) = World::with_clients(&ALL);
@@ -136,8 +140,8 @@ fn recover_b1_faulty_replica_ahead_preempts_nobody() {
     assert_eq!(world.ballot(0, &target.id), Ballot(1));
 }
 
-/// R-5.1a, D1: a take request reaches only a replica that is cut off for an hour. The replica stays in ballot 1, so the others
-/// need not enter a higher ballot afterwards.
+/// R-5.1a, D1: a take request reaches only a replica that is cut off for an hour. The replica stays
+/// in ballot 1, so the others need not enter a higher ballot afterwards.
 #[test]
 fn recover_d1_replica_stays_in_ballot_1_during_a_partition() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -168,7 +172,8 @@ fn recover_d2_missed_decision_is_answered() {
     assert!(is_decision, "{last:?}");
 }
 
-/// R-5.1b, D2: replicas repeat their promises and votes. The proposer of ballot 1 misses all of them at first.
+/// R-5.1b, D2: replicas repeat their promises and votes. The proposer of ballot 1 misses all of
+/// them at first.
 #[test]
 fn recover_d2_everything_is_repeated() {
     let (mut world, client) = World::with_client(&[0, 1, 2]);
@@ -184,8 +189,8 @@ fn recover_d2_everything_is_repeated() {
     assert_eq!(winners(&world, &target), vec![Some(won); 3]);
 }
 
-/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its take request secret. The
-/// proposer uses the promises of the others.
+/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its
+/// take request secret. The proposer uses the promises of the others.
 #[test]
 fn recover_prepared_certificate_without_its_take_is_ignored() {
     let (mut world, [client, hidden]) = World::with_clients(&[1, 2, 3]);
@@ -205,8 +210,8 @@ fn recover_prepared_certificate_without_its_take_is_ignored() {
     assert_eq!(world.ballot(1, &target.id), Ballot(1));
 }
 
-/// B2: three clients crash while they take, and another one wants the entry too. Each take request has one first vote, so that a
-/// recovery may choose. The client that still waits gets the entry.
+/// B2: three clients crash while they take, and another one wants the entry too. Each take request
+/// has one first vote, so that a recovery may choose. The client that still waits gets the entry.
 #[test]
 fn recover_b2_connected_client_is_preferred() {
     for seq in 1..9 {
@@ -225,8 +230,9 @@ fn recover_b2_connected_client_is_preferred() {
     }
 }
 
-/// B2: the disks are full. A connected client wants to put more than it takes, and the take request of a disconnected client
-/// frees disk space. The second one wins, because replicas would refuse the first in every ballot.
+/// B2: the disks are full. A connected client wants to put more than it takes, and the take request
+/// of a disconnected client frees disk space. The second one wins, because replicas would refuse
+/// the first in every ballot.
 #[test]
 fn recover_b2_take_that_frees_space_is_preferred_on_full_disks() {
     for seq in 1..9 {
@@ -247,7 +253,8 @@ fn recover_b2_take_that_frees_space_is_preferred_on_full_disks() {
     }
 }
 
-/// A single replica is its own quorum. When it has decided a swap, it handles the deferred decision about the replacement.
+/// A single replica is its own quorum. When it has decided a swap, it handles the deferred decision
+/// about the replacement.
 #[test]
 fn recover_single_replica_handles_deferred_decisions() {
     let mut world = World::new(Plan {

@@ -1,4 +1,5 @@
-//! Rescues from the logs of stopped replicas. The simulator also tries them during changes.
+//! Rescues from the logs of stopped replicas. The simulator also tries them during
+//! changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -118,7 +119,8 @@ fn rescued(world: &World, disks: &[MemoryDirectory]) -> Rescued {
     try_rescue(world, &world.keys.configuration, disks).expect("a log is usable")
 }
 
-/// Returns the disk of a replica after a checkpoint with the present state of the world, and the keys of the next generation.
+/// Returns the disk of a replica after a checkpoint with the present state of the world, and the
+/// keys of the next generation.
 fn after_checkpoint(world: &World, ending: &Keys, replica: u16) -> (MemoryDirectory, Keys) {
     after_merge(world, ending, replica, Vec::new())
 }
@@ -158,8 +160,8 @@ fn after_merge(
     (disk, next)
 }
 
-/// Returns the winning take requests, and the other records. Omits what only clients of the old cluster could ask for: watermarks,
-/// and decisions about entries with tombstones.
+/// Returns the winning take requests, and the other records. Omits what only clients of the old
+/// cluster could ask for: watermarks, and decisions about entries with tombstones.
 fn restorable(mut records: Vec<Record>) -> (Vec<SignedBytes>, Vec<Record>) {
     let mut removed = BTreeSet::new();
     let mut winners = Vec::new();
@@ -392,7 +394,8 @@ fn rescue_r917_sees_two_states_of_one_generation() {
     assert_fork_is_seen_after_backups(1);
 }
 
-/// Two replicas have forgotten a checkpoint. They make this many backups, and then another checkpoint.
+/// Two replicas have forgotten a checkpoint. They make this many backups, and then another
+/// checkpoint.
 fn assert_fork_is_seen_after_backups(backups: u64) {
     let (world, _) = World::with_client(&ALL);
     let (intact, _) = after_checkpoint(&world, &world.keys, 0);

@@ -15,7 +15,8 @@ fn assert_can_reserve(world: &mut World, worker: &Client, writer: &Client) {
     assert!(seen[0].status.is_reserved, "the worker can still reserve");
 }
 
-/// A client writes an entry and takes it back while another one has reserved it. The other one does not lose its turn for that.
+/// A client writes an entry and takes it back while another one has reserved it. The other one does
+/// not lose its turn for that.
 #[test]
 fn reservation_h7_holder_is_not_penalized_if_the_writer_takes() {
     let (mut world, [creator, worker, writer]) = World::with_clients(&[0]);
@@ -25,8 +26,8 @@ fn reservation_h7_holder_is_not_penalized_if_the_writer_takes() {
     assert_can_reserve(&mut world, &worker, &writer);
 }
 
-/// A client does not lose its turn if it takes its own entry after its reservation has expired. Otherwise programs that share a
-/// key would compete without reservations.
+/// A client does not lose its turn if it takes its own entry after its reservation has expired.
+/// Otherwise programs that share a key would compete without reservations.
 #[test]
 fn reservation_h7_late_take_of_an_own_entry_is_not_penalized() {
     let (mut world, [worker, writer]) = World::with_clients(&[0]);
@@ -37,8 +38,8 @@ fn reservation_h7_late_take_of_an_own_entry_is_not_penalized() {
     assert_can_reserve(&mut world, &worker, &writer);
 }
 
-/// A key of the key-value store has no creator, so a penalized client must not get reservations again by writing a key of its
-/// own.
+/// A key of the key-value store has no creator, so a penalized client must not get reservations
+/// again by writing a key of its own.
 #[test]
 fn reservation_h4_penalty_does_not_end_with_the_write_of_a_key() {
     let (mut world, [greedy, worker]) = World::with_clients(&[0]);
@@ -76,7 +77,8 @@ fn reservation_h4_reservation_is_not_renewed_by_another_session_of_the_key() {
     assert!(!sees_it_reserved(&mut world), "it is the other's turn");
 }
 
-/// A client that ignored an offer comes after all others. Otherwise it would delay them by one reservation each time.
+/// A client that ignored an offer comes after all others. Otherwise it would delay them by one
+/// reservation each time.
 #[test]
 fn reservation_b4_client_that_ignores_an_offer_comes_last() {
     let (mut world, [writer, idle, worker]) = World::with_clients(&[0]);

@@ -1,5 +1,5 @@
-//! Tests of restarts. A replica must remember everything that it has sent, and may lose the rest. The test plays the
-//! other replicas.
+//! Tests of restarts. A replica must remember everything that it has sent, and may lose the
+//! rest. The test plays the other replicas.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::ids::{Ballot, Lsn, ReplicaId};
@@ -11,7 +11,8 @@ use crate::queries::{VOTED, statement_of};
 use crate::signed_messages::{any, proposal, task, vote_request};
 use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, VOTE_IS_LATE, World};
 
-/// A11: a replica that voted for a take request before a restart gives no first vote to another one afterwards.
+/// A11: a replica that voted for a take request before a restart gives no first vote to another one
+/// afterwards.
 #[test]
 fn restart_a11_first_vote_is_kept() {
     let (mut world, one, target) = World::with_entry(&[0]);
@@ -36,8 +37,8 @@ fn restart_vote_that_was_not_durable_may_be_lost() {
     assert_eq!(world.ask_vote(&other, 0, &other.take(&target, 1)), VOTED);
 }
 
-/// A10: a replica gives a prepare vote and restarts. Then the faulty proposer proposes another take request in the same ballot.
-/// The replica repeats its vote, and gives no other.
+/// A10: a replica gives a prepare vote and restarts. Then the faulty proposer proposes another take
+/// request in the same ballot. The replica repeats its vote, and gives no other.
 #[test]
 fn restart_a10_prepare_vote_is_kept() {
     let (mut world, one) = World::with_client(&[0]);
@@ -55,7 +56,8 @@ fn restart_a10_prepare_vote_is_kept() {
     assert_eq!(voted_again, voted, "the vote that was given is repeated");
 }
 
-/// A11: a replica that entered ballot 1 before a restart gives no first vote afterwards. It repeats its promise unchanged.
+/// A11: a replica that entered ballot 1 before a restart gives no first vote afterwards. It repeats
+/// its promise unchanged.
 #[test]
 fn restart_promise_is_kept_and_repeated() {
     let (mut world, one, target) = World::with_entry(&[0]);
@@ -83,7 +85,8 @@ fn restart_promise_is_kept_and_repeated() {
     assert_eq!(answer, None, "it gets no vote");
 }
 
-/// After a restart, the timers of pending instances run again, even if nobody sends the take request again.
+/// After a restart, the timers of pending instances run again, even if nobody sends the take
+/// request again.
 #[test]
 fn restart_timers_of_pending_instances_continue() {
     let (mut world, one, target) = World::with_entry(&[0]);
@@ -93,8 +96,8 @@ fn restart_timers_of_pending_instances_continue() {
     assert_eq!(world.ballot(0, &target.id), Ballot(1));
 }
 
-/// A prepared certificate is kept: a replica repeats its commit vote after a restart, and reports the certificate in its next
-/// promise.
+/// A prepared certificate is kept: a replica repeats its commit vote after a restart, and reports
+/// the certificate in its next promise.
 #[test]
 fn restart_prepared_certificate_is_kept() {
     let (mut world, one, target) = World::with_entry(&[0]);
@@ -151,7 +154,8 @@ fn restart_templates_match_the_same_entries() {
     assert_eq!(world.list_tasks(&one).len(), 4);
 }
 
-/// B3 (iv): the absence checks of a replica end when it restarts. A new absence check does not answer for an old one.
+/// B3 (iv): the absence checks of a replica end when it restarts. A new absence check does not
+/// answer for an old one.
 #[test]
 fn restart_b3_iv_absence_checks_end() {
     let (mut world, one) = World::with_client(&[0]);
@@ -162,7 +166,8 @@ fn restart_b3_iv_absence_checks_end() {
     assert_eq!(world.since(&one, old), Since::UnknownCheck);
 }
 
-/// If the records of a log contradict each other, the replica returns an error instead of panicking.
+/// If the records of a log contradict each other, the replica returns an error instead of
+/// panicking.
 #[test]
 fn restart_contradicting_log_is_refused() {
     let (mut world, one, target) = World::with_entry(&[0]);
@@ -184,8 +189,9 @@ fn restart_contradicting_log_is_refused() {
     );
 }
 
-/// After a restart, a replica asks about swaps that its log still contains and the others have garbage-collected. The peers answer
-/// with the next decision that they keep, unless the replica has it.
+/// After a restart, a replica asks about swaps that its log still contains and the others have
+/// garbage-collected. The peers answer with the next decision that they keep, unless the replica
+/// has it.
 #[test]
 fn restart_decisions_of_the_log_are_not_sent_again() {
     let (mut world, client, mut last) = World::with_entry_of_settled_client();

@@ -1,5 +1,6 @@
-//! G1: Alice swaps a public entry for a secret that only she may read. Her take request and the decision contain the secret. Bob
-//! sends every kind of request, and no reply to him may contain it.
+//! G1: Alice swaps a public entry for a secret that only she may read. Her take request and the
+//! decision contain the secret. Bob sends every kind of request, and no reply to him may contain
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +67,8 @@ impl Fixture {
         answer.expect("an answer")
     }
 
-    /// Asserts that no reply to Bob contained the secret, and that Alice receives it when she asks for the replacement.
+    /// Asserts that no reply to Bob contained the secret, and that Alice receives it when she asks
+    /// for the replacement.
     fn assert_secret_is_kept(&mut self) {
         let replacement = self.replacement();
         self.world.ask(&self.alice, 0, replacement.fetch());
@@ -94,7 +96,8 @@ fn list_all(fields: usize) -> ClientBody {
     list(Template::new(vec![Pattern::Any; fields]), None)
 }
 
-/// a client that asks for a swapped entry learns that it is removed, but not which tuple replaced it.
+/// a client that asks for a swapped entry learns that it is removed, but not which tuple
+/// replaced it.
 #[test]
 fn secrets_g1_removal_does_not_reveal_the_replacement() {
     let mut fixture = Fixture::hidden();
@@ -197,8 +200,8 @@ fn secrets_g1_replacement_is_hidden_if_the_space_may_not_be_read() {
     fixture.assert_secret_is_kept();
 }
 
-/// All clients get a replacement that all may read, even if only Alice may take it. A replacement that nobody may read is not
-/// sent to its writer either.
+/// All clients get a replacement that all may read, even if only Alice may take it. A replacement
+/// that nobody may read is not sent to its writer either.
 #[test]
 fn secrets_replacement_is_sent_to_its_readers() {
     let for_alice_to_take = |alice: &Client| access(None, Some(&[alice.at.key]));
@@ -214,7 +217,8 @@ fn secrets_replacement_is_sent_to_its_readers() {
     assert_eq!(who_receives_it(fixture), [false, false]);
 }
 
-/// A report names only the spaces that its receiver may read, and accuses no other client. Operators see everything.
+/// A report names only the spaces that its receiver may read, and accuses no other client.
+/// Operators see everything.
 #[test]
 fn secrets_report_is_complete_for_operators_only() {
     let [alice, bob, operator] = [1, 2, 3].map(key_of);
@@ -251,7 +255,8 @@ fn secrets_report_is_complete_for_operators_only() {
     assert_eq!(reports, expected);
 }
 
-/// Templates contain data. So a client sees only its own, and an operator only those in spaces that it may read.
+/// Templates contain data. So a client sees only its own, and an operator only those in spaces that
+/// it may read.
 #[test]
 fn secrets_report_shows_blocked_operations_only_to_their_client_and_to_operators() {
     let [alice, bob, reader, outsider] = [1, 2, 3, 4].map(key_of);

@@ -1,4 +1,5 @@
-//! Tests of what a session leaves behind: no decisions after its last watermark, and charged ones after a crash.
+//! Tests of what a session leaves behind: no decisions after its last watermark, and
+//! charged ones after a crash.
 
 use bts_core::limits::SESSIONS_PER_CLIENT_MAX;
 use bts_core::message::ClientBody;
@@ -9,7 +10,8 @@ use crate::queries::{ACK, State, VOTED};
 use crate::signed_messages::{Client, task};
 use crate::support::{ALL, SECOND, World};
 
-/// Sends a last watermark that settles the take requests 0 to 9 to these replicas, and disconnects from all.
+/// Sends a last watermark that settles the take requests 0 to 9 to these replicas, and disconnects
+/// from all.
 fn close(world: &mut World, client: &Client, at: &[u16]) {
     world.settled.insert(client.at, 10);
     for i in at {
@@ -22,7 +24,8 @@ fn kept(world: &mut World) -> [usize; 4] {
     ALL.map(|i| world.replica(i).kept().count())
 }
 
-/// Asserts that the replicas keep no decision, and soon nothing else about the sessions of this client key.
+/// Asserts that the replicas keep no decision, and soon nothing else about the sessions of this
+/// client key.
 fn assert_nothing_is_left(world: &mut World, client: &Client) {
     assert_eq!(kept(world), [0; 4]);
     world.pass_ms(120_000);
@@ -76,7 +79,8 @@ fn sessions_r67_replicas_that_miss_the_last_watermark_follow_their_peers() {
     assert_nothing_is_left(&mut world, &client);
 }
 
-/// The decision of a swap stays while its replacement is present, so the watermark must survive restarts and changes.
+/// The decision of a swap stays while its replacement is present, so the watermark must survive
+/// restarts and changes.
 #[test]
 fn sessions_r64_last_watermark_of_a_kept_decision_is_durable() {
     let (mut world, client, target) = World::with_entry(&ALL);
@@ -118,8 +122,9 @@ fn sessions_r73_closed_sessions_of_a_key_are_bounded() {
     assert_eq!(charges.sessions, SESSIONS_PER_CLIENT_MAX);
 }
 
-/// A replica keeps the decision of a swap while its replacement is present. If the replica only hears that the others have
-/// collected the replacement, it must check this decision again. Otherwise it would keep the decision forever.
+/// A replica keeps the decision of a swap while its replacement is present. If the replica only
+/// hears that the others have collected the replacement, it must check this decision again.
+/// Otherwise it would keep the decision forever.
 #[test]
 fn sessions_r67_decision_is_collected_with_its_replacement() {
     let (mut world, client, target) = World::with_entry(&ALL);

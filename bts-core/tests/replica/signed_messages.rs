@@ -178,7 +178,8 @@ pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> 
     })
 }
 
-/// Returns an expiry with this TTL. If there is a parent, the TTL begins when the parent is removed.
+/// Returns an expiry with this TTL. If there is a parent, the TTL begins when the parent is
+/// removed.
 pub(crate) fn after(ttl_ms: u64, parent: Option<&VersionId>) -> Expiry {
     Expiry {
         ttl_ms,
@@ -245,7 +246,8 @@ pub(crate) fn promise_of(id: &VersionId, ballot: u32, takes: &[TakeHash]) -> Pro
     }
 }
 
-/// Returns a valid proposal of this take request. The promises behind it contain no votes or prepared certificates.
+/// Returns a valid proposal of this take request. The promises behind it contain no votes or
+/// prepared certificates.
 pub(crate) fn proposal(
     world: &World,
     id: &VersionId,

@@ -1,4 +1,5 @@
-//! Tests of a replica that votes for a swap, and then removes the version without its decision (R-4.2d, R-6.3).
+//! Tests of a replica that votes for a swap, and then removes the version without its decision
+//! (R-4.2d, R-6.3).
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::NewTuple;
@@ -60,7 +61,8 @@ fn vote(world: &mut World, client: &Client, vote: Vote) -> (Target, SignedBytes)
     (target, swap)
 }
 
-/// Lets the swap win elsewhere, and another request take its replacement. Replica 0 learns only of the second event.
+/// Lets the swap win elsewhere, and another request take its replacement. Replica 0 learns only of
+/// the second event.
 fn skip(world: &mut World, client: &Client, swap: &SignedBytes, skip: Skip) {
     let id = world.verified(swap).id.clone();
     let replacement = world.replacement_of(&world.decision(swap));
@@ -81,7 +83,8 @@ fn skip_to(world: &mut World, current: &VersionId, later: &SignedBytes) {
     world.receive_decision(later);
 }
 
-/// The replacement may have existed when the client sent round 2. It was taken before a later check began.
+/// The replacement may have existed when the client sent round 2. It was taken before a later check
+/// began.
 #[test]
 fn skipped_swaps_r42d_break_only_earlier_absence_checks() {
     for kind in [Vote::First, Vote::Commit, Vote::Expiry] {

@@ -36,7 +36,8 @@ impl World {
         (world, client, target)
     }
 
-    /// Like `with_entry` for four real replicas. The client declares its first 100 take requests settled in advance.
+    /// Like `with_entry` for four real replicas. The client declares its first 100 take requests
+    /// settled in advance.
     pub(crate) fn with_entry_of_settled_client() -> (Self, Client, Target) {
         let (mut world, client) = Self::with_client(&ALL);
         world.settled.insert(client.at, 100);
@@ -44,7 +45,8 @@ impl World {
         (world, client, target)
     }
 
-    /// Like `with_client` for replica 0 alone. The client writes an entry that has this proposer in ballot 1.
+    /// Like `with_client` for replica 0 alone. The client writes an entry that has this proposer in
+    /// ballot 1.
     pub(crate) fn with_proposer(proposer: u16) -> (Self, Client, Target) {
         let (mut world, client) = Self::with_client(&[0]);
         let target = world.out_with_proposer(&client, proposer, &[0]);
@@ -114,7 +116,8 @@ impl World {
         self.ask(client, 0, self.target(entry).write_back())
     }
 
-    /// Asks for a first vote. If the replica has voted for another take request, it answers only when the instance ends.
+    /// Asks for a first vote. If the replica has voted for another take request, it answers only
+    /// when the instance ends.
     pub(crate) fn ask_vote(
         &mut self,
         client: &Client,
@@ -124,7 +127,8 @@ impl World {
         self.ask(client, at, vote_request(take))
     }
 
-    /// Sends a take request to these replicas, and only then delivers the messages that follow from it.
+    /// Sends a take request to these replicas, and only then delivers the messages that follow from
+    /// it.
     pub(crate) fn send_take(&mut self, client: &Client, at: &[u16], take: &SignedBytes) {
         for i in at {
             self.send(client, *i, vote_request(take));
@@ -149,7 +153,8 @@ impl World {
         stmt
     }
 
-    /// Sends a replica the promises of these replicas for a ballot. They name this take request, and report no votes.
+    /// Sends a replica the promises of these replicas for a ballot. They name this take request,
+    /// and report no votes.
     pub(crate) fn promises(&mut self, by: &[u16], to: u16, ballot: u32, take: &SignedBytes) {
         let promise = promise_of(&self.verified(take).id, ballot, &[self.hash(take)]);
         for by in by {
@@ -157,7 +162,8 @@ impl World {
         }
     }
 
-    /// Returns the promise of a replica that the test plays, as a message that contains this take request.
+    /// Returns the promise of a replica that the test plays, as a message that contains this take
+    /// request.
     pub(crate) fn promise_message(
         &self,
         by: u16,
@@ -195,14 +201,16 @@ impl World {
         self.peer(1, 0, PeerMessage::Decide(self.decision(take)));
     }
 
-    /// Lets replicas 1 and 2 tell replica 0 that they have garbage-collected all versions of an entry.
+    /// Lets replicas 1 and 2 tell replica 0 that they have garbage-collected all versions of an
+    /// entry.
     pub(crate) fn receive_collected(&mut self, id: &VersionId) {
         for peer in [1, 2] {
             self.peer(peer, 0, collected(id));
         }
     }
 
-    /// Tells these replicas which take requests of a client are settled. Every request of the client says so.
+    /// Tells these replicas which take requests of a client are settled. Every request of the
+    /// client says so.
     pub(crate) fn send_settled(&mut self, client: &Client, at: &[u16]) {
         for i in at {
             self.ask(client, *i, ClientBody::Inspect);
@@ -235,7 +243,8 @@ impl World {
         (decision, replacement)
     }
 
-    /// Returns the decisions of `length` successive swaps of an entry, and the last replacement. No replica learns of them.
+    /// Returns the decisions of `length` successive swaps of an entry, and the last replacement. No
+    /// replica learns of them.
     pub(crate) fn swap_chain(
         &self,
         client: &Client,

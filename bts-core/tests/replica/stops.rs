@@ -1,4 +1,5 @@
-//! Four reconfigurers beside full disks, slow links and expensive snapshots: every stop ends, at a bounded cost.
+//! Four reconfigurers beside full disks, slow links and expensive snapshots: every stop ends
+//! at a bounded cost.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -139,7 +140,8 @@ impl Cluster {
         self.handle(0, Input::Request(public(&key(OPERATOR)), request));
     }
 
-    /// Runs until all replicas serve this generation after this many stops. Returns how long that took.
+    /// Runs until all replicas serve this generation after this many stops. Returns how long that
+    /// took.
     fn until_all_serve(&mut self, generation: u64, stops: u64) -> Span {
         let began = self.now;
         let is_done = |Host { machine, .. }: &Host| {
@@ -314,7 +316,8 @@ fn edit_proposal(keys: &Keys, status: &mut StoppedStatus, edit: impl Fn(&mut Suc
     status.ballots.prepare = Some(keys.for_stop(0).vote(3, VoteKind::Prepare, &voted));
 }
 
-/// The faulty replica proposes to admit a client, as a light change and as a full one. Only that client has approved.
+/// The faulty replica proposes to admit a client, as a light change and as a full one. Only that
+/// client has approved.
 #[test]
 fn stop_r94_ignores_a_proposed_change_without_approvals() {
     fn unapproved(keys: &Keys) -> Option<SignedChange> {
@@ -470,7 +473,8 @@ fn stop_r915_leaves_out_an_expensive_snapshot_of_the_first_proposer() {
     assert!(cluster.entries() == 0 && cluster.sent_bytes < 10_000);
 }
 
-/// Only replica 2 learns that replica 3 is faulty, and its own snapshot exceeds the first limits of the others.
+/// Only replica 2 learns that replica 3 is faulty, and its own snapshot exceeds the first limits of
+/// the others.
 #[test]
 fn stop_r915_ends_although_replicas_disagree_about_a_snapshot() {
     let mut cluster = Cluster::new();
@@ -491,7 +495,8 @@ fn stop_r915_ends_although_replicas_disagree_about_a_snapshot() {
     assert_eq!(cluster.entries(), 60);
 }
 
-/// Replicas 1 and 2 propose first, and find the empty snapshot of replica 3 the cheapest. Replica 0 has seen another one.
+/// Replicas 1 and 2 propose first, and find the empty snapshot of replica 3 the cheapest. Replica 0
+/// has seen another one.
 #[test]
 fn stop_r915_loses_no_ballot_timeout_to_a_replica_with_two_snapshots() {
     let took = |lie| {
@@ -535,7 +540,8 @@ fn stop_r915_admits_a_correct_snapshot_whatever_a_faulty_one_names() {
     );
 }
 
-/// The first proposer has 3,000 entries with a signature each. Its peers have time for 2,500 checks in one step.
+/// The first proposer has 3,000 entries with a signature each. Its peers have time for 2,500 checks
+/// in one step.
 #[test]
 fn stop_r915_interrupts_a_long_merge_and_continues_it() {
     let mut cluster = Cluster::new();
@@ -640,7 +646,8 @@ fn stop_r916_is_needed_for_all_changes_but_grants() {
     }
 }
 
-/// One operator asks for a backup, and the faulty replica proposes it in the place of each checkpoint.
+/// One operator asks for a backup, and the faulty replica proposes it in the place of each
+/// checkpoint.
 #[test]
 fn stop_r916_is_not_displaced_by_a_backup() {
     let mut cluster = Cluster::with_faulty_first_proposer();

@@ -1,5 +1,5 @@
-//! Replicas that tests drive step by step. Tests have all keys, so they can play faulty replicas. Messages arrive at once, and
-//! the clock jumps from deadline to deadline.
+//! Replicas that tests drive step by step. Tests have all keys, so they can play faulty replicas.
+//! Messages arrive at once, and the clock jumps from deadline to deadline.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -97,7 +97,8 @@ impl World {
         Self::with_keys(plan, keys, None)
     }
 
-    /// Creates a cluster whose real replicas begin with an initial state. The replicas listed with it begin with an empty log.
+    /// Creates a cluster whose real replicas begin with an initial state. The replicas listed with
+    /// it begin with an empty log.
     pub(crate) fn with_keys(
         plan: Plan,
         keys: Keys,
@@ -179,7 +180,8 @@ impl World {
         self.options[usize::from(i)].clone()
     }
 
-    /// Restarts a replica after a power failure. It has lost its connections, and all records that were not durable.
+    /// Restarts a replica after a power failure. It has lost its connections, and all records that
+    /// were not durable.
     pub(crate) fn restart(&mut self, i: u16) {
         let options = &mut self.options[usize::from(i)];
         options.run += 1 << 32;
@@ -362,7 +364,8 @@ impl World {
         self.step(to, Input::Client(client.at, message));
     }
 
-    /// Sends a request to one replica, delivers the messages that follow from it, and returns the answer.
+    /// Sends a request to one replica, delivers the messages that follow from it, and returns the
+    /// answer.
     pub(crate) fn ask(&mut self, client: &Client, to: u16, body: ClientBody) -> Option<ReplyBody> {
         let request = self.send(client, to, body);
         self.deliver();

@@ -20,8 +20,8 @@ fn prepare_votes(world: &World) -> usize {
     world.votes_of(0, VoteKind::Prepare).len()
 }
 
-/// A2: two contents of one id share one instance. A replica that voted for a take request of one does not vote for a take
-/// request of the other.
+/// A2: two contents of one id share one instance. A replica that voted for a take request of
+/// one does not vote for a take request of the other.
 #[test]
 fn votes_a2_two_contents_have_one_instance() {
     let (mut world, client) = World::with_client(&[0]);
@@ -51,7 +51,8 @@ fn votes_a2_content_must_be_held() {
     assert_eq!(world.ask(&client, 0, request), VOTED);
 }
 
-/// A3: a vote is for the hash of the whole take request, so take requests with different replacements are different values.
+/// A3: a vote is for the hash of the whole take request, so take requests with different
+/// replacements are different values.
 #[test]
 fn votes_a3_takes_with_different_replacements_are_different_values() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -77,8 +78,9 @@ fn votes_take_of_another_signer_gets_no_vote() {
     assert_refused!(world.ask_vote(&client, 0, &take), Malformed(_));
 }
 
-/// A4: a free choice obeys the policy. A faulty proposer of ballot 1 proposes a take request of a client that may not take from
-/// the space, or of a key that the cluster does not admit at all. The faulty replica may have invented such a key.
+/// A4: a free choice obeys the policy. A faulty proposer of ballot 1 proposes a take request of a
+/// client that may not take from the space, or of a key that the cluster does not admit at all. The
+/// faulty replica may have invented such a key.
 #[test]
 fn votes_a4_free_choice_obeys_the_policy() {
     let (mut closed_space, mut closed_cluster) = (open_policy(), open_policy());
@@ -97,7 +99,8 @@ fn votes_a4_free_choice_obeys_the_policy() {
     }
 }
 
-/// A replica gives a prepare vote only if it holds the entry. Otherwise an id could be used up before its writer uses it.
+/// A replica gives a prepare vote only if it holds the entry. Otherwise an id could be used up
+/// before its writer uses it.
 #[test]
 fn votes_content_must_be_held_to_prepare() {
     let (mut world, client) = World::with_client(&[0]);
@@ -134,7 +137,8 @@ fn votes_a11_first_vote_after_a_promise_is_refused() {
     assert_eq!(world.votes_of(0, VoteKind::First), []);
 }
 
-/// A10: a replica gives one prepare vote per ballot, even if a faulty proposer proposes two take requests.
+/// A10: a replica gives one prepare vote per ballot, even if a faulty proposer proposes two take
+/// requests.
 #[test]
 fn votes_a10_second_prepare_vote_of_a_ballot_is_refused() {
     let (mut world, client, target) = World::with_proposer(1);
@@ -146,7 +150,8 @@ fn votes_a10_second_prepare_vote_of_a_ballot_is_refused() {
     }
 }
 
-/// A11: a proposal must contain exactly `P` promises, and must be for the take request that they force.
+/// A11: a proposal must contain exactly `P` promises, and must be for the take request that they
+/// force.
 #[test]
 fn votes_a11_choice_is_checked() {
     let (mut world, client, target) = World::with_proposer(1);
@@ -189,8 +194,8 @@ fn votes_a11_choice_is_checked() {
     assert_eq!(prepare_votes(&world), 1);
 }
 
-/// A11: a replica accepts no prepared certificate of a ballot below the one that it has promised, and no certificate that would
-/// replace a higher one.
+/// A11: a replica accepts no prepared certificate of a ballot below the one that it has promised,
+/// and no certificate that would replace a higher one.
 #[test]
 fn votes_a11_prepared_certificate_below_the_promise_is_refused() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -204,8 +209,8 @@ fn votes_a11_prepared_certificate_below_the_promise_is_refused() {
     assert_eq!(world.votes_of(0, VoteKind::Commit), [high]);
 }
 
-/// a replica that lacks the take request that votes name, and the content that the take request names, asks its peers for
-/// both. Then it gives a commit vote.
+/// a replica that lacks the take request that votes name, and the content that the take
+/// request names, asks its peers for both. Then it gives a commit vote.
 #[test]
 fn votes_r54_commit_vote_waits_for_the_take_and_its_content() {
     let (mut world, client) = World::with_client(&[0]);
@@ -225,8 +230,8 @@ fn votes_r54_commit_vote_waits_for_the_take_and_its_content() {
     assert_eq!(world.votes_of(0, VoteKind::Commit), [stmt]);
 }
 
-/// R-4.3b: a replica that counts `F` equal first votes applies the decision, and tells the clients that lost. The winner learns
-/// the outcome from the votes.
+/// R-4.3b: a replica that counts `F` equal first votes applies the decision, and tells the clients
+/// that lost. The winner learns the outcome from the votes.
 #[test]
 fn votes_r43_f_first_votes_decide() {
     let (mut world, client, target) = World::with_entry(&[0]);
@@ -242,8 +247,8 @@ fn votes_r43_f_first_votes_decide() {
     assert_eq!(world.answer(0, &competitor, lost), Some(removed));
 }
 
-/// A faulty replica votes, but does not tell the client so. The client has fewer than `F` replies, and asks again. Then the
-/// replica tells it that it won, as soon as the votes decide.
+/// A faulty replica votes, but does not tell the client so. The client has fewer than `F` replies,
+/// and asks again. Then the replica tells it that it won, as soon as the votes decide.
 #[test]
 fn votes_r43_winner_is_told_when_it_repeats_its_take() {
     for asks_again in [false, true] {
@@ -263,8 +268,9 @@ fn votes_r43_winner_is_told_when_it_repeats_its_take() {
     }
 }
 
-/// `q` equal first votes cause a commit vote at once if `F` cannot be reached, because this replica voted for another
-/// take request. Otherwise the commit vote follows when the missing vote is late.
+/// `q` equal first votes cause a commit vote at once if `F` cannot be reached, because this
+/// replica voted for another take request. Otherwise the commit vote follows when the missing vote
+/// is late.
 #[test]
 fn votes_r54_q_first_votes_cause_a_commit_vote_if_f_cannot_be_reached() {
     for has_competitor in [true, false] {
@@ -315,8 +321,8 @@ fn votes_contradicting_votes_are_evidence() {
     assert!(world.has_evidence(Kind::First), "{:?}", world.events);
 }
 
-/// The take request of a replacement waits until the replica has applied the swap. Then its number is checked against what the
-/// client had settled when it sent the take request.
+/// The take request of a replacement waits until the replica has applied the swap. Then its number
+/// is checked against what the client had settled when it sent the take request.
 #[test]
 fn votes_take_of_a_replacement_waits_for_the_swap() {
     let (mut world, client) = World::with_client(&[0]);

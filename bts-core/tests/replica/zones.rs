@@ -1,4 +1,5 @@
-//! Tests of what keeps spaces apart: quotas for each zone, listings of spaces, and owned names.
+//! Tests of what keeps spaces apart: quotas for each zone, listings of spaces, and
+//! owned names.
 
 use bts_core::configuration::{Policy, SpacePolicy};
 use bts_core::content::NewTuple;
@@ -38,7 +39,8 @@ impl World {
     }
 }
 
-/// Returns a replica whose policy names `jobs`. A quota and the store have room for these numbers of entries.
+/// Returns a replica whose policy names `jobs`. A quota and the store have room for these numbers
+/// of entries.
 fn zoned(quota: u64, store: u64) -> World {
     let spaces = [(jobs(), SpacePolicy::default())].into();
     World::new(Plan {
@@ -136,7 +138,8 @@ fn zones_r72_limits_follow_the_disk() {
     assert_eq!(world.fill(&client, "jobs", 2), 7);
 }
 
-/// A client swaps every second entry of another one, and keeps the replacements. The ranges between them cannot merge.
+/// A client swaps every second entry of another one, and keeps the replacements. The ranges between
+/// them cannot merge.
 #[test]
 fn zones_r72_whoever_keeps_a_gap_open_pays_for_it() {
     let mut world = zoned(1000, 1_000_000);

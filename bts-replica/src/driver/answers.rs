@@ -1,7 +1,8 @@
 //! Sends answers to clients, and limits the queues of unsent answers.
 //!
-//! Each connection has a bounded queue. There are also limits for the queues of one client key, and for all queues together. Above
-//! a limit, the driver finds the client key with the most queued bytes, and disconnects its session with the longest queue.
+//! Each connection has a bounded queue. There are also limits for the queues of one client key, and
+//! for all queues together. Above a limit, the driver finds the client key with the most queued
+//! bytes, and disconnects its session with the longest queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +20,12 @@ use crate::settings::ConnectionLimits;
 use crate::shared::Connection;
 use crate::state_machine::{Start, StateMachine};
 
-/// Approximate time to encode, encrypt and send 1 KiB of an answer. The driver charges this time to the client key, if the answer
-/// has at least `LONG_ANSWER_BYTES`.
+/// Approximate time to encode, encrypt and send 1 KiB of an answer. The driver charges this time to
+/// the client key, if the answer has at least `LONG_ANSWER_BYTES`.
 const SENDING_TIME_PER_KIB: Duration = Duration::from_micros(4);
 const LONG_ANSWER_BYTES: usize = 4 << 10;
-/// The driver checks the queue limits whenever it has queued this many bytes. So the queues can exceed the limits by about this
-/// amount.
+/// The driver checks the queue limits whenever it has queued this many bytes. So the queues can
+/// exceed the limits by about this amount.
 const CHECK_BYTES: usize = 4 << 20;
 
 impl<M: StateMachine, F> Driver<M, F>
@@ -145,8 +146,8 @@ mod tests {
         assert_eq!(slow(&queues), [client(1, 2)]);
     }
 
-    /// The driver disconnects a session of the client key with the most waiting bytes, even if another client key has a longer
-    /// queue.
+    /// The driver disconnects a session of the client key with the most waiting bytes, even if
+    /// another client key has a longer queue.
     #[test]
     fn answers_over_the_total_limit_end_a_session_of_the_busiest_key() {
         let queues = [(1, 1, 30), (1, 2, 31), (1, 3, 32), (2, 1, 80), (3, 1, 80)];

@@ -1,8 +1,9 @@
-//! The driver: a loop that passes inputs to the replica, stores its records, and sends its messages.
+//! The driver: a loop that passes inputs to the replica, stores its records, and sends its
+//! messages.
 //!
-//! The [`Supervisor`] decides which inputs the replica handles, and what the store does. Sending never waits: the driver
-//! disconnects a client that does not read its answers. The driver drops messages if a peer's queue is full, because the protocol
-//! repeats them.
+//! The [`Supervisor`] decides which inputs the replica handles, and what the store does. Sending
+//! never waits: the driver disconnects a client that does not read its answers. The driver drops
+//! messages if a peer's queue is full, because the protocol repeats them.
 
 mod answers;
 mod observing;
@@ -39,8 +40,8 @@ use crate::writer::Writer;
 use observing::Observations;
 pub(crate) use storing::Opened;
 
-/// A replica ignores a peer for this time after each forgery. Only a faulty peer sends one, and checking its other messages would
-/// cost the replica more than it gains from them.
+/// A replica ignores a peer for this time after each forgery. Only a faulty peer sends one, and
+/// checking its other messages would cost the replica more than it gains from them.
 const MUTE_FOR: Duration = Duration::from_secs(1);
 /// After handling inputs for this long, the driver sends their outputs before it handles more.
 const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
@@ -76,7 +77,8 @@ pub(crate) struct Driver<M, F> {
     observed: Observations,
     /// `None` only in tests.
     pub(crate) files: Option<Arc<Files>>,
-    /// The timers of the previous generation. They pause until the replica serves, because clients cannot renew leases before.
+    /// The timers of the previous generation. They pause until the replica serves, because clients
+    /// cannot renew leases before.
     pub(crate) paused_ttls: RemainingTtls,
 }
 
@@ -141,16 +143,18 @@ where
                 }
             };
             handled.and_then(|()| self.flush_outputs())?;
-            // The connections may share this thread, so a busy driver must let them run. If the inbox is empty, the
-            // loop waits anyway, and yielding would only cost an additional poll of the network.
+            // The connections may share this thread, so a busy driver must let them run. If the
+            // inbox is empty, the loop waits anyway, and yielding would only cost an additional
+            // poll of the network.
             if !inbox.is_empty() {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Continues in the configuration after a light transition. The state of the machine is then that at the end of
-    /// the previous generation. No later message leaves on a connection of that generation.
+    /// Continues in the configuration after a light transition. The state of the machine
+    /// is then that at the end of the previous generation. No later message leaves on a connection
+    /// of that generation.
     pub(crate) fn continue_in(&mut self, next: &Cluster) {
         self.disconnect_clients(STOPPED);
         self.disconnect_peers();
@@ -164,8 +168,8 @@ where
         &self.machine
     }
 
-    /// Runs the timers and the background work of the machine. The next tick waits for as long as this one took, so ticks leave at
-    /// least half of the time to the inbox.
+    /// Runs the timers and the background work of the machine. The next tick waits for as long as
+    /// this one took, so ticks leave at least half of the time to the inbox.
     fn on_tick(&mut self) {
         self.report_backlog();
         let began = (self.clock)();
@@ -175,7 +179,8 @@ where
         self.next_tick = Instant::now() + took.min(TICK_PAUSE_MAX);
     }
 
-    /// Handles items from the inbox until `HANDLING_TIME_MAX` has passed, and charges the time of each input to its sender.
+    /// Handles items from the inbox until `HANDLING_TIME_MAX` has passed, and charges the time of
+    /// each input to its sender.
     fn on_arrivals(&mut self) {
         self.shared.threads.on_waiting(self.shared.inbox.len());
         self.report_backlog();
@@ -192,7 +197,8 @@ where
         self.observed.busy += now.saturating_sub(began);
     }
 
-    /// Tells the machine how long the messages of `f+1` peers have been waiting, in whole milliseconds.
+    /// Tells the machine how long the messages of `f+1` peers have been waiting, in whole
+    /// milliseconds.
     fn report_backlog(&mut self) {
         let peers = self.shared.configuration().size().weak_quorum();
         let millis = self.shared.inbox.waiting_time(peers).as_millis();
@@ -253,7 +259,8 @@ where
         self.execute_actions();
     }
 
-    /// Replaces the connection of a session by a newer one. The old connection's absence checks and waiters end.
+    /// Replaces the connection of a session by a newer one. The old connection's absence checks and
+    /// waiters end.
     fn on_client_opened(&mut self, client: ClientId, connection: Connection) {
         if let Some(old) = self.drop_client(&client) {
             old.closer
@@ -336,8 +343,8 @@ where
         self.supervisor.wal_verdict() == WalVerdict::Accepted
     }
 
-    /// Passes an input to the machine. The supervisor withholds inputs while the peers do not accept the write-ahead log, because a
-    /// replica that has lost records could vote twice.
+    /// Passes an input to the machine. The supervisor withholds inputs while the peers do not
+    /// accept the write-ahead log, because a replica that has lost records could vote twice.
     fn handle(&mut self, input: Input) {
         self.supervisor.on_input(input);
         self.execute_actions();
@@ -390,7 +397,8 @@ where
         }
     }
 
-    /// Ends the pause, and only then begins the grace of leases, which must outlast all attestations.
+    /// Ends the pause, and only then begins the grace of leases, which must outlast all
+    /// attestations.
     fn begin_serving(&mut self) {
         let generation = self.shared.configuration().initial_generation();
         let log_bytes = self.observed.usage.bytes;
@@ -402,8 +410,8 @@ where
         self.supervisor.on_input(Input::Serve(ttls));
     }
 
-    /// Starts to write a batch if the store is idle, and sends messages. Repeats this until no outputs are left, because
-    /// disconnecting a slow client causes new outputs.
+    /// Starts to write a batch if the store is idle, and sends messages. Repeats this until no
+    /// outputs are left, because disconnecting a slow client causes new outputs.
     fn flush_outputs(&mut self) -> Result<(), StoreError> {
         loop {
             self.start_disk_op();

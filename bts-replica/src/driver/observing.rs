@@ -1,4 +1,5 @@
-//! Counts what the driver does, for status reports and for the [`Monitor`]. Also reacts to the measurements of the [`Host`].
+//! Counts what the driver does, for status reports and for the [`Monitor`]. Also reacts to the
+//! measurements of the [`Host`].
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -21,12 +22,14 @@ use crate::store::Usage;
 
 /// How often the driver passes a sample to the monitor.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// The disk is slow if this many writes in a row have each taken this long. The warning ends a minute after the last one.
+/// The disk is slow if this many writes in a row have each taken this long. The warning ends a
+/// minute after the last one.
 const SLOW_WRITES: (u32, Duration) = (3, Duration::from_secs(1));
 const SLOW_DISK_WARNING: Duration = Duration::from_secs(60);
 
-/// How far the wall clocks of this replica and a peer are apart, at least. A message that waits makes its sender's clock seem behind,
-/// but never ahead. So each side only measures the lead of the other.
+/// How far the wall clocks of this replica and a peer are apart, at least. A message that waits
+/// makes its sender's clock seem behind, but never ahead. So each side only measures the lead of
+/// the other.
 #[derive(Clone, Copy, Debug, Default)]
 struct ClockLeads {
     of_peer_ms: u64,
@@ -67,7 +70,8 @@ pub(super) struct Observations {
     disk_low_since: Option<Instant>,
     /// Number of requests, by their name.
     requests: BTreeMap<&'static str, u64>,
-    /// Resident memory at the last sample. Any client can request a status report, so creating one must be cheap.
+    /// Resident memory at the last sample. Any client can request a status report, so creating one
+    /// must be cheap.
     memory_bytes: Option<u64>,
     /// When the next sample is due.
     sample_at: Instant,
@@ -214,7 +218,8 @@ where
         self.observed.add_to(report);
     }
 
-    /// Returns the state of the replica, with warnings only about the client keys that pass the filter.
+    /// Returns the state of the replica, with warnings only about the client keys that pass the
+    /// filter.
     fn sample(&self, mut report: StatusReport, is_shown: impl Fn(&PublicKey) -> bool) -> Sample {
         if let Some(files) = &self.files {
             report.files = files.summary();

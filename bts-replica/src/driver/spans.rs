@@ -1,5 +1,5 @@
-//! Records a span for each request that [`span_name`] names, from its handling to its first reply. The span includes the wait for
-//! the disk.
+//! Records a span for each request that [`span_name`] names, from its handling to its first reply.
+//! The span includes the wait for the disk.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -8,7 +8,8 @@ use bts_core::ids::{ClientId, RequestId};
 use bts_core::message::{ClientRequest, Reply, ReplyBody};
 use bts_link::traces::{Side, Span, Tracer, span_name};
 
-/// Maximum number of open spans. Some requests never get a reply, so the driver drops all open spans at this limit.
+/// Maximum number of open spans. Some requests never get a reply, so the driver drops all open
+/// spans at this limit.
 const OPEN_MAX: usize = 16_384;
 
 /// The requests that have no reply yet.

@@ -17,8 +17,8 @@ use crate::state_machine::{Start, StateMachine};
 use crate::store::{DurableLog, Store, StoreError};
 use crate::writer::{Done, Writer};
 
-/// How often the replica stores how far the write-ahead logs of its peers are durable. This needs no timer, because anti-entropy
-/// wakes the driver more often.
+/// How often the replica stores how far the write-ahead logs of its peers are durable. This needs
+/// no timer, because anti-entropy wakes the driver more often.
 const SAVE_PEERS_INTERVAL: Span = Span::from_millis(1000);
 
 /// An open store, and the metadata that it contains besides records.
@@ -36,7 +36,8 @@ impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {
-    /// Passes the machine's records to the supervisor, and begins the next disk operation if there is one.
+    /// Passes the machine's records to the supervisor, and begins the next disk operation if there
+    /// is one.
     pub(super) fn start_disk_op(&mut self) {
         let now = self.now();
         self.supervisor.append(&mut self.out);
@@ -87,7 +88,8 @@ where
         self.observed.monitor.wals.send_replace(Some(view));
     }
 
-    /// Restores the machine from the durable records, because later records did not fit on the disk.
+    /// Restores the machine from the durable records, because later records did not fit on the disk
+    ///
     fn restore(&mut self, mut store: Box<dyn Store>, error: &StoreError) -> Result<(), StoreError> {
         tracing::error!(
             "{error}. Until disk space is freed, this replica stores nothing: it does not vote, and only answers reads"
@@ -115,8 +117,9 @@ where
         self.log.as_ref().is_some_and(|log| log.is_damaged())
     }
 
-    /// Ends all connections, writes the remaining records, and stops the clock. The caller must not run the driver until it has
-    /// called [`Self::resume`]. To its peers, the replica then looks like one that was cut off.
+    /// Ends all connections, writes the remaining records, and stops the clock. The caller must not
+    /// run the driver until it has called [`Self::resume`]. To its peers, the replica then looks
+    /// like one that was cut off.
     pub(crate) async fn suspend(&mut self) -> Result<(), StoreError> {
         self.disconnect_clients(STOPPED);
         self.disconnect_peers();

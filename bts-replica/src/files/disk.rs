@@ -1,7 +1,7 @@
 //! The directory of files. All functions block.
 //!
-//! A file has its [name](FileRef::name) in hexadecimal, with the suffix `.part` until it is whole and durable. It consists of its
-//! blocks, each after the hash that it carries.
+//! A file has its [name](FileRef::name) in hexadecimal, with the suffix `.part` until it is whole
+//! and durable. It consists of its blocks, each after the hash that it carries.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -19,7 +19,8 @@ use crate::store::{StoreError, evict, io_error};
 /// The name of the directory within the data directory.
 const DIRECTORY: &str = "files";
 const PART_SUFFIX: &str = ".part";
-/// A part is synced after this many blocks, so that the sync of the write-ahead log never waits for much data.
+/// A part is synced after this many blocks, so that the sync of the write-ahead log never waits for
+/// much data.
 const SYNC_BLOCKS: u64 = 128;
 
 #[derive(Debug)]
@@ -72,7 +73,8 @@ impl Directory {
         File::open(self.whole(name)).iter().for_each(evict);
     }
 
-    /// Turns a file into a part, unless all its blocks are right. The blocks after a wrong one stay, because a peer may need them.
+    /// Turns a file into a part, unless all its blocks are right. The blocks after a wrong one
+    /// stay, because a peer may need them.
     fn verify(&self, name: &Digest, root: Root) -> io::Result<Held> {
         if_found(fs::rename(self.whole(name), self.part(name)))?;
         let mut chain = Chain::new(root);
@@ -98,7 +100,8 @@ impl Directory {
         self.finish_if_complete(name, &part, chain)
     }
 
-    /// Reads a block of a whole file or of a part, and checks it against the hash that the previous block carries.
+    /// Reads a block of a whole file or of a part, and checks it against the hash that the previous
+    /// block carries.
     fn read_block(&self, name: &Digest, root: Root, index: u64) -> io::Result<Option<Block>> {
         let Some(mut opened) = self.open(name)? else {
             return Ok(None);
@@ -181,8 +184,8 @@ impl Directory {
     }
 }
 
-/// Adds a file to a data directory that no replica uses. `stored` has the bytes that a replica stores. Fails with
-/// [`StoreError::Other`] if they are wrong.
+/// Adds a file to a data directory that no replica uses. `stored` has the bytes that a replica
+/// stores. Fails with [`StoreError::Other`] if they are wrong.
 pub fn restore_file(
     data_dir: &Path,
     file: &FileRef,

@@ -1,7 +1,8 @@
-//! The driver of the [`Replicator`], which decides what happens to the files of large values. The driver runs beside the replica for the
-//! whole life of the process.
+//! The driver of the [`Replicator`], which decides what happens to the files of large values. The
+//! driver runs beside the replica for the whole life of the process.
 //!
-//! `serve` passes requests to the replicator, `work` runs its disk operations and fetches, and `disk` has the directory.
+//! `serve` passes requests to the replicator, `work` runs its disk operations and fetches, and
+//! `disk` has the directory.
 
 mod disk;
 mod serve;
@@ -75,7 +76,8 @@ impl Files {
         let parent = data_dir.or_else(|| Some(scratch.as_ref()?.path().into()));
         // Without a directory, each access fails, and the replica refuses files.
         let disk = Directory::within(&parent.unwrap_or("/nonexistent".into()));
-        // The process may have crashed just after it renamed a part. After a failure, the next audit logs the cause.
+        // The process may have crashed just after it renamed a part. After a failure, the next
+        // audit logs the cause.
         let audited = disk.sync().and_then(|()| audit(&disk, &history));
         let (listing, limits) = audited.unwrap_or_default();
         let settings = &history.settings;

@@ -20,7 +20,8 @@ use crate::handshake::check_cluster;
 
 /// The other side ends an idle connection earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A connection that transfers a block with at least this index gets large windows, if not too many others have them.
+/// A connection that transfers a block with at least this index gets large windows, if not too many
+/// others have them.
 const WIDE_FROM: u64 = 4;
 /// Number of connections of one key that get large windows.
 const WIDE_PER_KEY_MAX: usize = 8;
@@ -108,7 +109,8 @@ fn index_of(request: &FileRequest) -> u64 {
     }
 }
 
-/// Returns the reply of a faulty replica, which signs for all files without storing them, and sends wrong bytes.
+/// Returns the reply of a faulty replica, which signs for all files without storing them, and sends
+/// wrong bytes.
 #[doc(hidden)]
 pub fn lie_about_files(signer: &Signer, request: &FileRequest) -> FileReply {
     match request {

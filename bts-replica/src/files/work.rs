@@ -1,5 +1,5 @@
-//! Runs the disk operations and the fetches of the replicator. Two more loops show it what is on the disk: the *audit* lists the
-//! directory, and the *scrub* reads all files again.
+//! Runs the disk operations and the fetches of the replicator. Two more loops show it what is on
+//! the disk: the *audit* lists the directory, and the *scrub* reads all files again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -137,7 +137,8 @@ impl Files {
         Some(peers.for_uploads.entry(key).or_insert_with(open).clone())
     }
 
-    /// Returns links to the other current replicas, and to the previous ones while files are inherited or lost.
+    /// Returns links to the other current replicas, and to the previous ones while files are
+    /// inherited or lost.
     fn links(&self, peers: &mut Peers) -> Vec<FileLink> {
         let history = self.history();
         let current = &history.settings.cluster;

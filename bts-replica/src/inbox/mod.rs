@@ -1,11 +1,13 @@
 //! Queues received messages for the driver. The queues are bounded and fair.
 //!
-//! Each client key and each peer has its own queue, its *lane*, which is bounded in bytes. If a lane is full, its connections
-//! wait, and flow control makes their senders wait too. No other connection waits.
+//! Each client key and each peer has its own queue, its *lane*, which is bounded in bytes. If a
+//! lane is full, its connections wait, and flow control makes their senders wait too. No other
+//! connection waits.
 //!
-//! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that
-//! has used the least time, so a sender with expensive requests mostly delays itself. The class of all replicas and the class of
-//! all clients share the time in the same way. Therefore, a large number of clients cannot starve the peers, and a faulty peer
+//! The driver measures the time that each item takes and charges it to the item's lane. The next
+//! item comes from the lane that has used the least time, so a sender with expensive requests
+//! mostly delays itself. The class of all replicas and the class of all clients share the time in
+//! the same way. Therefore, a large number of clients cannot starve the peers, and a faulty peer
 //! cannot starve the clients.
 
 mod schedule;
@@ -20,7 +22,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use schedule::Schedule;
 
-/// Minimum number of bytes that are counted for an item, because small messages grow when they are decoded.
+/// Minimum number of bytes that are counted for an item, because small messages grow when they are
+/// decoded.
 const ITEM_BYTES_MIN: usize = 4 << 10;
 /// A chunk is full when it counts this many bytes. A frame with more bytes is *long*.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
@@ -141,7 +144,8 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Returns the next item and its sender. The driver charges the time that the item takes to this sender.
+    /// Returns the next item and its sender. The driver charges the time that the item takes to
+    /// this sender.
     pub(crate) fn pop(&self) -> Option<(Sender, T)> {
         self.shared.lock().pop()
     }
@@ -184,10 +188,11 @@ impl<T> Clone for Inbox<T> {
 }
 
 impl<T> Lane<T> {
-    /// Acquires memory for a long frame of this sender, and waits until enough is free. Dropping the permit frees the memory.
+    /// Acquires memory for a long frame of this sender, and waits until enough is free. Dropping
+    /// the permit frees the memory.
     ///
-    /// Incomplete long frames have a separate limit. So a connection that leaves a frame unfinished does not block the short frames
-    /// of other connections with the same public key.
+    /// Incomplete long frames have a separate limit. So a connection that leaves a frame unfinished
+    /// does not block the short frames of other connections with the same public key.
     pub(crate) async fn acquire_long_frame(&self, bytes: usize) -> OwnedSemaphorePermit {
         self.acquire(&self.long_frames, bytes).await
     }
@@ -201,7 +206,8 @@ impl<T> Lane<T> {
         self.push(room, chunk);
     }
 
-    /// The first half of [`send`](Self::send): waits until the chunk fits. Its counted bytes must not change afterwards.
+    /// The first half of [`send`](Self::send): waits until the chunk fits. Its counted bytes must
+    /// not change afterwards.
     pub(crate) async fn reserve(&self, chunk: &mut Chunk<T>) -> OwnedSemaphorePermit {
         let bytes = chunk.items.iter().map(Item::counted_bytes).sum();
         self.acquire(&self.free_bytes, bytes).await
@@ -226,7 +232,8 @@ impl<T> Lane<T> {
         permit.expect("the semaphore is never closed")
     }
 
-    /// Queues an item immediately, even if the lane is full. Use this for small and rare items only.
+    /// Queues an item immediately, even if the lane is full. Use this for small and rare items
+    /// only.
     pub(crate) fn send_now(&self, item: T) {
         self.shared.push(self.sender, [(item, 0)]);
     }
@@ -259,7 +266,8 @@ impl<T> Chunk<T> {
         self.items.len()
     }
 
-    /// Returns whether the chunk must be sent before more is added. So a chunk always fits into a lane.
+    /// Returns whether the chunk must be sent before more is added. So a chunk always fits into a
+    /// lane.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= CHUNK_BYTES
     }

@@ -1,9 +1,10 @@
-//! Start-time fair queueing: shares time evenly among the flows that have items waiting. A *flow* is a sender, or a class of
-//! senders.
+//! Start-time fair queueing: shares time evenly among the flows that have items waiting. A *flow*
+//! is a sender, or a class of senders.
 //!
-//! The flow that has used the least time is next. The *virtual time* is the time that the last served flow had used when its turn
-//! began. After an idle period, a flow counts as having used at least the virtual time, so it earns no credit while it is idle. A
-//! flow that has used more keeps this debt, even if it disconnects.
+//! The flow that has used the least time is next. The *virtual time* is the time that the last
+//! served flow had used when its turn began. After an idle period, a flow counts as having used at
+//! least the virtual time, so it earns no credit while it is idle. A flow that has used more keeps
+//! this debt, even if it disconnects.
 //!
 //! The algorithm is that of Goyal, Vin and Cheng, "Start-time fair queueing", SIGCOMM 1996.
 
@@ -12,8 +13,8 @@ use std::time::Duration;
 
 /// Minimum charge. Without it a flow whose items take no measurable time would always be next.
 const CHARGE_MIN: Duration = Duration::from_micros(1);
-/// A flow keeps its turn until it has used this much more time than another one. So requests that arrived together are answered
-/// together, and their sender can batch its next ones too.
+/// A flow keeps its turn until it has used this much more time than another one. So requests that
+/// arrived together are answered together, and their sender can batch its next ones too.
 const QUANTUM: Duration = Duration::from_millis(1);
 
 /// The time that each flow has used.
@@ -78,7 +79,8 @@ impl<K: Copy + Ord> Schedule<K> {
         self.waiting.is_empty()
     }
 
-    /// Frees the entries of `used` that are at most `virtual_time`. A missing entry has the same meaning.
+    /// Frees the entries of `used` that are at most `virtual_time`. A missing entry has the same
+    /// meaning.
     pub(super) fn shrink(&mut self) {
         self.used.retain(|_, used| *used > self.virtual_time);
     }

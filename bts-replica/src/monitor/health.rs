@@ -34,8 +34,8 @@ pub(crate) enum HealthError {
     NotReady(String),
 }
 
-/// Requests `/readyz` from the replica with this settings file, and returns the answer. Reads no other file, so it needs no
-/// access to the private key.
+/// Requests `/readyz` from the replica with this settings file, and returns the answer. Reads no
+/// other file, so it needs no access to the private key.
 pub(crate) fn health(settings: &Path) -> Result<String, HealthError> {
     #[derive(Deserialize)]
     struct OnlyHttp {

@@ -1,4 +1,5 @@
-//! The HTTP server. Its callers are not authenticated, so it limits the connections, memory and time that they can use.
+//! The HTTP server. Its callers are not authenticated, so it limits the connections, memory and
+//! time that they can use.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,8 +24,8 @@ use super::Monitor;
 use super::status::State;
 use crate::run_error::RunError;
 
-/// Maximum number of connections. A new connection above this limit replaces the oldest, so idle connections cannot keep a health
-/// check out.
+/// Maximum number of connections. A new connection above this limit replaces the oldest, so idle
+/// connections cannot keep a health check out.
 const CONNECTIONS_MAX: usize = 64;
 /// Maximum age of a connection. Each one serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
-//! The metrics of a replica. Label values are constants, the cluster id, or names of replicas, so clients cannot add any.
+//! The metrics of a replica. Label values are constants, the cluster id, or names of replicas, so
+//! clients cannot add any.
 
 use std::fmt::Result;
 use std::time::UNIX_EPOCH;

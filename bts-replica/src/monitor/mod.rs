@@ -1,7 +1,8 @@
 //! Serves `/metrics`, `/livez` and `/readyz` (docs/operations.md).
 //!
-//! The driver publishes a [`Sample`] twice a second, and a separate thread answers from the last one. So an HTTP request causes no
-//! work in the driver, and gets an answer even if the driver is stuck.
+//! The driver publishes a [`Sample`] twice a second, and a separate thread answers from the last
+//! one. So an HTTP request causes no work in the driver, and gets an answer even if the driver is
+//! stuck.
 
 mod health;
 mod http;
@@ -32,7 +33,8 @@ pub(crate) use status::{Phase, Sample};
 use status::{State, Status};
 use warnings::Warning;
 
-/// The state that the replica shares with its HTTP thread. It persists across changes of the configuration.
+/// The state that the replica shares with its HTTP thread. It persists across changes of the
+/// configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Monitor {
     pub(crate) tracer: Option<Tracer>,
@@ -120,8 +122,8 @@ impl Monitor {
             .collect()
     }
 
-    /// Returns the state and the warnings of the replica. Status reports, `/readyz` and the metrics all show this result. Only
-    /// status reports may name clients and spaces.
+    /// Returns the state and the warnings of the replica. Status reports, `/readyz` and the metrics
+    /// all show this result. Only status reports may name clients and spaces.
     fn health(&self, status: &Status, with_names: bool) -> (State, Vec<(Warning, String)>) {
         let host = self.host.borrow().clone();
         let mut warnings = warnings::of_stops(&self.stops.borrow(), &status.cluster);

@@ -26,7 +26,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(5);
 pub(crate) enum Phase {
     /// It reads its write-ahead log, which may take minutes.
     Replaying,
-    /// It waits for a change of the configuration to finish, or is on standby until a change adds this replica.
+    /// It waits for a change of the configuration to finish, or is on standby until a change adds
+    /// this replica.
     Waiting,
     Running(Box<Sample>),
     /// It closes its store.
@@ -69,7 +70,8 @@ pub(super) struct Status {
     pub(super) phase: Phase,
 }
 
-/// The state of a replica, as `/readyz` names it. Only `Ready` is ready, and only `Stuck` is not live.
+/// The state of a replica, as `/readyz` names it. Only `Ready` is ready, and only `Stuck` is not
+/// live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Ready,

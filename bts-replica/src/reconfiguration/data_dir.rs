@@ -40,7 +40,8 @@ const NEXT_STORE: &str = "generation.new";
 const TRANSITION_PREFIX: &str = "transition-";
 const RESTORED: &str = "restored";
 const UNFINISHED: &str = "unfinished";
-/// All that a restore writes: the directories with its data, and small files. It deletes nothing else.
+/// All that a restore writes: the directories with its data, and small files. It deletes nothing
+/// else.
 const RESTORED_DATA: [&str; 2] = ["changes", "files"];
 const RESTORED_MARKS: [&str; 3] = [RESTORED, "restored.new", "process.lock"];
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
@@ -149,7 +150,8 @@ impl DataDir {
         Ok(numbers.last().copied().unwrap_or(0))
     }
 
-    /// Returns the number of the configuration for which a restore has created this directory, or 0.
+    /// Returns the number of the configuration for which a restore has created this directory,
+    /// or 0.
     pub(super) fn restored_configuration(&self) -> Result<u64, StoreError> {
         let path = self.0.join(RESTORED);
         let text = match fs::read_to_string(&path) {
@@ -211,7 +213,8 @@ impl DataDir {
         self.path(FileName::Dissent).exists()
     }
 
-    /// Opens the store that began in this generation. Creates it only in a prepared directory, and only once.
+    /// Opens the store that began in this generation. Creates it only in a prepared directory, and
+    /// only once.
     pub(crate) fn open_store(
         &self,
         number: u64,
@@ -238,8 +241,8 @@ impl DataDir {
         Ok(numbers.map(|number| self.read(FileName::Transition(number))))
     }
 
-    /// Reads what a restart needs besides the store, and the initial state, which peers may need. Returns early without an error if
-    /// `pace` says so.
+    /// Reads what a restart needs besides the store, and the initial state, which peers may need.
+    /// Returns early without an error if `pace` says so.
     pub(super) fn verify(
         &self,
         transitions: &Transitions,
@@ -266,7 +269,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Writes the damaged files again that a new store does not replace. Those of the ended generation are deleted instead.
+    /// Writes the damaged files again that a new store does not replace. Those of the ended
+    /// generation are deleted instead.
     pub(super) fn mend(&self, transitions: &Transitions) -> Result<(), StoreError> {
         if check_version(&self.0).is_err() {
             data_dir::write_version(&self.0).map_err(io_error(&self.0, "write the version"))?;
@@ -302,7 +306,8 @@ impl DataDir {
             FileOp::Write(name, bytes) => {
                 let mut written = self.write(*name, bytes);
                 if written.is_err() {
-                    // Another program may have filled the disk. The replica must still be able to vote for giving up.
+                    // Another program may have filled the disk. The replica must still be able to
+                    // vote for giving up.
                     release_ballast(&self.store(self.newest_store()?));
                     written = self.write(*name, bytes);
                 }
@@ -342,7 +347,8 @@ impl DataDir {
         self.with_archives(|files| Ok(write_snapshot(records, files)))
     }
 
-    /// Stores as much of a snapshot as the disk allows. Returns the files that did not exist before.
+    /// Stores as much of a snapshot as the disk allows. Returns the files that did not exist
+    /// before.
     pub(super) fn draft(&self, records: LiveRecords) -> Vec<FileId> {
         let archives = Archives::new(self);
         write_snapshot(records, &archives);
@@ -363,8 +369,9 @@ impl DataDir {
         }
     }
 
-    /// Creates the store of a configuration from its initial state. Deletes the older stores first, to make room: the
-    /// reconfigurer has verified that their configurations have ended.
+    /// Creates the store of a configuration from its initial state. Deletes the older stores first,
+    /// to make room: the reconfigurer has verified that their configurations have ended (R-9.18,
+    ///
     pub(crate) fn create_store(
         &self,
         configuration: &Arc<Configuration>,
@@ -413,7 +420,8 @@ impl DataDir {
         let new = self.changes().join("unfinished");
         let mut file = File::create(&new)?;
         file.write_all(bytes)?;
-        // Manifests and chunks need no checksum at the end, because their file names contain their hash.
+        // Manifests and chunks need no checksum at the end, because their file names contain their
+        // hash.
         if !matches!(name, FileName::Records(_)) {
             file.write_all(&FileId::of(bytes).hash.0)?;
         }
@@ -444,7 +452,8 @@ impl DataDir {
             .ok_or_else(|| self.damaged(name))
     }
 
-    /// Reads a manifest or a chunk. Deletes a damaged one, which would count as stored if the next initial state has it too.
+    /// Reads a manifest or a chunk. Deletes a damaged one, which would count as stored if the next
+    /// initial state has it too.
     fn verify_archived(&self, file: FileId) -> Result<Vec<u8>, StoreError> {
         let name = FileName::Records(file.hash);
         let error = match self.read_bytes(name) {
@@ -479,7 +488,8 @@ impl DataDir {
     }
 }
 
-/// A data directory that a restore fills. No replica starts with it before [`finish`](Self::finish), even if the process is killed.
+/// A data directory that a restore fills. No replica starts with it before
+/// [`finish`](Self::finish), even if the process is killed.
 #[derive(Debug)]
 pub struct RestoredDir {
     dir: DataDir,
@@ -487,7 +497,8 @@ pub struct RestoredDir {
 }
 
 impl RestoredDir {
-    /// Creates the directory. Fails unless it is missing or empty, or an earlier restore has left it unfinished.
+    /// Creates the directory. Fails unless it is missing or empty, or an earlier restore has left
+    /// it unfinished.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
         let mark = fs::read_to_string(path.join(RESTORED)).unwrap_or_default();
         let is_unfinished = mark.trim() == UNFINISHED;
@@ -520,15 +531,16 @@ impl RestoredDir {
         self.dir.with_archives(|files| Ok(fill(files)))
     }
 
-    /// Ties the directory to a restored configuration. A replica then refuses to use it with an earlier cluster file, which may
-    /// admit excluded members.
+    /// Ties the directory to a restored configuration. A replica then refuses to use it with an
+    /// earlier cluster file, which may admit excluded members.
     pub fn finish(&self, configuration: &Configuration) -> Result<(), StoreError> {
         let prepared = data_dir::set_preparation(&self.dir.0, Preparation::FirstStart);
         prepared.map_err(io_error(&self.dir.0, "write"))?;
         self.mark(&configuration.number().to_string())
     }
 
-    /// Deletes all that the restore has written. The directory itself stays, because it may be a mount point.
+    /// Deletes all that the restore has written. The directory itself stays, because it may be a
+    /// mount point.
     pub fn discard(self) -> Result<(), StoreError> {
         self.delete(&RESTORED_DATA)?;
         self.delete(&[PREPARED])?;

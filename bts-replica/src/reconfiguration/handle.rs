@@ -11,7 +11,8 @@ type Message = Option<(Input, oneshot::Sender<ChangeReply>)>;
 
 pub(super) type Inputs = mpsc::Receiver<Message>;
 
-/// Passes inputs to the thread. Each caller waits until its input is handled, which bounds the queue.
+/// Passes inputs to the thread. Each caller waits until its input is handled, which bounds the
+/// queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Handle(mpsc::Sender<Message>);
 

@@ -37,8 +37,8 @@ impl History {
         }
     }
 
-    /// Applies the stored transitions to the settings. The current configuration is that of the cluster file or that of the last
-    /// transition, whichever is newer.
+    /// Applies the stored transitions to the settings. The current configuration is that of the
+    /// cluster file or that of the last transition, whichever is newer.
     pub(crate) fn restore(
         settings: Settings,
         dir: &DataDir,
@@ -114,7 +114,8 @@ impl History {
         sizes(&self.dir()?.store(self.store_number())).ok()
     }
 
-    /// Divides the disk between the store and the files. Returns `None` if there is no data directory. Blocks.
+    /// Divides the disk between the store and the files. Returns `None` if there is no data
+    /// directory. Blocks.
     pub(crate) fn divide_disk(&self) -> Option<Division> {
         let dir = self.dir()?;
         let log_bytes = self.sizes().map_or(0, |sizes| sizes.used);

@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 
 use super::handle::Handle;
 
-/// The outgoing connections. Each has a task, which sends the newest request when the previous one is done.
+/// The outgoing connections. Each has a task, which sends the newest request when the previous one
+/// is done.
 #[derive(Debug)]
 pub(super) struct Pollers {
     runtime: runtime::Handle,
@@ -22,7 +23,8 @@ pub(super) struct Pollers {
 }
 
 impl Pollers {
-    /// Creates an empty set of connections. Must be called within a tokio runtime. The other methods work on any thread.
+    /// Creates an empty set of connections. Must be called within a tokio runtime. The other
+    /// methods work on any thread.
     pub(super) fn new(replies: Handle) -> Self {
         Self {
             runtime: runtime::Handle::current(),

@@ -37,14 +37,15 @@ pub(crate) enum Instruction {
     Serve,
     /// Stops the replica if it runs, and closes its store. The sender is dropped when this is done.
     Stop(oneshot::Sender<()>),
-    /// Like `Stop`, and sends the live records of the replica. The sender is dropped if this fails. A replica with a damaged data directory
-    /// only pauses.
+    /// Like `Stop`, and sends the live records of the replica. The sender is dropped if this fails.
+    /// A replica with a damaged data directory only pauses.
     Snapshot(oneshot::Sender<LiveRecords>),
     /// Sends the live records of the running replica, which continues.
     Copy(oneshot::Sender<LiveRecords>),
     /// Makes this the current configuration.
     Enter(Box<History>),
-    /// Lets the running replica continue in this configuration. If there is a sender, it gets the live records of this instant.
+    /// Lets the running replica continue in this configuration. If there is a sender, it gets the
+    /// live records of this instant.
     Continue(Box<History>, Option<oneshot::Sender<LiveRecords>>),
 }
 
@@ -154,7 +155,8 @@ impl ReconfigurerThread {
         }
     }
 
-    /// Handles an input, and those that follow from it. Returns the reply if the input is a request.
+    /// Handles an input, and those that follow from it. Returns the reply if the input is a
+    /// request.
     fn handle(&mut self, input: Input) -> Result<Option<ChangeReply>, Shutdown> {
         let me = self.history.settings.public_key();
         let (mut inputs, mut answer) = (VecDeque::from([input]), None);
@@ -184,8 +186,9 @@ impl ReconfigurerThread {
         Ok(answer)
     }
 
-    /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the replica serves again. This must
-    /// precede the outputs of the same input, because a commit vote ends the attestations.
+    /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the
+    /// replica serves again. This must precede the outputs of the same input, because a commit vote
+    /// ends the attestations.
     fn publish(&self) {
         let report = self.machine.report().clone();
         self.monitor.stops.send_replace(report);
@@ -271,7 +274,8 @@ impl ReconfigurerThread {
         Ok(None)
     }
 
-    /// Writes a snapshot while the replica still serves. Clients then wait only for the chunks that change until the stop.
+    /// Writes a snapshot while the replica still serves. Clients then wait only for the chunks that
+    /// change until the stop.
     fn write_draft(&mut self) -> Result<(), Shutdown> {
         let (sender, copied) = oneshot::channel();
         self.instruct(Instruction::Copy(sender))?;
@@ -302,7 +306,8 @@ impl ReconfigurerThread {
         })
     }
 
-    /// Moves the running replica on after a light transition. For a backup, stores its snapshot while it serves.
+    /// Moves the running replica on after a light transition. For a backup, stores its snapshot
+    /// while it serves.
     fn continue_after(
         &mut self,
         transition: &Transition,
@@ -388,8 +393,8 @@ impl ReconfigurerThread {
     }
 }
 
-/// Repeats an access to the disk until it succeeds or the process shuts down. This is for votes and decided states, which
-/// a replica cannot do without.
+/// Repeats an access to the disk until it succeeds or the process shuts down. This is for votes and
+/// decided states, which a replica cannot do without.
 fn retry<T>(
     instructions: &mpsc::UnboundedSender<Instruction>,
     access: impl Fn() -> Result<T, StoreError>,

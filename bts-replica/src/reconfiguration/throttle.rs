@@ -1,5 +1,6 @@
-//! Answers requests about changes of the configuration, at a limited rate. Each member that the listener accepts may ask, because
-//! excluded clients and removed replicas must learn of changes too.
+//! Answers requests about changes of the configuration, at a limited rate. Each member that the
+//! listener accepts may ask, because excluded clients and removed replicas must learn of changes
+//! too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -17,11 +18,13 @@ use tokio::time::{sleep, timeout};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum pause between a reply and the next request.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// The pause grows by this multiple of the time spent on decoding the request and encoding the reply.
+/// The pause grows by this multiple of the time spent on decoding the request and encoding the
+/// reply.
 const PAUSE_FACTOR: u32 = 10;
 
-/// Handles one request of each public key at a time, and pauses after each. Public keys that belong to neither a replica nor an
-/// operator also share one lock, so that many of them cannot keep the replica busy.
+/// Handles one request of each public key at a time, and pauses after each. Public keys that belong
+/// to neither a replica nor an operator also share one lock, so that many of them cannot keep the
+/// replica busy.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     of_key: Mutex<BTreeMap<PublicKey, Weak<Mutex<()>>>>,
@@ -29,8 +32,9 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Answers the requests on a connection. `is_trusted` returns whether the public key belongs to a replica or an operator. `ask`
-    /// returns the reply, or `None` if the replica is shutting down.
+    /// Answers the requests on a connection. `is_trusted` returns whether the public key belongs to
+    /// a replica or an operator. `ask` returns the reply, or `None` if the replica is shutting
+    /// down.
     pub(crate) async fn serve<F: Future<Output = Option<ChangeReply>>>(
         &self,
         mut link: Link,

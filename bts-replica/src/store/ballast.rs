@@ -1,5 +1,6 @@
-//! The ballast: a file that the store deletes when the disk is full, so that the replica can continue. Other programs cannot use
-//! up this part of the headroom. The replica refuses new entries at least until the store has restored the file.
+//! The ballast: a file that the store deletes when the disk is full, so that the replica can
+//! continue. Other programs cannot use up this part of the headroom. The replica refuses new
+//! entries at least until the store has restored the file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

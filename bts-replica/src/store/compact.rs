@@ -1,8 +1,8 @@
-//! Compaction: copies the live records of several old files to new files. It runs in small steps, so that a batch waits for at most
-//! one step.
+//! Compaction: copies the live records of several old files to new files. It runs in small steps,
+//! so that a batch waits for at most one step.
 //!
-//! The new files do not belong to the write-ahead log until a batch lists them in place of the old files. So a crash before this
-//! batch loses nothing.
+//! The new files do not belong to the write-ahead log until a batch lists them in place of the old
+//! files. So a crash before this batch loses nothing.
 
 use super::StoreError;
 use super::compression;
@@ -78,8 +78,8 @@ impl Compaction {
             .collect()
     }
 
-    /// Copies the live records from the next `bytes` bytes, but at least from one frame. Returns whether the compaction is
-    /// complete.
+    /// Copies the live records from the next `bytes` bytes, but at least from one frame. Returns
+    /// whether the compaction is complete.
     pub(super) fn step(
         &mut self,
         wal_dir: &WalDir,
@@ -104,7 +104,8 @@ impl Compaction {
         self.done
     }
 
-    /// Copies the live records of the next frame. Returns its plain length, or `None` if there are no more frames.
+    /// Copies the live records of the next frame. Returns its plain length, or `None` if there are
+    /// no more frames.
     fn copy_frame(
         &mut self,
         wal_dir: &WalDir,

@@ -1,8 +1,10 @@
-//! Compresses the records of a frame with LZ4. The signatures of a batch repeat their Merkle paths, and a decision repeats its take
-//! request. No frame refers to another one, so damage to one frame costs a rescue no other.
+//! Compresses the records of a frame with LZ4. The signatures of a batch repeat their Merkle paths,
+//! and a decision repeats its take request. No frame refers to another one, so damage to one frame
+//! costs a rescue no other.
 //!
-//! All limits and reports count the records at their plain length. So the limit of a store also bounds its snapshots and its memory,
-//! and no client learns from a status report how well its guesses compress beside a secret tuple.
+//! All limits and reports count the records at their plain length. So the limit of a store also
+//! bounds its snapshots and its memory, and no client learns from a status report how well its
+//! guesses compress beside a secret tuple.
 
 use lz4_flex::block;
 
@@ -11,7 +13,8 @@ const RATIO_MAX: usize = 256;
 /// Bytes of the two lengths before the records.
 pub(super) const LENGTHS_BYTES: usize = 8;
 
-/// Appends the part of a frame's body that holds these records. Returns how many bytes the compression has saved.
+/// Appends the part of a frame's body that holds these records. Returns how many bytes the
+/// compression has saved.
 pub(super) fn pack(records: &[u8], frame: &mut Vec<u8>) -> u64 {
     let compressed = block::compress(records);
     let stored = if compressed.len() < records.len() {

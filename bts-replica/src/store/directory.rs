@@ -1,5 +1,5 @@
-//! The file system, as the write-ahead log sees it. Tests use a simulated one, which can crash after any step and then loses
-//! unsynced data.
+//! The file system, as the write-ahead log sees it. Tests use a simulated one, which can crash
+//! after any step and then loses unsynced data.
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -90,7 +90,8 @@ impl Directory for OsDirectory {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Cannot measure the free disk space on this system. Only `store_bytes` limits the store before the disk is full.
+    /// Cannot measure the free disk space on this system. Only `store_bytes` limits the store
+    /// before the disk is full.
     #[cfg(not(unix))]
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)

@@ -1,5 +1,6 @@
-//! The disk space of a store. A part of it, the *headroom*, is only for operations that free disk space, and for compaction
-//! . When only the headroom is left, the disk is *low*, and the replica refuses new entries.
+//! The disk space of a store. A part of it, the *headroom*, is only for operations that free disk
+//! space, and for compaction. When only the headroom is left, the disk is *low*, and the
+//! replica refuses new entries.
 
 use std::io;
 
@@ -8,21 +9,24 @@ use bts_core::replica::DiskState;
 use super::directory::Directory;
 use super::format::{SEGMENT_BYTES, State};
 
-/// The headroom is the total disk space divided by `HEADROOM_FRACTION`, between `HEADROOM_MIN` and `HEADROOM_MAX`. The minimum
-/// suffices for the next segment, for a compacted file, and for the entries that arrive before the replica refuses them.
+/// The headroom is the total disk space divided by `HEADROOM_FRACTION`, between `HEADROOM_MIN` and
+/// `HEADROOM_MAX`. The minimum suffices for the next segment, for a compacted file, and for the
+/// entries that arrive before the replica refuses them.
 const HEADROOM_FRACTION: u64 = 8;
 const HEADROOM_MIN: u64 = 4 * SEGMENT_BYTES;
 const HEADROOM_MAX: u64 = 128 * SEGMENT_BYTES;
-/// Hysteresis: a low disk stays low until its free disk space reaches `headroom + headroom / MARGIN_FRACTION`.
+/// Hysteresis: a low disk stays low until its free disk space reaches
+/// `headroom + headroom / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
 /// The smallest limit of a store: the smallest headroom, and some disk space for entries.
 pub(crate) const STORE_BYTES_MIN: u64 = 48 << 20;
-/// Besides one snapshot of each replica, a change needs room for this many copies of a store: the store itself, its
-/// initial state, and the results of two merges.
+/// Besides one snapshot of each replica, a change needs room for this many copies of a store
+/// the store itself, its initial state, and the results of two merges.
 const FURTHER_COPIES: u64 = 4;
 
-/// What limits the length of the write-ahead log. The cluster can change with every store within this limit.
+/// What limits the length of the write-ahead log. The cluster can change with every store within
+/// this limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreLimit {
     /// The setting, or the default that follows from the memory.
@@ -48,8 +52,9 @@ impl StoreLimit {
         limit.min(share.max(STORE_BYTES_MIN))
     }
 
-    /// Divides the disk, of which files use `files` bytes. The store and its copies get at most half. The result does not depend on
-    /// what either uses, so that tuples and files cannot take each other's room.
+    /// Divides the disk, of which files use `files` bytes. The store and its copies get at most
+    /// half. The result does not depend on what either uses, so that tuples and files cannot take
+    /// each other's room.
     pub(crate) fn divide(self, on_disk: u64, files: u64) -> Division {
         let all = on_disk.saturating_add(self.archived).saturating_add(files);
         let copies = self.replicas + FURTHER_COPIES;
@@ -109,8 +114,8 @@ impl DiskSpace {
         self.is_low
     }
 
-    /// Measures the free disk space. Without a ballast, the result is `Low`: a write has failed, even if the file system reports
-    /// free disk space.
+    /// Measures the free disk space. Without a ballast, the result is `Low`: a write has failed,
+    /// even if the file system reports free disk space.
     pub(super) fn check(
         &mut self,
         dir: &dyn Directory,

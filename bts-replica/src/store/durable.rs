@@ -1,4 +1,5 @@
-//! The durable part of a running replica's write-ahead log, which another thread reads again to find damage.
+//! The durable part of a running replica's write-ahead log, which another thread reads again to
+//! find damage.
 
 use std::ops::ControlFlow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -26,7 +27,8 @@ struct Extent {
     hash: FrameHash,
 }
 
-/// Is called after each part that was read, with its length in bytes. It may wait, or end the reading.
+/// Is called after each part that was read, with its length in bytes. It may wait, or end the
+/// reading.
 pub(crate) type Pace<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
 impl DurableLog {
@@ -59,7 +61,8 @@ impl DurableLog {
         extents.extend(complete.chain(has_batch.then_some(tail)));
     }
 
-    /// Reads all durable frames from the disk, past the page cache. Returns early without an error if `pace` says so.
+    /// Reads all durable frames from the disk, past the page cache. Returns early without an error
+    /// if `pace` says so.
     pub(crate) fn verify(&self, pace: Pace<'_>) -> Result<(), StoreError> {
         let extents = lock(&self.extents).clone();
         let is_listed = |file| lock(&self.extents).iter().any(|extent| extent.file == file);
@@ -74,7 +77,8 @@ impl DurableLog {
         Ok(())
     }
 
-    /// Returns whether a restart, or a peer that needs the initial state, would meet damage in the data directory.
+    /// Returns whether a restart, or a peer that needs the initial state, would meet damage in the
+    /// data directory.
     pub(crate) fn is_damaged(&self) -> bool {
         lock(&self.damage).is_some()
     }

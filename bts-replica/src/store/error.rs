@@ -106,7 +106,8 @@ impl StoreError {
         }
     }
 
-    /// Returns whether the disk no longer has what the replica has written. Other failures to read, such as too many open files, may pass.
+    /// Returns whether the disk no longer has what the replica has written. Other failures to read,
+    /// such as too many open files, may pass.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. } | Self::Version { .. } | Self::NotADataDir { .. } => true,

@@ -1,5 +1,5 @@
-//! The content of the write-ahead log: the identity of the store, its state, its files and its records. `frame.rs` defines how
-//! batches are stored.
+//! The content of the write-ahead log: the identity of the store, its state, its files and its
+//! records. `frame.rs` defines how batches are stored.
 
 use std::fmt;
 
@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 /// The first bytes of each file. The data directory has the version (`locked_dir.rs`).
 pub(super) const FORMAT: &str = "bts log";
 
-/// Maximum length of a segment, unless its first batch is longer. A compaction also begins a new file at this length.
+/// Maximum length of a segment, unless its first batch is longer. A compaction also begins a new
+/// file at this length.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 8 << 20 };
 
-/// The hash of a frame, truncated to 16 bytes. It covers the hash of the previous frame, so the hashes form a chain (see
-/// `frame.rs`).
+/// The hash of a frame, truncated to 16 bytes. It covers the hash of the previous frame, so the
+/// hashes form a chain (see `frame.rs`).
 pub(super) type FrameHash = u128;
 
 /// The replica to which a store belongs.
@@ -24,7 +25,8 @@ pub(crate) struct StoreIdentity {
     pub(crate) cluster: ClusterId,
     /// The hash of the configuration that votes sign.
     pub(crate) configuration: Digest,
-    /// The number and the terms of the configuration when the store was created. Light changes lead to higher numbers.
+    /// The number and the terms of the configuration when the store was created. Light changes lead
+    /// to higher numbers.
     pub(crate) terms: (u64, Digest),
     pub(crate) replica: ReplicaId,
     pub(crate) key: PublicKey,
@@ -39,7 +41,8 @@ pub(super) enum Kind {
     Compacted,
 }
 
-/// A file of the log. It gets a new random number each time it is reused, so that its old content cannot be mistaken for batches.
+/// A file of the log. It gets a new random number each time it is reused, so that its old content
+/// cannot be mistaken for batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct SegmentId {
     pub(super) kind: Kind,
@@ -57,7 +60,8 @@ pub(super) struct Tail {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CompleteFile {
     pub(super) file: SegmentId,
-    /// Where the file ends, and the hash of its last frame. This hash covers all earlier frames of the file.
+    /// Where the file ends, and the hash of its last frame. This hash covers all earlier frames of
+    /// the file.
     pub(super) end: u64,
     pub(super) hash: FrameHash,
     /// The bytes that compression has saved in it.
@@ -125,7 +129,8 @@ impl State {
         }
     }
 
-    /// Returns the length of the log without compression: the sum of its files, each up to the end of its last frame.
+    /// Returns the length of the log without compression: the sum of its files, each up to the end
+    /// of its last frame.
     pub(super) fn bytes(&self) -> u64 {
         let complete: u64 = self
             .complete_files
@@ -136,8 +141,8 @@ impl State {
     }
 }
 
-/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a segment contains the whole
-/// [`State`], so the store can read the state from that segment alone.
+/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a
+/// segment contains the whole [`State`], so the store can read the state from that segment alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MetadataUpdate {
     pub(super) last: Lsn,
@@ -215,8 +220,8 @@ pub(super) fn push_record(body: &mut Vec<u8>, lsn: u64, record: &[u8]) {
     body.extend(record);
 }
 
-/// Splits off the first record of a frame. Returns its number, its bytes and the remaining records, or `None` if the record is
-/// incomplete.
+/// Splits off the first record of a frame. Returns its number, its bytes and the remaining records,
+/// or `None` if the record is incomplete.
 pub(super) fn split_record(rest: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (lsn, rest) = rest.split_first_chunk::<8>()?;
     let (length, rest) = rest.split_first_chunk::<4>()?;

@@ -1,5 +1,5 @@
-//! The frames of which the log files consist. Each batch is one frame, or one for each part if the batch is split. The hash of a
-//! frame proves that it belongs to its file and position.
+//! The frames of which the log files consist. Each batch is one frame, or one for each part if the
+//! batch is split. The hash of a frame proves that it belongs to its file and position.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -11,8 +11,8 @@
 //! | 16 | hash of the frame: covers the store's salt, the file, the position in the file, and all fields above |
 //! | | body, and zeros up to a multiple of 8 |
 //!
-//! A frame from an earlier use of the file, or from another position, has a different hash. Clients and peers do not know the
-//! salt, so they cannot craft a record that imitates a frame.
+//! A frame from an earlier use of the file, or from another position, has a different hash. Clients
+//! and peers do not know the salt, so they cannot craft a record that imitates a frame.
 
 use std::io;
 use std::ops::Range;
@@ -79,8 +79,9 @@ pub(super) fn salt_of(found: &[u8; FILE_HEADER_BYTES]) -> Option<Salt> {
     (header(salt) == *found).then_some(*salt)
 }
 
-/// Fills in the header of the frame that begins at `start` in `buffer`. The caller has put a placeholder for the header before the
-/// body. `at` is the position of the frame in the file. Returns the hash of the frame.
+/// Fills in the header of the frame that begins at `start` in `buffer`. The caller has put a
+/// placeholder for the header before the body. `at` is the position of the frame in the file.
+/// Returns the hash of the frame.
 pub(super) fn finish(
     buffer: &mut Vec<u8>,
     start: usize,
@@ -246,7 +247,8 @@ impl FrameReader {
         self.buffer.get(frame.body.clone()).unwrap_or_default()
     }
 
-    /// Returns whether an incomplete batch seems to begin here. After the last complete batch, the rest of the page is zero.
+    /// Returns whether an incomplete batch seems to begin here. After the last complete batch, the
+    /// rest of the page is zero.
     pub(super) fn is_torn(&mut self, page_bytes: u64) -> io::Result<bool> {
         let at = self.at;
         if self.frame_header(at)?.is_some() {
@@ -259,8 +261,9 @@ impl FrameReader {
         Ok(self.buffer[range].iter().any(|byte| *byte != 0))
     }
 
-    /// Searches the rest of the file for a batch with a number above `number`, and returns its position. If there is one, the
-    /// batch at the current position is damaged, not incomplete: the store writes a batch only when the previous one is durable.
+    /// Searches the rest of the file for a batch with a number above `number`, and returns its
+    /// position. If there is one, the batch at the current position is damaged, not incomplete: the
+    /// store writes a batch only when the previous one is durable.
     pub(super) fn find_later_batch(&mut self, number: u64) -> io::Result<Option<u64>> {
         let mut at = self.at.next_multiple_of(ALIGNMENT as u64);
         let length = self.blob.length()?;
@@ -284,7 +287,8 @@ impl FrameReader {
         Ok(head.and_then(|head| self.binding.header(at, head)))
     }
 
-    /// Loads these bytes of the file, and returns where they are in the buffer. Returns `None` if the file is too short.
+    /// Loads these bytes of the file, and returns where they are in the buffer. Returns `None` if
+    /// the file is too short.
     fn load(&mut self, at: u64, count: usize) -> io::Result<Option<Range<usize>>> {
         let within = |start: u64| usize::try_from(at.checked_sub(start)?).ok();
         if let Some(from) = within(self.start).filter(|from| from + count <= self.buffer.len()) {
@@ -304,8 +308,8 @@ mod tests {
     use crate::store::directory::{Directory, OpenMode};
     use crate::store::tests::sim::Sim;
 
-    /// A frame is valid only in its store, in its file and at its position. If the file was reused, the frame is not valid any
-    /// more.
+    /// A frame is valid only in its store, in its file and at its position. If the file was reused,
+    /// the frame is not valid any more.
     #[test]
     fn frame_is_valid_only_at_its_file_and_offset() {
         let file = |number, kind| SegmentId { kind, number };

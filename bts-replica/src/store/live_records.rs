@@ -11,7 +11,8 @@ pub(super) struct LiveRecords {
     /// The binary logarithm of each record's length, rounded down.
     sizes: Vec<u8>,
     live_count: u64,
-    /// The total length of the live records, and of all records. Each length is rounded down to a power of two.
+    /// The total length of the live records, and of all records. Each length is rounded down to a
+    /// power of two.
     live_bytes: u64,
     bytes: u64,
 }

@@ -1,5 +1,6 @@
-//! The directory of a store: its lock, and the file `closed`, which shows that the replica stopped normally. A data directory also
-//! has the file `version`, which says how to read everything else in it.
+//! The directory of a store: its lock, and the file `closed`, which shows that the replica stopped
+//! normally. A data directory also has the file `version`, which says how to read everything else
+//! in it.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -49,7 +50,8 @@ impl Closed {
         }
     }
 
-    /// Returns the state in which the log in a directory was closed, or `None` if it was not closed.
+    /// Returns the state in which the log in a directory was closed, or `None` if it was not
+    /// closed.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, StoreError> {
         let path = dir.join(CLOSED);
         let bytes = match fs::read(&path) {
@@ -95,7 +97,8 @@ impl Closed {
     }
 }
 
-/// Closing the file is not enough. A child that another thread is just starting has a copy of it, which would keep the lock.
+/// Closing the file is not enough. A child that another thread is just starting has a copy of it,
+/// which would keep the lock.
 impl Drop for LockedDir {
     fn drop(&mut self) {
         let _ = self.lock.unlock();
@@ -109,8 +112,9 @@ impl LockedDir {
         Self::lock(path)
     }
 
-    /// Keeps other replicas out of a data directory. This lock is separate from that of a store, because a replica has no open store
-    /// during a change of the configuration. Writes nothing into a directory that is not a data directory of this version.
+    /// Keeps other replicas out of a data directory. This lock is separate from that of a store,
+    /// because a replica has no open store during a change of the configuration. Writes nothing
+    /// into a directory that is not a data directory of this version.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
         let exists = path.try_exists().map_err(io_error(path, "read"))?;
         if !exists || check_version(path)? == Contents::Nothing {
@@ -119,7 +123,8 @@ impl LockedDir {
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
 
-    /// Keeps replicas out of a data directory while the result exists. Writes nothing. A copy of a directory may have no lock.
+    /// Keeps replicas out of a data directory while the result exists. Writes nothing. A copy of a
+    /// directory may have no lock.
     pub(crate) fn for_reading(path: &Path) -> Result<Option<File>, StoreError> {
         let name = path.join(PROCESS_LOCK);
         let Ok(mut lock) = File::open(&name) else {
@@ -129,7 +134,8 @@ impl LockedDir {
         check_locked(tried, &mut lock, name).map(|()| Some(lock))
     }
 
-    /// Writes and syncs the lock of [`Self::for_process`] again. This takes as long as the disk needs for a write.
+    /// Writes and syncs the lock of [`Self::for_process`] again. This takes as long as the disk
+    /// needs for a write.
     pub(crate) fn probe(path: &Path) -> io::Result<()> {
         let mut lock = File::options().write(true).open(path.join(PROCESS_LOCK))?;
         write!(lock, "{}", std::process::id())?;
@@ -162,7 +168,8 @@ impl LockedDir {
         &self.path
     }
 
-    /// Stores the state in which the log is closed. `None` deletes it, before the log is used again.
+    /// Stores the state in which the log is closed. `None` deletes it, before the log is used
+    /// again.
     pub(super) fn set_closed(&self, closed: Option<&Closed>) -> Result<(), StoreError> {
         let path = self.path.join(CLOSED);
         let done = match closed {
@@ -208,7 +215,8 @@ pub(crate) fn has_lost_version(dir: &Path) -> bool {
     text.trim().parse::<u16>().is_err() && dir.join(PROCESS_LOCK).exists()
 }
 
-/// Fails if a data directory has data of another version, or is not empty before its first use. Only reads.
+/// Fails if a data directory has data of another version, or is not empty before its first use.
+/// Only reads.
 pub(crate) fn check_version(dir: &Path) -> Result<Contents, StoreError> {
     let file = dir.join(VERSION);
     let found = match read_past_cache(&file) {

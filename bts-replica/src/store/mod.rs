@@ -1,14 +1,14 @@
-//! The store: the write-ahead log of a replica on disk (docs/storage.md). The store appends records in batches, and deletes
-//! obsolete records in the background.
+//! The store: the write-ahead log of a replica on disk (docs/storage.md). The store appends records
+//! in batches, and deletes obsolete records in the background.
 //!
-//! Compaction follows the segment cleaning of Rosenblum and Ousterhout, "The design and implementation of a log-structured file
-//! system", 1992.
+//! Compaction follows the segment cleaning of Rosenblum and Ousterhout, "The design and
+//! implementation of a log-structured file system", 1992.
 //!
 //! # File format
 //!
-//! The store appends batches to *segments* (`log-*`). A compaction copies the live records of old files to `kept-*` files. Each
-//! file begins with 16 bytes for the name of the format, and 16 for the store's salt. Frames follow, as `frame.rs` defines them.
-//! The body of a frame contains:
+//! The store appends batches to *segments* (`log-*`). A compaction copies the live records of old
+//! files to `kept-*` files. Each file begins with 16 bytes for the name of the format, and 16 for
+//! the store's salt. Frames follow, as `frame.rs` defines them. The body of a frame contains:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -17,18 +17,21 @@
 //! | | the records, each with its number (8 bytes), its length (4 bytes) and its encoding |
 //! | | in a segment, a `MetadataUpdate` (`format.rs`), which may list the files of the log or name the next segment |
 //!
-//! These integers are little-endian. The first batch of each segment lists all earlier files that the log still needs.
+//! These integers are little-endian. The first batch of each segment lists all earlier files that
+//! the log still needs.
 //!
 //! # Why a crash loses no durable record
 //!
 //! The argument assumes that the disk keeps synced data.
 //!
-//! 1. The store syncs each batch before it reports success or writes the next one. So only the last batch can be incomplete, and
-//!    no sent message depends on that batch (R-3.2). The next start cuts it off (`open.rs`).
+//! 1. The store syncs each batch before it reports success or writes the next one. So only the last
+//!    batch can be incomplete, and no sent message depends on that batch (R-3.2). The next start
+//!    cuts it off (`open.rs`).
 //! 2. A new segment or `kept-*` file is durable before a batch names it.
-//! 3. The store deletes or reuses a file only after a durable batch has dropped it from the log. So a crash leaves the old files or
-//!    the new ones.
-//! 4. After a crash of the process, the last batch may exist only in the page cache. So each start writes and syncs it again.
+//! 3. The store deletes or reuses a file only after a durable batch has dropped it from the log. So
+//!    a crash leaves the old files or the new ones.
+//! 4. After a crash of the process, the last batch may exist only in the page cache. So each start
+//!    writes and syncs it again.
 
 mod ballast;
 mod compact;
@@ -84,8 +87,9 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    /// Returns whether other programs have left too little of the disk for a snapshot of the store, and for an initial state.
-    /// The archives of earlier stops count as free, because they are reused or deleted.
+    /// Returns whether other programs have left too little of the disk for a snapshot of the store,
+    /// and for an initial state. The archives of earlier stops count as free, because they are
+    /// reused or deleted.
     pub(crate) fn lacks_room_for_change(self, archived: u64) -> bool {
         self.lacks_inodes || self.used > self.free.saturating_add(archived) / 2
     }
@@ -153,14 +157,15 @@ pub(crate) trait Store: Send + 'static {
         true
     }
 
-    /// Passes all durable records to `read`, and returns their number. The store can be used when this has succeeded.
+    /// Passes all durable records to `read`, and returns their number. The store can be used when
+    /// this has succeeded.
     fn replay(&mut self, read: &mut dyn FnMut(Records<'_>)) -> Result<u64, StoreError>;
 
     /// Writes and syncs a batch, and returns the number of the last record in the log.
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError>;
 
-    /// Does a small part of the background work, such as preparing the next segment. Returns whether the caller should call this
-    /// again without waiting for the next batch.
+    /// Does a small part of the background work, such as preparing the next segment. Returns
+    /// whether the caller should call this again without waiting for the next batch.
     fn maintain(&mut self) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -170,12 +175,14 @@ pub(crate) trait Store: Send + 'static {
         Ok(DiskState::Normal)
     }
 
-    /// Returns how full the store is, without accessing the disk. `free` dates from the last call of [`Store::disk_state`].
+    /// Returns how full the store is, without accessing the disk. `free` dates from the last call
+    /// of [`Store::disk_state`].
     fn usage(&self) -> Usage {
         Usage::default()
     }
 
-    /// Like [`Store::disk_state`], but for use after [`StoreError::Full`]: fails as long as a test write fails.
+    /// Like [`Store::disk_state`], but for use after [`StoreError::Full`]: fails as long as a test
+    /// write fails.
     fn probe_disk(&mut self) -> Result<DiskState, StoreError> {
         self.disk_state()
     }

@@ -1,7 +1,8 @@
 //! Examines a write-ahead log at the start without changing it, and creates new logs.
 //!
-//! An invalid batch at the end of the log is cut off: the store assumes that a crash interrupted its write. Damage to the last
-//! batch can look the same. If a later batch follows, the invalid one was durable, and has been damaged since.
+//! An invalid batch at the end of the log is cut off: the store assumes that a crash interrupted
+//! its write. Damage to the last batch can look the same. If a later batch follows, the invalid one
+//! was durable, and has been damaged since.
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
@@ -138,7 +139,8 @@ fn is_of_log(name: &str) -> bool {
     name.starts_with(RECYCLED_PREFIX) || SegmentId::of_name(name).is_some()
 }
 
-/// Returns the segment whose first batch has the highest number. Ignores files that do not begin with an intact batch.
+/// Returns the segment whose first batch has the highest number. Ignores files that do not begin
+/// with an intact batch.
 fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     for file in files.iter().filter(|file| file.kind == Kind::Segment) {
@@ -256,7 +258,8 @@ fn follow_rotation(
     check_no_later_batch(wal_dir, &mut reader, examined.state.batches)?;
     let end = FILE_HEADER_BYTES as u64;
     let tail = Tail { file: next, end };
-    // If the file was reused, old bytes follow. So only an intact header shows that a batch is incomplete.
+    // If the file was reused, old bytes follow. So only an intact header shows that a batch is
+    // incomplete.
     let is_torn = reader.is_torn(1).map_err(wal_dir.error(next, "read"))?;
     examined.torn = is_torn.then_some(tail);
     let state = &mut examined.state;
@@ -267,7 +270,8 @@ fn follow_rotation(
     Ok(())
 }
 
-/// Fails if a later batch follows the position of the reader, because the batch at this position is then damaged.
+/// Fails if a later batch follows the position of the reader, because the batch at this position is
+/// then damaged.
 fn check_no_later_batch(
     wal_dir: &WalDir,
     reader: &mut FrameReader,

@@ -1,5 +1,5 @@
-//! Reads and verifies the whole write-ahead log: all frames are intact, none is missing, none was added, and the numbers of
-//! records increase.
+//! Reads and verifies the whole write-ahead log: all frames are intact, none is missing, none was
+//! added, and the numbers of records increase.
 
 use std::collections::VecDeque;
 
@@ -82,7 +82,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Reads the remaining records, and verifies that the log is complete. Returns the number of records.
+    /// Reads the remaining records, and verifies that the log is complete. Returns the number of
+    /// records.
     pub(super) fn finish(mut self) -> Result<u64, StoreError> {
         // The replica may have stopped at a record that it could not replay.
         while self.next().is_some() {}

@@ -1,4 +1,5 @@
-//! Reads the write-ahead log of a stopped replica, as far as it is undamaged. Writes nothing, not even a lock.
+//! Reads the write-ahead log of a stopped replica, as far as it is undamaged. Writes nothing, not
+//! even a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -42,7 +43,8 @@ impl StoppedLog {
         (!files.is_empty()).then_some(Self { wal_dir, files })
     }
 
-    /// Checks the log as a replica does when it starts. Returns its writer, if that is readable, and its first damage.
+    /// Checks the log as a replica does when it starts. Returns its writer, if that is readable,
+    /// and its first damage.
     pub(crate) fn check(&self) -> (Option<LogWriter>, Option<StoreError>) {
         match examine(&self.wal_dir) {
             Ok(Some(examined)) => (
@@ -57,7 +59,8 @@ impl StoppedLog {
         }
     }
 
-    /// Returns the writer of the log, or `None` if this part is damaged. Reads only the newest file.
+    /// Returns the writer of the log, or `None` if this part is damaged. Reads only the newest
+    /// file.
     pub(crate) fn writer(&self) -> Result<Option<LogWriter>, StoreError> {
         match examine(&self.wal_dir) {
             Err(error) if error.is_damage() => Ok(None),
@@ -67,8 +70,8 @@ impl StoppedLog {
 
     /// Returns the records in all intact frames, in the order of their numbers.
     ///
-    /// The list of the log's files may be damaged, so this reads all files. Those that the log no longer lists have only copies of
-    /// records, and obsolete records.
+    /// The list of the log's files may be damaged, so this reads all files. Those that the log no
+    /// longer lists have only copies of records, and obsolete records.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> + use<> {
         let salts: BTreeSet<_> = self
             .files

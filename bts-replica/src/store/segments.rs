@@ -1,7 +1,9 @@
-//! The segments of the write-ahead log: the current one, the next one, and old ones that are recycled.
+//! The segments of the write-ahead log: the current one, the next one, and old ones that are
+//! recycled.
 //!
-//! The store prepares the next segment before it is needed. It fills new segments with zeros ahead of the batches, a part at a
-//! time. A sync is faster if the file does not grow, because the file system need not store a new length.
+//! The store prepares the next segment before it is needed. It fills new segments with zeros ahead
+//! of the batches, a part at a time. A sync is faster if the file does not grow, because the file
+//! system need not store a new length.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,14 +15,15 @@ use super::format::{Kind, SEGMENT_BYTES, SegmentId, State, Tail};
 use super::frame::{Binding, FILE_HEADER_BYTES, FrameReader, Salt, header};
 use super::locked_dir::io_error;
 
-/// The page size of file systems and of the page cache. Each batch is padded to the end of a page, so that the system need not read
-/// the page first.
+/// The page size of file systems and of the page cache. Each batch is padded to the end of a page,
+/// so that the system need not read the page first.
 pub(super) const PAGE_BYTES: u64 = 4096;
 /// Number of zeros that are written at a time.
 const FILL_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 /// When fewer zeros than this follow the last batch, more are written.
 const AHEAD_BYTES: u64 = FILL_BYTES / 2;
-/// If the disk is too full to prepare a segment, `maintain` skips the preparation for this number of calls.
+/// If the disk is too full to prepare a segment, `maintain` skips the preparation for this number
+/// of calls.
 const SKIPPED_CALLS: u32 = 64;
 /// Names of recycled segments begin with this.
 pub(super) const RECYCLED_PREFIX: &str = "recycled-";
@@ -83,7 +86,8 @@ impl WalDir {
         move |source| io_error(&path, doing)(source)
     }
 
-    /// Returns a function that converts the error of a failed sync, after which the content of the disk is unknown.
+    /// Returns a function that converts the error of a failed sync, after which the content of the
+    /// disk is unknown.
     pub(super) fn sync_error<N: ToString>(
         &self,
         name: N,
@@ -184,13 +188,14 @@ impl Segments {
         self.active.is_fresh()
     }
 
-    /// Returns whether a batch of this length fits into the current segment. The first batch of a segment always fits.
+    /// Returns whether a batch of this length fits into the current segment. The first batch of a
+    /// segment always fits.
     pub(super) fn fits(&self, bytes: u64) -> bool {
         self.is_fresh() || self.active.end + bytes <= SEGMENT_BYTES - 2 * PAGE_BYTES
     }
 
-    /// Writes a frame after the last one, and makes it durable. `buffer` has a placeholder for the header of a file before the
-    /// frame.
+    /// Writes a frame after the last one, and makes it durable. `buffer` has a placeholder for the
+    /// header of a file before the frame.
     pub(super) fn append(&mut self, buffer: &mut Vec<u8>, state: &State) -> Result<(), StoreError> {
         let active = &mut self.active;
         let frame_bytes = (buffer.len() - FILE_HEADER_BYTES) as u64;
@@ -245,13 +250,15 @@ impl Segments {
         }
     }
 
-    /// Notes that these files do not belong to the log any more. The batch that removed them must be durable.
+    /// Notes that these files do not belong to the log any more. The batch that removed them must
+    /// be durable.
     pub(super) fn retire(&mut self, files: impl IntoIterator<Item = SegmentId>) {
         self.retired
             .extend(files.into_iter().map(|file| file.to_string()));
     }
 
-    /// Prepares segments for the next batches. Deletes old files, or recycles them unless the disk is low.
+    /// Prepares segments for the next batches. Deletes old files, or recycles them unless the disk
+    /// is low.
     pub(super) fn maintain(&mut self, state: &State, is_low: bool) -> Result<(), StoreError> {
         let prepared = match (self.delete_retired(is_low), self.pause) {
             (Ok(()), 0) => self.prepare_segments(state),
@@ -309,8 +316,9 @@ impl Segments {
         Ok(())
     }
 
-    /// Writes the last batch again, and makes the log durable. After a crash of the process, the batch may exist only in the page
-    /// cache. After a failed sync, the system may never write these pages unless they are written again.
+    /// Writes the last batch again, and makes the log durable. After a crash of the process, the
+    /// batch may exist only in the page cache. After a failed sync, the system may never write
+    /// these pages unless they are written again.
     pub(super) fn rewrite_last_batch(
         &mut self,
         last: Tail,

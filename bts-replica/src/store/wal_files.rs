@@ -1,7 +1,8 @@
-//! Tracks which records of each file are live, and chooses files for compaction. A record is live while a replay needs it.
+//! Tracks which records of each file are live, and chooses files for compaction. A record is live
+//! while a replay needs it.
 //!
-//! A file without live records is removed. Old files with few live records are compacted together with their neighbours.
-//! Otherwise a few live records would keep many obsolete ones on the disk.
+//! A file without live records is removed. Old files with few live records are compacted together
+//! with their neighbours. Otherwise a few live records would keep many obsolete ones on the disk.
 
 use bts_core::ids::Lsn;
 
@@ -9,9 +10,11 @@ use super::format::{CompleteFile, SEGMENT_BYTES, SegmentId};
 use super::frame::FILE_HEADER_BYTES;
 use super::live_records::LiveRecords;
 
-/// A file is *small* if it has fewer bytes of live records. A compaction may include small files without obsolete records.
+/// A file is *small* if it has fewer bytes of live records. A compaction may include small files
+/// without obsolete records.
 const SMALL_BYTES: u64 = SEGMENT_BYTES / 16;
-/// If this many small files follow each other, they are compacted even if all their records are live.
+/// If this many small files follow each other, they are compacted even if all their records are
+/// live.
 const SMALL_MAX: usize = 8;
 
 /// A complete file, and its live records.
@@ -47,8 +50,8 @@ impl TrackedFile {
         self.live.share_of(bytes)
     }
 
-    /// Returns whether the file should be compacted: more than half of its bytes are obsolete, or more than a sixteenth if the
-    /// disk is low.
+    /// Returns whether the file should be compacted: more than half of its bytes are obsolete, or
+    /// more than a sixteenth if the disk is low.
     fn is_sparse(&self, is_low: bool) -> bool {
         self.live.has_obsolete_bytes(if is_low { 16 } else { 2 })
     }
@@ -60,8 +63,8 @@ impl WalFiles {
         self.active.push(lsn, length)
     }
 
-    /// Returns whether the current segment can take a record with this number. The number must be above all others in the
-    /// segment, and less than 2^32 above the first one.
+    /// Returns whether the current segment can take a record with this number. The number must be
+    /// above all others in the segment, and less than 2^32 above the first one.
     pub(super) fn admits(&self, lsn: u64) -> bool {
         self.active.admits(lsn)
     }
@@ -124,8 +127,8 @@ impl WalFiles {
         self.has_new_obsolete
     }
 
-    /// Removes the files without live records, and returns them. The file with the last record stays, so that the numbers of
-    /// records also increase after a restart.
+    /// Removes the files without live records, and returns them. The file with the last record
+    /// stays, so that the numbers of records also increase after a restart.
     pub(super) fn remove_obsolete(&mut self, last: Lsn) -> Vec<SegmentId> {
         let Self {
             tracked,
@@ -145,8 +148,8 @@ impl WalFiles {
         self.has_new_obsolete = true;
     }
 
-    /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest complete file, because its records may
-    /// soon be obsolete.
+    /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest complete
+    /// file, because its records may soon be obsolete.
     pub(super) fn choose(&mut self, is_low: bool) -> Vec<CompleteFile> {
         self.has_new_obsolete = false;
         let mut chosen = SparseFiles::default();

@@ -97,7 +97,8 @@ async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
         .greet("replica-3", 0, &fixture.replica_hello(3, 1))
         .await;
     assert!(matches!(reply, HelloReply::Ack { .. }), "{reply:?}");
-    // The real replica 3 has another incarnation, so replica 0 refuses it. The other replicas have not met the first incarnation.
+    // The real replica 3 has another incarnation, so replica 0 refuses it. The other replicas have
+    // not met the first incarnation.
     let real = fixture.start(3);
     running[1].seen.wait("+peer s3 101").await;
     running[2].seen.wait("+peer s3 102").await;

@@ -107,8 +107,9 @@ async fn not_reading(
     link
 }
 
-/// Asserts that the replica closed the link because its client does not read. QUIC sends the reason once, and the full socket may
-/// lose it. The next packet of the client is then answered by a reset.
+/// Asserts that the replica closed the link because its client does not read. QUIC sends the reason
+/// once, and the full socket may lose it. The next packet of the client is then answered by a
+/// reset.
 async fn assert_dropped(link: &Link) {
     let why = end_of(link).await;
     let has_reason = why.contains("of answers were not read");

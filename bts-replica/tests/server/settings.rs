@@ -1,5 +1,5 @@
-//! Settings that contradict themselves, the certificate or the cluster are refused. The library and the command name the line and
-//! the reason.
+//! Settings that contradict themselves, the certificate or the cluster are refused. The library and
+//! the command name the line and the reason.
 
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -1,5 +1,6 @@
-//! Makes the data directory of a replica (R-9.18). The replica itself never does, because an empty directory may be the mount point
-//! of a missing disk. Its package describes the other files in the directory.
+//! Makes the data directory of a replica (R-9.18). The replica itself never does, because an empty
+//! directory may be the mount point of a missing disk. Its package describes the other files in the
+//! directory.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,7 +12,8 @@ use bts_core::reconfiguration::Preparation;
 
 /// The file that says how to read everything else in the directory.
 pub const VERSION: &str = "version";
-/// The file that says why the directory has no write-ahead log yet. The replica deletes it before its first vote.
+/// The file that says why the directory has no write-ahead log yet. The replica deletes it before
+/// its first vote.
 pub const PREPARED: &str = "prepared";
 /// All that [`prepare`] leaves in a directory, even if it is interrupted.
 pub const FIRST_FILES: [&str; 4] = [VERSION, "version.new", PREPARED, "prepared.new"];
@@ -19,8 +21,9 @@ pub const FIRST_FILES: [&str; 4] = [VERSION, "version.new", PREPARED, "prepared.
 const FIRST_START: &str = "first start";
 const REPAIR: &str = "repair ";
 
-/// Turns a missing or empty directory into a data directory, durably. Fails with [`io::ErrorKind::DirectoryNotEmpty`] if it has
-/// other files than those of an earlier call. A replica deletes files by their names, so it must not share a directory.
+/// Turns a missing or empty directory into a data directory, durably. Fails with
+/// [`io::ErrorKind::DirectoryNotEmpty`] if it has other files than those of an earlier call. A
+/// replica deletes files by their names, so it must not share a directory.
 pub fn prepare(dir: &Path, purpose: Preparation) -> io::Result<()> {
     create_private(dir)?;
     if let Some(name) = other_file(dir)? {
@@ -62,7 +65,8 @@ pub fn write_version(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Returns the name of a file that neither [`prepare`] nor the file system has made, if there is one.
+/// Returns the name of a file that neither [`prepare`] nor the file system has made, if there is
+/// one.
 pub fn other_file(dir: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
@@ -73,7 +77,8 @@ pub fn other_file(dir: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Returns whether a directory with this name in it still counts as empty. A replica never uses such a name.
+/// Returns whether a directory with this name in it still counts as empty. A replica never uses
+/// such a name.
 pub fn is_of_file_system(name: &str) -> bool {
     name.starts_with('.') || name == "lost+found"
 }
@@ -82,7 +87,8 @@ pub fn is_of_file_system(name: &str) -> bool {
 pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let written = File::create(&new).and_then(|mut file| {
-        // Root may prepare the directory for the user of a service. Some file systems have no permissions.
+        // Root may prepare the directory for the user of a service. Some file systems have no
+        // permissions.
         #[cfg(unix)]
         let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
         file.write_all(bytes)?;
@@ -110,7 +116,8 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
     parent.map_or(Ok(()), sync_dir)
 }
 
-/// Makes created, renamed and removed names in a directory durable. Windows cannot open a directory, so BTS relies on its file system.
+/// Makes created, renamed and removed names in a directory durable. Windows cannot open a
+/// directory, so BTS relies on its file system.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     if cfg!(unix) {
         File::open(path)?.sync_all()?;

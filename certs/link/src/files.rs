@@ -1,7 +1,9 @@
-//! Connections for [files](bts_core::file), and downloads from several replicas. Clients, replicas and operators use them.
+//! Connections for [files](bts_core::file), and downloads from several replicas. Clients, replicas
+//! and operators use them.
 //!
-//! A file has a connection of its own, so that its bytes delay no other message. Only a *window* of requests is under way. The window
-//! grows while replies come quickly, and shrinks otherwise, so that the queue of a slow link stays short (LEDBAT, RFC 6817).
+//! A file has a connection of its own, so that its bytes delay no other message. Only a *window* of
+//! requests is under way. The window grows while replies come quickly, and shrinks otherwise, so
+//! that the queue of a slow link stays short (LEDBAT, RFC 6817).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +34,8 @@ const DELAY_MAX: Duration = Duration::from_millis(500);
 /// A connection ends after this time without a request, or without a reply.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
-/// A download reads from one replica for this long. So a replica that is slow on purpose only wastes its own turns.
+/// A download reads from one replica for this long. So a replica that is slow on purpose only
+/// wastes its own turns.
 const TURN: Duration = Duration::from_secs(2);
 /// The least time for which a download waits for a block before it asks the other replicas.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
@@ -142,7 +145,8 @@ impl FileLink {
         reply
     }
 
-    /// Returns whether a caller that has this many open requests should send another one. This bounds the memory of transfers.
+    /// Returns whether a caller that has this many open requests should send another one. This
+    /// bounds the memory of transfers.
     pub fn has_room(&self, own: usize) -> bool {
         let window = self.state.window.load(Ordering::Relaxed);
         own == 0 || (own <= window + 1 && self.state.open.load(Ordering::Relaxed) <= window + 1)
@@ -251,7 +255,8 @@ impl Connection {
 }
 
 impl Download {
-    /// Begins at the next block of `chain`. The hash of the file chooses the first replica, so that the replicas share the load.
+    /// Begins at the next block of `chain`. The hash of the file chooses the first replica, so that
+    /// the replicas share the load.
     pub fn new(file: FileRef, chain: Chain, links: Vec<FileLink>) -> Self {
         let mut download = Self {
             source: file.root.hash.0[0].into(),
@@ -277,8 +282,8 @@ impl Download {
         &self.lacking
     }
 
-    /// Returns the next block. Returns `None` if no replica delivers it now, or as soon as `gives_up` accepts the answers. The caller
-    /// may try again.
+    /// Returns the next block. Returns `None` if no replica delivers it now, or as soon as
+    /// `gives_up` accepts the answers. The caller may try again.
     pub async fn next(&mut self, gives_up: impl Fn(&Lacking) -> bool) -> Option<VerifiedBlock> {
         if self.chain.is_complete() || self.links.is_empty() || gives_up(&self.lacking) {
             return None;
@@ -299,8 +304,9 @@ impl Download {
         self.ask_others(late, gives_up).await
     }
 
-    /// Asks all replicas for the next block, and waits for each until it answers or its connection ends, which it does after a minute
-    /// of silence. So a slow replica with the only copy does not make the file count as lost. Cancel-safe.
+    /// Asks all replicas for the next block, and waits for each until it answers or its connection
+    /// ends, which it does after a minute of silence. So a slow replica with the only copy does not
+    /// make the file count as lost. Cancel-safe.
     pub async fn ask_all_patiently(&mut self) -> Option<VerifiedBlock> {
         self.pending.clear();
         self.lacking = Lacking::default();
@@ -344,7 +350,8 @@ impl Download {
         self.turn_ends = now + TURN;
     }
 
-    /// Lets the replicas race for the next block. `late` is the missing reply of the current source.
+    /// Lets the replicas race for the next block. `late` is the missing reply of the current
+    /// source.
     async fn ask_others(
         &mut self,
         late: Option<PendingReply>,
@@ -417,7 +424,8 @@ impl Download {
     }
 }
 
-/// Sends a request on each link. Yields the position of each link with its reply, or with `None` if its connection has ended.
+/// Sends a request on each link. Yields the position of each link with its reply, or with `None` if
+/// its connection has ended.
 pub fn ask_all(
     links: &[FileLink],
     request: &FileRequest,

@@ -1,13 +1,16 @@
-//! Authenticated links between the replicas and clients of BTS, and the cluster file that lists them.
+//! Authenticated links between the replicas and clients of BTS, and the cluster file that lists
+//! them.
 //!
-//! Every replica and every client has an Ed25519 key with a certificate (package `bts-certs`). The private key authenticates TLS
-//! connections, and signs protocol messages ([`LocalIdentity`]). The [cluster file](cluster) lists the public keys, and may also
-//! require that given authorities have issued the certificates. [`Listener`] and [`ReplicaDialer`] open QUIC connections on which
-//! both sides have proved that they meet these conditions. If UDP is blocked, the connections go through TCP. A [`Link`] carries
-//! frames over such a connection. In this package, the *peer* is the other side of a link: a replica or a client.
+//! Every replica and every client has an Ed25519 key with a certificate (package `bts-certs`). The
+//! private key authenticates TLS connections, and signs protocol messages ([`LocalIdentity`]). The
+//! [cluster file](cluster) lists the public keys, and may also require that given authorities have
+//! issued the certificates. [`Listener`] and [`ReplicaDialer`] open QUIC connections on which both
+//! sides have proved that they meet these conditions. If UDP is blocked, the connections go through
+//! TCP. A [`Link`] carries frames over such a connection. In this package, the *peer* is the other
+//! side of a link: a replica or a client.
 //!
-//! A link gives no rights: former [`Members`] of the cluster can connect too. Before a caller uses a [`Link`], it must compare the
-//! [`Identity`] of the peer with the current configuration.
+//! A link gives no rights: former [`Members`] of the cluster can connect too. Before a caller uses
+//! a [`Link`], it must compare the [`Identity`] of the peer with the current configuration.
 
 pub mod cluster;
 pub mod data_dir;

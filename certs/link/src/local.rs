@@ -1,7 +1,7 @@
 //! The identity of this process: its private key, and its certificate with the intermediate ones.
 //!
-//! Invariant: the private key belongs to the certificate. So peers can verify signatures of [`LocalIdentity::signing_key`] with
-//! the key that TLS has authenticated.
+//! Invariant: the private key belongs to the certificate. So peers can verify signatures of
+//! [`LocalIdentity::signing_key`] with the key that TLS has authenticated.
 
 use std::fmt;
 use std::fs;
@@ -61,7 +61,8 @@ pub enum LoadError {
 }
 
 impl LocalIdentity {
-    /// Loads a certificate, with its intermediate ones, and a private key from PEM files. Checks only that they belong together.
+    /// Loads a certificate, with its intermediate ones, and a private key from PEM files. Checks
+    /// only that they belong together.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, LoadError> {
         warn_if_readable_by_others(key);
         let mut local = Self::assemble(&Source::read(certificate)?, &Source::read(key)?)?;
@@ -102,8 +103,9 @@ impl LocalIdentity {
         verified.map_err(|source| LoadError::Untrusted { file, source })
     }
 
-    /// Reads the file of the certificate again. Returns whether the identity has changed. Fails, and leaves it unchanged, unless a
-    /// new certificate has the same key, and satisfies the authorities of the cluster.
+    /// Reads the file of the certificate again. Returns whether the identity has changed. Fails,
+    /// and leaves it unchanged, unless a new certificate has the same key, and satisfies the
+    /// authorities of the cluster.
     pub fn renew(&mut self, cluster: &Cluster, role: Role) -> Result<bool, LoadError> {
         let Some(file) = &self.file else {
             return Ok(false);
@@ -126,7 +128,8 @@ impl LocalIdentity {
         Ok(true)
     }
 
-    /// Returns a warning if the certificate, or one that has issued it, is near its end or has expired.
+    /// Returns a warning if the certificate, or one that has issued it, is near its end or has
+    /// expired.
     pub fn expiry_warning(&self) -> Option<String> {
         let name = &self.identity.name;
         let own = self
@@ -146,7 +149,8 @@ impl LocalIdentity {
         ))
     }
 
-    /// Returns the earliest end of the certificate, of its intermediate ones, and of the cluster's authorities.
+    /// Returns the earliest end of the certificate, of its intermediate ones, and of the cluster's
+    /// authorities.
     pub fn first_expiry(&self, cluster: &Cluster) -> SystemTime {
         let roots = cluster.configuration().policy().authorities.iter();
         let all = roots
@@ -282,8 +286,8 @@ impl Source {
     }
 }
 
-/// Warns if every user of this host can read the private key. This is not an error, because containers often mount secrets this
-/// way.
+/// Warns if every user of this host can read the private key. This is not an error, because
+/// containers often mount secrets this way.
 fn warn_if_readable_by_others(key: &Path) {
     #[cfg(unix)]
     {

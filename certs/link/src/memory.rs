@@ -24,8 +24,8 @@ fn bytes_in(file: &str, label: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Returns the lowest limit of these control groups and their ancestors, in version 1 or 2. Each line of `groups` has the form
-/// `ID:CONTROLLERS:PATH`.
+/// Returns the lowest limit of these control groups and their ancestors, in version 1 or 2. Each
+/// line of `groups` has the form `ID:CONTROLLERS:PATH`.
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let paths = groups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     let ancestors = paths.flat_map(|path| Path::new(path.trim_start_matches('/')).ancestors());

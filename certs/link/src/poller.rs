@@ -17,9 +17,11 @@ use crate::transport::error::LinkError;
 use crate::transport::link::{Link, LinkLimits};
 use crate::transport::outbox::SendError;
 
-/// How long a replica may be silent before its reply is complete. During a change, the replica may be busy merging snapshots.
+/// How long a replica may be silent before its reply is complete. During a change, the replica may
+/// be busy merging snapshots.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for connecting. QUIC retransmits with exponential backoff, so a new attempt succeeds sooner than an old one.
+/// Timeout for connecting. QUIC retransmits with exponential backoff, so a new attempt succeeds
+/// sooner than an old one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection to one replica that carries one request at a time. It is opened when it is needed.
@@ -46,8 +48,8 @@ pub enum PollError {
 }
 
 impl Poller {
-    /// Creates a poller, which connects at its first request. The replica must satisfy the authorities of `cluster`.
-    /// Must be called within a tokio runtime.
+    /// Creates a poller, which connects at its first request. The replica must satisfy the
+    /// authorities of `cluster`. Must be called within a tokio runtime.
     pub fn new(
         local: &LocalIdentity,
         cluster: &Cluster,
@@ -65,7 +67,8 @@ impl Poller {
         })
     }
 
-    /// Sends a request, and returns the reply. After an error or a cancellation, the next request opens a new connection.
+    /// Sends a request, and returns the reply. After an error or a cancellation, the next request
+    /// opens a new connection.
     pub async fn request(&mut self, request: &ChangeRequest) -> Result<ChangeReply, PollError> {
         let mut link = match self.link.take() {
             Some(link) => link,

@@ -1,7 +1,7 @@
 //! Settings and cluster files in TOML, with errors that name file, line and reason.
 //!
-//! [`TomlFile`] keeps the text of the file, so that checks after parsing can also name the line. Paths in a file are relative to
-//! its directory, so that a deployment can be moved.
+//! [`TomlFile`] keeps the text of the file, so that checks after parsing can also name the line.
+//! Paths in a file are relative to its directory, so that a deployment can be moved.
 
 use std::fs;
 use std::ops::Range;

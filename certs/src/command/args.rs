@@ -9,7 +9,8 @@ use clap::{Args, Parser, Subcommand};
 
 /// Makes and shows the certificates of a BTS deployment.
 ///
-/// `cluster` is for one administrator and for tests. With `bts join` and `bts found`, each host makes its own private key instead.
+/// `cluster` is for one administrator and for tests. With `bts join` and `bts found`, each host
+/// makes its own private key instead.
 #[derive(Parser)]
 #[command(name = "bts-certs", version)]
 pub(crate) struct Cli {
@@ -19,10 +20,11 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Make a whole deployment: private keys, certificates, and the settings of every replica and client.
+    /// Make a whole deployment: private keys, certificates, and the settings of every replica and
+    /// client.
     ///
-    /// If the replicas run on different hosts, specify --addresses. Each host needs cluster.toml and the three files of its
-    /// replica or client.
+    /// If the replicas run on different hosts, specify --addresses. Each host needs cluster.toml
+    /// and the three files of its replica or client.
     Cluster(ClusterArgs),
     /// Show the name, public key, validity and issuer of a certificate.
     Show {
@@ -42,7 +44,8 @@ pub(crate) struct ClusterArgs {
     /// Names of the clients.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     clients: Vec<String>,
-    /// Names of the clients that approve changes with `bts admin change`. A majority of them must agree.
+    /// Names of the clients that approve changes with `bts admin change`. A majority of them must
+    /// agree.
     #[arg(
         long,
         value_name = "NAME,...",
@@ -53,7 +56,8 @@ pub(crate) struct ClusterArgs {
     /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
-    /// Addresses of the replicas, in order [default: 127.0.0.1, on port 7400 and the following ones].
+    /// Addresses of the replicas, in order [default: 127.0.0.1, on port 7400 and the following
+    /// ones].
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     addresses: Vec<String>,
     /// Replace files that exist.

@@ -1,7 +1,8 @@
 //! `bts-certs`: makes and shows the certificates of a deployment.
 //!
-//! For each replica and client, `cluster` prints a line to stdout: name, role and public key in hexadecimal. Advice and errors go to
-//! stderr. The exit code is 2 for wrong arguments or input, and 1 for other errors.
+//! For each replica and client, `cluster` prints a line to stdout: name, role and public key in
+//! hexadecimal. Advice and errors go to stderr. The exit code is 2 for wrong arguments or input,
+//! and 1 for other errors.
 
 mod args;
 

@@ -1,4 +1,5 @@
-//! A task farm. Without arguments, `factors` runs a worker. `factors 91 97` adds two tasks and prints their results.
+//! A task farm. Without arguments, `factors` runs a worker. `factors 91 97` adds two tasks and
+//! prints their results.
 
 use bts_client::{Client, Config};
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,8 @@ fn main() -> ExitCode {
 }
 
 async fn hello(target: Target) -> Result {
-    // Four replicas tolerate one that lies. `lab.client()` is `Client::connect(Config::load(settings)?)`.
+    // Four replicas tolerate one that lies. `lab.client()` is
+    // `Client::connect(Config::load(settings)?)`.
     let lab = target.open(|| Cluster::start_with_faulty(4, 1, &[CLIENT]))?;
     let client = lab.client().await?;
     let space = client.space("hello")?;
@@ -20,7 +21,8 @@ async fn hello(target: Target) -> Result {
     // `out` writes a tuple: ordinary values, in order.
     space.out(("greeting", 1u64, "hello, world")).await?;
 
-    // `rd` returns a matching tuple, and does not remove it. Each field of a template is a value, a type (?) or a wildcard (_).
+    // `rd` returns a matching tuple, and does not remove it. Each field of a template is a value, a
+    // type (?) or a wildcard (_).
     let (_, number, text) = space.rd(template!["greeting", ?u64, ?String]).await?;
     println!("read greeting {number}: {text}");
 
@@ -34,7 +36,8 @@ async fn hello(target: Target) -> Result {
         space.rd(template!["visitors", ?u64]).await?.1
     );
 
-    // `take` waits for a matching tuple and removes it, so that nobody else gets it. Papers call this operation `in`.
+    // `take` waits for a matching tuple and removes it, so that nobody else gets it. Papers call
+    // this operation `in`.
     println!("took: {:?}", space.take(template!["greeting", _, _]).await?);
 
     // `inp` does not wait. If it returns `None`, nothing matched at one instant during the call.

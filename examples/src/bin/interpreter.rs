@@ -1,7 +1,8 @@
 //! `interpreter`: a [`Runner`] that keeps a process between its inputs.
 //!
-//! Interpreters such as R or Julia take seconds to start, so each slot starts one and passes it many inputs. Here it is `sh`, and
-//! an input is a command that prints one line. A command that hangs or kills its shell costs only its own result.
+//! Interpreters such as R or Julia take seconds to start, so each slot starts one and passes it
+//! many inputs. Here it is `sh`, and an input is a command that prints one line. A command that
+//! hangs or kills its shell costs only its own result.
 
 use std::io;
 use std::process::{ExitCode, Stdio};

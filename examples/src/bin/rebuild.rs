@@ -1,7 +1,8 @@
 //! `rebuild`: four attesters compile a small C program, and three must get the same bytes.
 //!
-//! One attester adds a back door, one worker is killed, and one of the four replicas lies. The honest program wins, and its receipt is
-//! verified after the cluster has stopped. The files are in the directory `rebuild`.
+//! One attester adds a back door, one worker is killed, and one of the four replicas lies. The
+//! honest program wins, and its receipt is verified after the cluster has stopped. The files are in
+//! the directory `rebuild`.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,9 @@
-//! `render`: a task farm. Workers compute the tiles of a picture, and the terminal shows the picture as it grows.
+//! `render`: a task farm. Workers compute the tiles of a picture, and the terminal shows the
+//! picture as it grows.
 //!
-//! Meanwhile one of the four replicas lies, one worker is killed, and one worker stops responding. The picture in `render.png` is
-//! still correct. To build a task farm of your own, copy `factors.rs` instead.
+//! Meanwhile one of the four replicas lies, one worker is killed, and one worker stops responding.
+//! The picture in `render.png` is still correct. To build a task farm of your own, copy
+//! `factors.rs` instead.
 
 use std::io::{IsTerminal, stdout};
 use std::path::Path;

@@ -18,7 +18,8 @@ struct Arguments {
     /// Hide all data from clients, and deny their takes.
     #[arg(long)]
     lie: bool,
-    /// Answer reads and takes from this JSON list of tuples, like the faulty servers of the example `thesis`.
+    /// Answer reads and takes from this JSON list of tuples, like the faulty servers of the example
+    /// `thesis`.
     #[arg(long, value_name = "FILE", conflicts_with = "lie")]
     wrong_file: Option<PathBuf>,
 }

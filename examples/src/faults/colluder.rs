@@ -20,12 +20,14 @@ use bts_replica::StateMachine;
 /// The id of the absence check in a false reply "nothing matches". No correct replica uses this id.
 const FALSE_CHECK: AbsenceCheckId = AbsenceCheckId(u64::MAX);
 
-/// The behaviour of faulty replicas. All of them answer `rd` and `rdp` from a list of wrong tuples, instead of the stored ones.
+/// The behaviour of faulty replicas. All of them answer `rd` and `rdp` from a list of wrong tuples,
+/// instead of the stored ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
     /// Also answers `in` and `inp` from the wrong tuples, and otherwise follows the protocol.
     WrongFile,
-    /// Ignores write-backs. Waits until two clients want a tuple, does not vote, and tells both that they have won.
+    /// Ignores write-backs. Waits until two clients want a tuple, does not vote, and tells both
+    /// that they have won.
     AllWin,
     /// Ignores write-backs. Votes for takes, but tells each client that it has lost.
     AllLose,
@@ -58,7 +60,8 @@ impl Collusion {
         }
     }
 
-    /// Sets the cluster, because the hashes of forged tuples depend on its id. Call this before a client reads.
+    /// Sets the cluster, because the hashes of forged tuples depend on its id. Call this before a
+    /// client reads.
     pub fn set_cluster(&self, cluster: &Cluster) {
         let context = cluster.configuration().signing_context();
         self.context.get_or_init(|| *context);

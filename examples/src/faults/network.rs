@@ -1,4 +1,5 @@
-//! An adversarial network. It works on whole messages, because QUIC would repair lost, repeated and reordered packets.
+//! An adversarial network. It works on whole messages, because QUIC would repair lost, repeated and
+//! reordered packets.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,8 +63,8 @@ impl Network {
     }
 }
 
-/// A replica behind a [`Network`], which carries all messages to the replica, and its replies to clients. If all replicas are
-/// wrapped, each message crosses the network once.
+/// A replica behind a [`Network`], which carries all messages to the replica, and its replies to
+/// clients. If all replicas are wrapped, each message crosses the network once.
 #[derive(Debug)]
 pub struct Unreliable<M> {
     machine: M,

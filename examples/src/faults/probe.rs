@@ -1,4 +1,5 @@
-//! A view into single replicas, to show the effect of a fault. Clients have no such view, because one replica may lie.
+//! A view into single replicas, to show the effect of a fault. Clients have no such view, because
+//! one replica may lie.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,8 +14,8 @@ use bts_replica::StateMachine;
 /// The versions of the entries that each replica holds.
 type Held = BTreeMap<u32, Vec<VersionId>>;
 
-/// An observer of replicas. It copies the ids of all entries after each change, so it suits only replicas with few entries.
-/// Clones share the observations.
+/// An observer of replicas. It copies the ids of all entries after each change, so it suits only
+/// replicas with few entries. Clones share the observations.
 #[derive(Clone, Debug, Default)]
 pub struct Probe(Arc<Mutex<Held>>);
 

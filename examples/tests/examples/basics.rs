@@ -1,4 +1,5 @@
-//! Tests of the list of examples, and of `hello`, `lock`, `factors`, `interpreter`, `rebuild` and `render`.
+//! Tests of the list of examples, and of `hello`, `lock`, `factors`, `interpreter`, `rebuild` and
+//! `render`.
 
 use std::fs::File;
 use std::io::BufReader;

@@ -1,4 +1,5 @@
-//! Tests of `mail` with real mail clients: Python's smtplib and poplib (mail.py), and `smtp-source` from Postfix.
+//! Tests of `mail` with real mail clients: Python's smtplib and poplib (mail.py), and `smtp-source`
+//! from Postfix.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;

@@ -7,7 +7,8 @@ use bts_certs::deployment::settings_path;
 use bts_cluster::{CLIENT, Processes, append_settings, create_files, durable};
 use tempfile::TempDir;
 
-/// A cluster in which each replica is a process with a disk. The processes are killed when this is dropped.
+/// A cluster in which each replica is a process with a disk. The processes are killed when this is
+/// dropped.
 pub(crate) struct RealCluster {
     replicas: Processes,
     directory: TempDir,

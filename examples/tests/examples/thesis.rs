@@ -23,7 +23,8 @@ fn thesis(directory: &Path) -> Command {
     command
 }
 
-/// The short timeout applies only to reads with 2 to 4 faulty replicas. No assertion needs them to end.
+/// The short timeout applies only to reads with 2 to 4 faulty replicas. No assertion needs them to
+/// end.
 #[test]
 fn thesis_is_right_with_one_faulty_replica_and_shows_the_losses_with_more() {
     let directory = tempfile::tempdir().expect("a temporary directory");

@@ -91,7 +91,8 @@ impl MemoryFiles {
         }
     }
 
-    /// Stores the snapshot of a replica with this log. If no replica can have such a log, the records are stored as they are.
+    /// Stores the snapshot of a replica with this log. If no replica can have such a log, the
+    /// records are stored as they are.
     pub fn snapshot_of_log(&self, options: Options, log: &[Record]) -> FileId {
         let configuration = Arc::clone(&options.configuration);
         let numbered = (1..).map(Lsn).zip(log.iter().cloned());

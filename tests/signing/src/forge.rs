@@ -1,5 +1,5 @@
-//! The keys of single replicas and clients. They sign anything, whether it is true or not, so adversaries use them too. No
-//! adversary can forge the signature of another key.
+//! The keys of single replicas and clients. They sign anything, whether it is true or not, so
+//! adversaries use them too. No adversary can forge the signature of another key.
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
@@ -71,7 +71,8 @@ impl ReplicaForge {
         SignedVote::new(&self.signer, self.id, self.generation, kind, statement)
     }
 
-    /// Signs several votes together, even if they contradict earlier ones. There must be at least one.
+    /// Signs several votes together, even if they contradict earlier ones. There must be at least
+    /// one.
     pub fn votes(&self, votes: Vec<(VoteKind, Statement)>) -> VoteBatch {
         VoteBatch::sign(&self.signer, self.id, self.generation, votes).0
     }

@@ -1,4 +1,5 @@
-//! Keys and signed messages for tests. [`Keys`] signs for all processes of a cluster, and [`forge`] for a single one.
+//! Keys and signed messages for tests. [`Keys`] signs for all processes of a cluster, and [`forge`]
+//! for a single one.
 
 pub mod archives;
 pub mod forge;
@@ -31,7 +32,8 @@ use crate::forge::{ClientForge, first_statement};
 /// The id of the cluster, unless a test chooses another one.
 pub const CLUSTER: ClusterId = ClusterId([9; 32]);
 
-/// A configuration with the private keys of all its replicas. Each key is made from a seed of one byte.
+/// A configuration with the private keys of all its replicas. Each key is made from a seed of one
+/// byte.
 #[derive(Debug)]
 pub struct Keys {
     pub configuration: Arc<Configuration>,
@@ -46,7 +48,8 @@ impl Keys {
         Self::new(0..4, 1)
     }
 
-    /// Creates the first configuration of a cluster, with one replica for each seed, and the [`open_policy`].
+    /// Creates the first configuration of a cluster, with one replica for each seed, and the
+    /// [`open_policy`].
     pub fn new(seeds: Range<u8>, faults: usize) -> Self {
         Self::of(seeds, faults, CLUSTER, 1, open_policy(), None)
     }
@@ -166,7 +169,8 @@ impl Keys {
         }
     }
 
-    /// Returns a decision for a take request, with the votes of these replicas in this ballot, even if they are too few.
+    /// Returns a decision for a take request, with the votes of these replicas in this ballot, even
+    /// if they are too few.
     pub fn decision(
         &self,
         take: &SignedBytes,
@@ -206,7 +210,8 @@ impl Keys {
         }
     }
 
-    /// Returns the options of the client with this seed. The client sends each read to all replicas.
+    /// Returns the options of the client with this seed. The client sends each read to all
+    /// replicas.
     pub fn client_options(&self, seed: u8, session: Session) -> client::Options {
         client::Options {
             configuration: Arc::clone(&self.configuration),

@@ -1,5 +1,5 @@
-//! A faulty replica during changes of the configuration. It runs a correct reconfigurer, gives it a
-//! [false snapshot](super::false_snapshots), and edits its replies.
+//! A faulty replica during changes of the configuration. It runs a correct
+//! reconfigurer, gives it a [false snapshot](super::false_snapshots), and edits its replies.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +42,8 @@ enum Lie {
     Huge,
     /// Proposes different valid values in one ballot, also against a prepared certificate.
     Equivocate,
-    /// Proposes a wrong genesis, a change that only the stolen operator key approves, a checkpoint or a backup instead of
-    /// a change, or a full change without a new state.
+    /// Proposes a wrong genesis, a change that only the stolen operator key approves, a checkpoint
+    /// or a backup instead of a change, or a full change without a new state.
     ProposeInvalid,
     /// Shows transitions that were not decided.
     ForgeTransition,
@@ -179,8 +179,8 @@ impl ChangeLiar {
         }
     }
 
-    /// Returns the transition to show: the genuine one, or a forgery. A forgery has real votes for another value, or the
-    /// replica's own vote in the names of all replicas.
+    /// Returns the transition to show: the genuine one, or a forgery. A forgery has real votes for
+    /// another value, or the replica's own vote in the names of all replicas.
     pub fn transition(
         &mut self,
         ended: &Configuration,
@@ -298,7 +298,8 @@ impl ChangeLiar {
         if !self.tells(Lie::ProposeInvalid) {
             return;
         }
-        // The kind of invalid value depends on the replica's private key, so that all peers see the same one.
+        // The kind of invalid value depends on the replica's private key, so that all peers see the
+        // same one.
         match (self.key.as_bytes()[0] % 7, &mut successor.change) {
             (0 | 1, Some(approved)) => {
                 let mut change = approved.change.clone();

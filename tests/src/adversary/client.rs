@@ -1,5 +1,6 @@
-//! A malicious client. It makes a limited number of random attacks. For example, it sends each replica a different take request,
-//! abandons take requests, signs two contents for one id, forges decisions, and repeats old messages.
+//! A malicious client. It makes a limited number of random attacks. For example, it sends each
+//! replica a different take request, abandons take requests, signs two contents for one id, forges
+//! decisions, and repeats old messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -308,7 +309,8 @@ impl MaliciousClient {
                 waiter: RequestId(self.rng.below(20)),
             },
         ];
-        // Draws from a copy of the generator, because a draw from the original would change the runs of recorded seeds.
+        // Draws from a copy of the generator, because a draw from the original would change the
+        // runs of recorded seeds.
         let body = bodies[self.rng.clone().index(bodies.len())].clone();
         self.for_some(body)
     }

@@ -1,5 +1,6 @@
-//! A client that makes the requests of others expensive. It leaves behind state that replicas may have to examine for later
-//! requests: waiters, templates of many shapes, many contents of one entry, and decisions of take requests that it never settles.
+//! A client that makes the requests of others expensive. It leaves behind state that replicas may
+//! have to examine for later requests: waiters, templates of many shapes, many contents of one
+//! entry, and decisions of take requests that it never settles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,8 +61,8 @@ impl CostlyClient {
         }
     }
 
-    /// Returns an `rdp` that finds nothing, with a template of random shape. Replicas must repeat the check whenever an entry
-    /// arrives.
+    /// Returns an `rdp` that finds nothing, with a template of random shape. Replicas must repeat
+    /// the check whenever an entry arrives.
     fn look_for_nothing(&mut self) -> ClientBody {
         let mut template = vec![Pattern::Exact("nobody's".into())];
         template.resize_with(self.fields, || {
@@ -83,8 +84,9 @@ impl CostlyClient {
         entries.map(write_back).collect()
     }
 
-    /// Swaps its own entries and never settles these take requests, so that replicas keep the decisions. All take requests of one
-    /// call have the same number. The counters of the entries have gaps.
+    /// Swaps its own entries and never settles these take requests, so that replicas keep the
+    /// decisions. All take requests of one call have the same number. The counters of the entries
+    /// have gaps.
     fn take_without_settling(&mut self) -> Vec<ClientBody> {
         let first = 1_000_000 + 2 * TAKEN * self.requests;
         let take = |number| {

@@ -1,5 +1,5 @@
-//! Forged entries and certificates. The entries are in the name of other creators. The certificates contain real votes that are
-//! too few, duplicated, or for something else.
+//! Forged entries and certificates. The entries are in the name of other creators. The certificates
+//! contain real votes that are too few, duplicated, or for something else.
 
 use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
@@ -16,7 +16,8 @@ use super::liar_context::{LiarContext, answer};
 use crate::kit::messages::uncontested;
 use crate::kit::parts::{HasParts, Part};
 
-/// Offers a forged entry to each client that reads. Lists one in anti-entropy, and sends one to each peer that fetches a content.
+/// Offers a forged entry to each client that reads. Lists one in anti-entropy, and sends one to
+/// each peer that fetches a content.
 pub(super) fn spread_invented(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let lie = match input {
         Input::Client(client, request) if matches!(request.body, ClientBody::Read(_)) => {
@@ -57,7 +58,8 @@ pub(super) fn add_invented(context: &mut LiarContext, reply: &mut ReplyBody) {
     }
 }
 
-/// Claims that every take request has won. As proof, the liar repeats its own vote until it has a fast quorum.
+/// Claims that every take request has won. As proof, the liar repeats its own vote until it has a
+/// fast quorum.
 pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let Input::Client(client, request) = input else {
         return Vec::new();

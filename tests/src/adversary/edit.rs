@@ -1,5 +1,5 @@
-//! Changes the messages of a [liar](super::liar)'s correct core. Statuses, candidates and votes become wrong, or no longer fit
-//! their signatures.
+//! Changes the messages of a [liar](super::liar)'s correct core. Statuses, candidates and votes
+//! become wrong, or no longer fit their signatures.
 
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload};

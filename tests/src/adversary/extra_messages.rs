@@ -1,4 +1,5 @@
-//! The additional messages of a [liar](super::liar): false votes and proposals, and repeated or forged messages.
+//! The additional messages of a [liar](super::liar): false votes and proposals, and repeated or
+//! forged messages.
 
 use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
@@ -86,7 +87,8 @@ fn false_ack(to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     vec![answer(to, request, body)]
 }
 
-/// Claims that a version is removed, or that a take request has votes or has won, whether that is true or not.
+/// Claims that a version is removed, or that a take request has votes or has won, whether that is
+/// true or not.
 fn contradict(context: &mut LiarContext, to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
@@ -107,7 +109,8 @@ fn contradict(context: &mut LiarContext, to: ClientId, request: &ClientRequest) 
     vec![answer(to, request, body)]
 }
 
-/// Claims to have applied the decision of a random known take request. Some claims name the next version instead.
+/// Claims to have applied the decision of a random known take request. Some claims name the next
+/// version instead.
 fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if !context.rng.chance(100) {
         return Vec::new();
@@ -149,7 +152,8 @@ fn find_nothing(context: &mut LiarContext, to: ClientId, request: &ClientRequest
     vec![answer(to, request, body)]
 }
 
-/// Reports a known version as present and uncontested, even if it is not. Answers round 2 of a read with "maybe matched".
+/// Reports a known version as present and uncontested, even if it is not. Answers round 2 of a read
+/// with "maybe matched".
 fn find_something(
     context: &mut LiarContext,
     to: ClientId,
@@ -278,7 +282,8 @@ fn false_prepared_certificate(
         .map(|certificate| (*certificate).clone())
 }
 
-/// Sends each peer a proposal with a random take request and random promises, in a ballot whose proposer is this replica.
+/// Sends each peer a proposal with a random take request and random promises, in a ballot whose
+/// proposer is this replica.
 fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
     let size = context.adversaries.configuration().size();
     let knowledge = context.adversaries.knowledge();
@@ -321,7 +326,8 @@ fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
     sent
 }
 
-/// Sends a random message to a peer. If the input is a request, also sends its client a random reply.
+/// Sends a random message to a peer. If the input is a request, also sends its client a random
+/// reply.
 fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let to = context.some_peer();
     let mut random = RandomMessages::new(&context.adversaries, &mut context.rng);
@@ -334,7 +340,8 @@ fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     statement.into_iter().chain(answered).collect()
 }
 
-/// Sends a peer one message [`FLOOD`] times: an old message, or a batch of votes for entries that nobody wrote.
+/// Sends a peer one message [`FLOOD`] times: an old message, or a batch of votes for entries that
+/// nobody wrote.
 fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
     let statement = if context.rng.chance(800) {
         context.known_peer_message(|_| true)
@@ -346,7 +353,8 @@ fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
     std::iter::repeat_n(statement, FLOOD).flatten().collect()
 }
 
-/// Sends an old message again, to a peer or to the client that asked. Otherwise sends a peer a known decision.
+/// Sends an old message again, to a peer or to the client that asked. Otherwise sends a peer a
+/// known decision.
 fn replay(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let others = context.peers();
     let knowledge = context.adversaries.knowledge();

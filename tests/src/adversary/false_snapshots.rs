@@ -1,4 +1,5 @@
-//! False snapshots. When a configuration ends, a faulty replica sends a changed copy of the log of a correct one.
+//! False snapshots. When a configuration ends, a faulty replica sends a changed copy
+//! of the log of a correct one.
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
@@ -40,7 +41,8 @@ enum Lie {
     Voted,
     /// Adds prepared certificates of other replicas.
     Prepared,
-    /// Claims that this many of 1000 entries are removed, and that their decisions were garbage-collected.
+    /// Claims that this many of 1000 entries are removed, and that their decisions were
+    /// garbage-collected.
     Removed(u64),
     /// Claims that all sessions have settled all their take requests.
     Settled,
@@ -187,7 +189,8 @@ pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
     }
 }
 
-/// Returns the version that an entry, a decision or a prepare vote names. Returns `None` for other records.
+/// Returns the version that an entry, a decision or a prepare vote names. Returns `None` for other
+/// records.
 fn entry_of(record: &Record) -> Option<VersionId> {
     match record {
         Record::Entry(entry, _) => {

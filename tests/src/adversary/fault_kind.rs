@@ -15,7 +15,8 @@ use crate::kit::rng::Rng;
 pub enum FaultKind {
     /// Sends nothing.
     Mute,
-    /// Runs [two replicas with one private key](super::twins). This many of 1000 messages reach both.
+    /// Runs [two replicas with one private key](super::twins). This many of 1000 messages reach
+    /// both.
     Twins(u64),
     /// Shows these misbehaviors, each with its probability in 1000.
     Liar(Vec<(Misbehavior, u64)>),
@@ -37,8 +38,9 @@ impl FaultKind {
         }
     }
 
-    /// Draws a replica that helps to mislead clients. It votes for everything, and acknowledges everything. In replies to reads, it
-    /// names old entries, names none, or falsifies their status.
+    /// Draws a replica that helps to mislead clients. It votes for everything, and acknowledges
+    /// everything. In replies to reads, it names old entries, names none, or falsifies their
+    /// status.
     pub fn accomplice(rng: &mut Rng) -> Self {
         let mut misbehaviors = vec![(Misbehavior::Agree, 1000), (Misbehavior::FalseAck, 1000)];
         match rng.below(4) {

@@ -9,7 +9,8 @@ use crate::kit::rng::Rng;
 /// How a faulty replica answers requests about files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileLiar {
-    /// It signs for all files at once, sends wrong bytes, and reports that it has copied everything.
+    /// It signs for all files at once, sends wrong bytes, and reports that it has copied
+    /// everything.
     Forges,
     /// It signs and reports like the first, but says that it lacks each block, for this reason.
     Withholds(Lack),
@@ -59,7 +60,8 @@ impl ForwardingLiar {
         }
     }
 
-    /// Changes the reply to a writer that only asks how far the replica is. An early lie would cost the liar its place.
+    /// Changes the reply to a writer that only asks how far the replica is. An early lie would cost
+    /// the liar its place.
     pub fn misreport(self, reply: &mut FileReply) {
         if let FileReply::Has(blocks @ 8..) = reply {
             *blocks = blocks.saturating_add_signed(self.lead);

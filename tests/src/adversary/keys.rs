@@ -1,5 +1,5 @@
-//! Attacks on named keys, logs, expiry and watches, by [malicious clients](super::client) and
-//! [liars](super::liar).
+//! Attacks on named keys, logs, expiry and watches, by [malicious
+//! clients](super::client) and [liars](super::liar).
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
@@ -23,7 +23,8 @@ use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::anything;
 
-/// Returns the requests of one attack by a client. Each replica gets one of them. New take requests and entries use `number`.
+/// Returns the requests of one attack by a client. Each replica gets one of them. New take requests
+/// and entries use `number`.
 pub(super) fn requests(
     forge: &ClientForge,
     adversaries: &Adversaries,
@@ -31,8 +32,8 @@ pub(super) fn requests(
     number: u64,
 ) -> Vec<ClientBody> {
     let name = rng.one_of(NAMES);
-    // The index may leave a gap in the log, and the latest version may be permanent, or have a take list that excludes this
-    // client.
+    // The index may leave a gap in the log, and the latest version may be permanent, or have a take
+    // list that excludes this client.
     let id = keys::id(name, rng.below(4));
     let (latest, hash) = match latest_write(adversaries, &id) {
         Some((id, hash, _)) => (id, hash),
@@ -64,7 +65,8 @@ pub(super) fn requests(
     }
 }
 
-/// Returns an answer to `Get` with no version, any earlier version, or a version whose decision is forged.
+/// Returns an answer to `Get` with no version, any earlier version, or a version whose decision is
+/// forged.
 pub(super) fn false_version(
     context: &mut LiarContext,
     id: &VersionId,
@@ -93,7 +95,8 @@ pub(super) fn false_version(
     Some((latest.version(), Disclosed(content)))
 }
 
-/// Sends random peers an `Expired` for a content, and a vote and a promise for its expiry take request.
+/// Sends random peers an `Expired` for a content, and a vote and a promise for its expiry take
+/// request.
 pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
     let mut messages = vec![PeerMessage::Expired(expiry.id.clone(), expiry.content)];
@@ -106,8 +109,8 @@ pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     Some(sent)
 }
 
-/// Sends all peers a vote and a promise for an expiry take request with a forged replacement. The content is about to
-/// expire, because a peer has announced that.
+/// Sends all peers a vote and a promise for an expiry take request with a forged replacement
+/// . The content is about to expire, because a peer has announced that.
 pub(super) fn forge_replacement(
     context: &mut LiarContext,
     id: &VersionId,
@@ -161,7 +164,8 @@ fn known_content(
     Some((signed.signer, NewTuple { tuple, attributes }))
 }
 
-/// Returns a vote and a promise for an expiry take request. Other misbehaviors learn the take request, and may propose it.
+/// Returns a vote and a promise for an expiry take request. Other misbehaviors learn the take
+/// request, and may propose it.
 fn support(context: &mut LiarContext, expiry: &TakeRequest) -> Option<[PeerMessage; 2]> {
     let take = unsigned(expiry);
     let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
@@ -246,7 +250,8 @@ pub(super) fn unsigned(take: &TakeRequest) -> SignedBytes {
     SignedBytes::unsigned(codec::encode(take))
 }
 
-/// Returns the highest version of a key that a known take request would write, with its hash and the take request.
+/// Returns the highest version of a key that a known take request would write, with its hash and
+/// the take request.
 fn latest_write(
     adversaries: &Adversaries,
     id: &VersionId,
@@ -260,7 +265,8 @@ fn latest_write(
     Some((take.id.next(), ContentHash(hash.0), signed.clone()))
 }
 
-/// Draws the next content of a key. It may be missing, have another name, or have access lists that the key does not allow.
+/// Draws the next content of a key. It may be missing, have another name, or have access lists that
+/// the key does not allow.
 pub(super) fn replacement(name: &str, rng: &mut Rng) -> Option<NewTuple> {
     let (name, attributes) = match rng.below(10) {
         0 => return None,

@@ -1,5 +1,6 @@
-//! The shared knowledge of all faulty replicas and malicious clients: their private keys, and the signed messages that any of them
-//! received. With these messages, attackers can use real signatures in the wrong places.
+//! The shared knowledge of all faulty replicas and malicious clients: their private keys, and the
+//! signed messages that any of them received. With these messages, attackers can use real
+//! signatures in the wrong places.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,11 +20,12 @@ use crate::kit::node::Message;
 use crate::kit::parts::{self, Mark, Part, mark};
 use crate::kit::rng::Rng;
 
-/// Maximum number of stored certificates, of decisions, and of messages. New items replace the oldest ones.
+/// Maximum number of stored certificates, of decisions, and of messages. New items replace the
+/// oldest ones.
 const KEPT_MAX: usize = 64;
 
-/// Maximum size of each map. When a map is larger, every second item is dropped, so that a faulty process stays fast for hours.
-/// Simulated runs do not reach this size.
+/// Maximum size of each map. When a map is larger, every second item is dropped, so that a faulty
+/// process stays fast for hours. Simulated runs do not reach this size.
 const FOUND_MAX: usize = 2048;
 
 /// A handle to the shared knowledge.

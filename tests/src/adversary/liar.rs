@@ -1,5 +1,5 @@
-//! A faulty replica that wraps a correct one, its *core*. Its [misbehaviors](super::misbehavior) change and drop what the core
-//! receives and sends, and add other messages.
+//! A faulty replica that wraps a correct one, its *core*. Its [misbehaviors](super::misbehavior)
+//! change and drop what the core receives and sends, and add other messages.
 
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Options, Outputs, Replica};
@@ -26,7 +26,8 @@ pub struct Liar {
     rate_limit: RateLimit,
 }
 
-/// Limits the rate of additional messages. Otherwise two liars that answer each other would never stop.
+/// Limits the rate of additional messages. Otherwise two liars that answer each other would never
+/// stop.
 #[derive(Debug, Default)]
 struct RateLimit {
     since: Time,

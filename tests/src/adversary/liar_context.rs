@@ -1,4 +1,5 @@
-//! The private key and the knowledge of a [liar](super::liar), and the functions with which its misbehaviors create messages.
+//! The private key and the knowledge of a [liar](super::liar), and the functions with which its
+//! misbehaviors create messages.
 
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage, Reply, ReplyBody};

@@ -1,6 +1,6 @@
-//! The misbehaviors of a [liar](super::liar). This file defines them, and selects the messages that a liar ignores, withholds or
-//! hides. [`extra_messages`](super::extra_messages) adds messages, and [`edit`](super::edit) changes or drops those of the correct
-//! core.
+//! The misbehaviors of a [liar](super::liar). This file defines them, and selects the messages that
+//! a liar ignores, withholds or hides. [`extra_messages`](super::extra_messages) adds messages, and
+//! [`edit`](super::edit) changes or drops those of the correct core.
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::ClientBody;
@@ -18,7 +18,8 @@ pub enum Misbehavior {
     Random,
     /// Acknowledges entries without storing them, and claims that all take requests have won.
     FalseAck,
-    /// Ignores messages of some kinds, so its state is stale. The number is a salt that selects the kinds.
+    /// Ignores messages of some kinds, so its state is stale. The number is a salt that selects the
+    /// kinds.
     Ignore(u64),
     /// Repeats messages many times, and votes for entries that nobody wrote.
     Flood,
@@ -58,7 +59,8 @@ pub enum Misbehavior {
     Replay,
     /// Proposes nothing in its ballots, and gives first votes only.
     Stall,
-    /// Sends no messages of some kinds, and none at all to some nodes. The number is a salt that selects both.
+    /// Sends no messages of some kinds, and none at all to some nodes. The number is a salt that
+    /// selects both.
     Withhold(u64),
 }
 

@@ -1,14 +1,16 @@
-//! Faulty replicas and malicious clients. A faulty replica implements the same interface as a correct one
-//! ([`ReplicaMachine`](crate::kit::machine::ReplicaMachine)). So the simulator can run it, and a real process too.
+//! Faulty replicas and malicious clients. A faulty replica implements the same interface as a
+//! correct one ([`ReplicaMachine`](crate::kit::machine::ReplicaMachine)). So the simulator can run
+//! it, and a real process too.
 //!
 //! * [`fault_kind`] draws the kind of a faulty replica: mute, [`twins`], or a [`liar`] that
 //!   [misbehaves](misbehavior) in some ways.
 //! * A [`change_liar`] attacks changes of the configuration, for example with [`false_snapshots`].
 //! * A [`scripted_replica`] is a replica that a test controls.
-//! * [`client`] is a malicious client. A [`costly`] one makes the requests of others expensive. A [`stale_client`] uses the logs
-//!   of an earlier configuration.
+//! * [`client`] is a malicious client. A [`costly`] one makes the requests of others expensive. A
+//!   [`stale_client`] uses the logs of an earlier configuration.
 //! * `random_messages` creates random messages, and `keys` attacks keys, expiry and watches.
-//! * [`forge`] signs with the private keys of faulty nodes, and [`knowledge`] stores the messages that any of them has received.
+//! * [`forge`] signs with the private keys of faulty nodes, and [`knowledge`] stores the messages
+//!   that any of them has received.
 
 pub mod change_liar;
 pub mod client;

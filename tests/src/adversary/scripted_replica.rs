@@ -1,5 +1,5 @@
-//! A replica that a test controls. It records what it receives. It sends nothing, unless the test provides a function that
-//! answers.
+//! A replica that a test controls. It records what it receives. It sends nothing, unless the test
+//! provides a function that answers.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};

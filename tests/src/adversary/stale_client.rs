@@ -1,5 +1,6 @@
-//! A malicious client that knows the logs of the previous configuration. It writes back removed entries, repeats the take
-//! requests of others, and writes back replacements with old or forged decisions.
+//! A malicious client that knows the logs of the previous configuration. It writes back
+//! removed entries, repeats the take requests of others, and writes back replacements with old or
+//! forged decisions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 
-/// Maximum number of requests that the client takes from the logs. It may send each of them to every replica.
+/// Maximum number of requests that the client takes from the logs. It may send each of them to
+/// every replica.
 const REQUESTS: usize = 60;
 /// Upper bound on the sum of the pauses between the requests, in microseconds.
 const SPREAD_US: u64 = 200_000;

@@ -1,5 +1,6 @@
-//! Two correct replicas with one private key, the *twins* (Bano et al. 2020). Each of them communicates with a different subset of
-//! the nodes. Each of their messages is plausible, but together they equivocate.
+//! Two correct replicas with one private key, the *twins* (Bano et al. 2020). Each of them
+//! communicates with a different subset of the nodes. Each of their messages is plausible, but
+//! together they equivocate.
 
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Replica};

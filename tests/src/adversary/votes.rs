@@ -1,5 +1,5 @@
-//! The false votes of a [liar](super::liar): votes for everything, for take requests that do not exist, different ones for each
-//! replica, and late ones.
+//! The false votes of a [liar](super::liar): votes for everything, for take requests that do not
+//! exist, different ones for each replica, and late ones.
 
 use bts_core::consensus::certificate::{CertificateKind, Statement, VoteBatch, VoteKind};
 use bts_core::content::Decision;
@@ -34,7 +34,8 @@ pub(super) fn agree_with_client(
     sent
 }
 
-/// Votes for every proposal. Repeats each vote of a peer, and adds a commit vote for the same take request.
+/// Votes for every proposal. Repeats each vote of a peer, and adds a commit vote for the same take
+/// request.
 pub(super) fn agree_with_peer(context: &mut LiarContext, message: &PeerMessage) -> Vec<Outgoing> {
     let votes = match message {
         PeerMessage::Propose(proposal) => {
@@ -57,8 +58,8 @@ pub(super) fn agree_with_peer(context: &mut LiarContext, message: &PeerMessage) 
     vote(context, votes)
 }
 
-/// Sends these votes to all peers, except those that the liar has given before. Otherwise two liars that agree with each other
-/// would never stop.
+/// Sends these votes to all peers, except those that the liar has given before. Otherwise two liars
+/// that agree with each other would never stop.
 fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
     votes.sort();
     votes.dedup();
@@ -77,7 +78,8 @@ fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
     context.to_peers(&message)
 }
 
-/// Changes the take requests in about half of the votes. Each call chooses anew, so replicas receive different votes.
+/// Changes the take requests in about half of the votes. Each call chooses anew, so replicas
+/// receive different votes.
 pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option<VoteBatch> {
     let mut votes = votes_in(batch);
     for (_, statement) in &mut votes {
@@ -122,8 +124,8 @@ pub(super) fn vote_for_unknown(context: &mut LiarContext) -> Option<PeerMessage>
     Some(PeerMessage::Votes(context.forge.votes(votes)))
 }
 
-/// Sometimes sends one peer a late message about a random known statement. The message is a decision if the known votes and those
-/// of the faulty replicas suffice, and otherwise a vote.
+/// Sometimes sends one peer a late message about a random known statement. The message is a
+/// decision if the known votes and those of the faulty replicas suffice, and otherwise a vote.
 pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
     let to = context.some_peer().filter(|_| context.rng.chance(200))?;
     let knowledge = context.adversaries.knowledge();

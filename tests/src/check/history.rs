@@ -1,5 +1,6 @@
-//! Histories: the operations of correct clients, with times and answers. A *ghost* is an operation that stands for a change which
-//! no correct client requested, for example one by a malicious client.
+//! Histories: the operations of correct clients, with times and answers. A *ghost* is an operation
+//! that stands for a change which no correct client requested, for example one by a malicious
+//! client.
 
 use std::fmt;
 
@@ -42,11 +43,12 @@ pub struct Operation {
     /// Whether the operation waits for a match. Such an operation must not answer "none".
     pub waits: bool,
     pub started: Moment,
-    /// When the answer arrived. `None` if the effect of the operation is unknown, and may happen at any later time.
+    /// When the answer arrived. `None` if the effect of the operation is unknown, and may happen at
+    /// any later time.
     pub ended: Option<Moment>,
     pub answer: Answer,
-    /// Matching entries that the client has no right to read or, in a take or swap, to take. The answer "none" is correct although
-    /// they are present.
+    /// Matching entries that the client has no right to read or, in a take or swap, to take. The
+    /// answer "none" is correct although they are present.
     pub hidden: Vec<TupleVersion>,
 }
 
@@ -105,12 +107,14 @@ pub enum Effect {
 }
 
 impl Operation {
-    /// Returns whether this operation comes before `other` in every order, because it ended before `other` started.
+    /// Returns whether this operation comes before `other` in every order, because it ended before
+    /// `other` started.
     pub fn precedes(&self, other: &Self) -> bool {
         self.ended.is_some_and(|ended| ended < other.started)
     }
 
-    /// Returns whether the answer is wrong in every order: it does not match the request, or a blocking operation found nothing.
+    /// Returns whether the answer is wrong in every order: it does not match the request, or a
+    /// blocking operation found nothing.
     pub fn is_mismatch(&self) -> bool {
         let fits = |content: &TupleVersion| {
             let matches = self
@@ -122,7 +126,8 @@ impl Operation {
         self.waits && self.answer == Answer::None || !self.seen().iter().all(fits)
     }
 
-    /// Returns whether this content matches and is not hidden. While it is present, the operation must not answer "none".
+    /// Returns whether this content matches and is not hidden. While it is present, the operation
+    /// must not answer "none".
     pub fn finds(&self, content: &TupleVersion) -> bool {
         let matches = self
             .call
@@ -150,8 +155,8 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation saw this entry, with any content. If a malicious creator signed several contents, a listing
-    /// contains only one of them.
+    /// Returns whether the operation saw this entry, with any content. If a malicious creator
+    /// signed several contents, a listing contains only one of them.
     pub fn saw(&self, id: &VersionId) -> bool {
         self.seen().iter().any(|seen| seen.id == *id)
     }

@@ -1,8 +1,10 @@
-//! The exact checker. It searches for an order of the operations that the specification allows, and in which an operation comes
-//! after all those that ended before it started (Wing and Gong 1993, with the visited set of Lowe 2017).
+//! The exact checker. It searches for an order of the operations that the specification allows, and
+//! in which an operation comes after all those that ended before it started (Wing and Gong 1993,
+//! with the visited set of Lowe 2017).
 //!
-//! It checks unrelated entries separately. A history is linearizable if and only if its part on each object is (Herlihy and Wing
-//! 1990, theorem 1). An object here is a set of entries such that each operation concerns only entries of one set.
+//! It checks unrelated entries separately. A history is linearizable if and only if its part on
+//! each object is (Herlihy and Wing 1990, theorem 1). An object here is a set of entries such that
+//! each operation concerns only entries of one set.
 //!
 //! If the search needs too much memory, it gives up with [`Verdict::Undecided`].
 
@@ -13,11 +15,12 @@ use fixedbitset::FixedBitSet;
 use super::history::Operation;
 use super::spec::{AllowedSteps, Contents, Step};
 
-/// The search gives up when the states that it has visited in one part of a history take this many bytes. So a program with eight
-/// searches at once stays below a gigabyte.
+/// The search gives up when the states that it has visited in one part of a history take this many
+/// bytes. So a program with eight searches at once stays below a gigabyte.
 pub const VISITED_BYTES_MAX: usize = 32 << 20;
 
-/// Bytes of a visited state besides its words: its slot in the table, its length, and the allocation.
+/// Bytes of a visited state besides its words: its slot in the table, its length, and the
+/// allocation.
 const STATE_BYTES: usize = 48;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,7 +170,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns whether the remaining operations have a valid order, or `None` if the search gave up.
+    /// Returns whether the remaining operations have a valid order, or `None` if the search gave
+    /// up.
     fn extend(&mut self, mut done: FixedBitSet, mut state: FixedBitSet) -> Option<bool> {
         let depth = self.order.len();
         while let Some((next, step)) = self.safe_step(&done, &state) {
@@ -213,8 +217,8 @@ impl<'a> Search<'a> {
         Some(false)
     }
 
-    /// Returns a step that the search can take without branching, because the step disables no other. Such a step changes nothing,
-    /// or only adds entries that no operation found absent.
+    /// Returns a step that the search can take without branching, because the step disables no
+    /// other. Such a step changes nothing, or only adds entries that no operation found absent.
     fn safe_step(&self, done: &FixedBitSet, state: &FixedBitSet) -> Option<(usize, usize)> {
         let is_safe = |step: &Step| {
             let adds_safely = step.removed.is_clear() && step.new.is_disjoint(&self.found_absent);
@@ -252,8 +256,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Describes the longest order that was found, the entries that are present after it, and the operations that may come next by
-    /// their times, but whose answers do not fit.
+    /// Describes the longest order that was found, the entries that are present after it, and the
+    /// operations that may come next by their times, but whose answers do not fit.
     fn explain(&self) -> String {
         let show = |i: &usize| format!("  {}\n", self.candidates[*i].operation);
         let order: String = self.longest.iter().map(show).collect();

@@ -1,5 +1,5 @@
-//! Reads and writes files of histories, with one [`Operation`] per line as JSON. A file contains any number of histories, each
-//! after a line with `# ` and its name.
+//! Reads and writes files of histories, with one [`Operation`] per line as JSON. A file contains
+//! any number of histories, each after a line with `# ` and its name.
 
 use super::history::Operation;
 

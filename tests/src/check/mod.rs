@@ -1,6 +1,6 @@
-//! Checks whether histories are linearizable. [`linearize`] is exact. [`fast`] checks only necessary conditions, and suits long
-//! histories. Each violation that either reports is real. [`check_history`] uses both. [`lines`] reads and writes files of
-//! histories.
+//! Checks whether histories are linearizable. [`linearize`] is exact. [`fast`] checks only
+//! necessary conditions, and suits long histories. Each violation that either reports is real.
+//! [`check_history`] uses both. [`lines`] reads and writes files of histories.
 
 pub mod fast;
 pub mod history;

@@ -1,8 +1,9 @@
-//! The specification: a tuple space is a set of entries, and each operation is one atomic step. It knows nothing of replicas. It
-//! shares types with the code under test, but no logic except the matching of templates.
+//! The specification: a tuple space is a set of entries, and each operation is one atomic step. It
+//! knows nothing of replicas. It shares types with the code under test, but no logic except the
+//! matching of templates.
 //!
-//! A `Step` says which entries must be present and which absent, and which it removes and adds. An unanswered operation has
-//! several possible steps, and need not take any.
+//! A `Step` says which entries must be present and which absent, and which it removes and adds. An
+//! unanswered operation has several possible steps, and need not take any.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,17 +49,18 @@ impl Step {
     }
 }
 
-/// The possible steps of an operation. If `required` is set, the operation took exactly one of them. Otherwise it took at most
-/// one.
+/// The possible steps of an operation. If `required` is set, the operation took exactly one of
+/// them. Otherwise it took at most one.
 #[derive(Clone, Debug)]
 pub(super) struct AllowedSteps {
     pub(super) steps: Vec<Step>,
     pub(super) required: bool,
 }
 
-/// All contents of a history, numbered. An id can have several contents: a malicious creator signed them, or two unanswered
-/// operations may each have written one. Such an id gets an additional number in `taken_marks`. A state contains this number once
-/// the id is taken, which prevents further writes of the id.
+/// All contents of a history, numbered. An id can have several contents: a malicious creator signed
+/// them, or two unanswered operations may each have written one. Such an id gets an additional
+/// number in `taken_marks`. A state contains this number once the id is taken, which prevents
+/// further writes of the id.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     all: Vec<TupleVersion>,
@@ -97,9 +99,10 @@ impl Contents {
         self.all.get(number)
     }
 
-    /// Returns what the operation did, according to its answer. Most operations are one step. A listing is many, because it is
-    /// not atomic: each entry that it lists was present at some moment, and each other match was absent at some moment. An entry
-    /// is listed with one of its contents.
+    /// Returns what the operation did, according to its answer. Most operations are one step. A
+    /// listing is many, because it is not atomic: each entry that it lists was present at some
+    /// moment, and each other match was absent at some moment. An entry is listed with one of its
+    /// contents.
     pub(super) fn allowed_steps(&self, operation: &Operation) -> Vec<AllowedSteps> {
         let must = |step: Step| AllowedSteps {
             steps: vec![step],
@@ -138,8 +141,9 @@ impl Contents {
         }
     }
 
-    /// Adds a number to `taken_marks` for each id that has several contents, or that several operations may write. Several swaps
-    /// with the same replacement need none, because only one of them can take the previous version.
+    /// Adds a number to `taken_marks` for each id that has several contents, or that several
+    /// operations may write. Several swaps with the same replacement need none, because only one of
+    /// them can take the previous version.
     fn add_taken_marks(&mut self, operations: &[Operation]) {
         let mut writers = BTreeMap::<&VersionId, usize>::new();
         let mut contents = BTreeMap::<&VersionId, usize>::new();

@@ -1,5 +1,6 @@
-//! Checks the histories in files: `cargo run --release -p bts-tests -- check-history FILE`. `check/lines.rs` describes
-//! the format. Prints the violations in each history, then `N histories, V violations`. `V` counts the histories with a violation.
+//! Checks the histories in files: `cargo run --release -p bts-tests -- check-history FILE`.
+//! `check/lines.rs` describes the format. Prints the violations in each history, then
+//! `N histories, V violations`. `V` counts the histories with a violation.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Writes the seeds for fuzzing: `cargo run -p bts-tests -- fuzz-seeds tests/fuzz/corpus`. Other files in the directory stay.
+//! Writes the seeds for fuzzing: `cargo run -p bts-tests -- fuzz-seeds tests/fuzz/corpus`. Other
+//! files in the directory stay.
 
 use std::fs;
 use std::path::PathBuf;

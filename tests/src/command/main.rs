@@ -1,5 +1,5 @@
-//! The program for all long checks: `cargo run --release -p bts-tests -- --help`. It also starts itself as a replica, a worker or
-//! an attacker.
+//! The program for all long checks: `cargo run --release -p bts-tests -- --help`. It also starts
+//! itself as a replica, a worker or an attacker.
 
 mod check_history;
 mod fuzz_seeds;
@@ -19,9 +19,11 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 enum Command {
     Sim(sim::Arguments),
-    /// Simulates files with lying replicas, a hostile client and the procedures of an operator, one run per seed.
+    /// Simulates files with lying replicas, a hostile client and the procedures of an operator, one
+    /// run per seed.
     Files(runs::Arguments),
-    /// Simulates lost, swapped and forged disks, and an operator who follows the advice of the commands, one run per seed.
+    /// Simulates lost, swapped and forged disks, and an operator who follows the advice of the
+    /// commands, one run per seed.
     Accidents(runs::Arguments),
     /// Simulates workers, submitters and locks of the client library, one run per seed.
     Library(runs::Arguments),

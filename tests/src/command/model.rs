@@ -1,5 +1,6 @@
-//! Checks every reachable state of one consensus instance: `cargo run --release -p bts-tests -- model`. The default is n = 4,
-//! f = 1, two take requests and ballots 0 to 2.
+//! Checks every reachable state of one consensus instance:
+//! `cargo run --release -p bts-tests -- model`. The default is n = 4, f = 1, two take requests and
+//! ballots 0 to 2.
 
 use std::fmt::Debug;
 use std::process::ExitCode;
@@ -55,8 +56,8 @@ fn finds<B: Debug>(bounds: &B, run: impl Fn(&B) -> Verdict) -> bool {
     verdict.violation.is_some()
 }
 
-/// Checks garbage collection with the usual bounds. With broken rules, checks that the search finds each of them twice: as a
-/// forbidden step, and by its consequences.
+/// Checks garbage collection with the usual bounds. With broken rules, checks that the search finds
+/// each of them twice: as a forbidden step, and by its consequences.
 fn gc(arguments: &Arguments) -> bool {
     let bounds: Vec<_> = if arguments.broken {
         let broken_rules = BrokenGcRule::value_variants().iter();

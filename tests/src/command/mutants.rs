@@ -1,6 +1,6 @@
 //! Breaks rules of the protocol on purpose, one at a time, and shows which checks notice it:
-//! `cargo run --release -p bts-tests -- mutants`. Prints a table (docs/verification.md), then `M mutants, C caught`. Fails if
-//! a mutant was not caught.
+//! `cargo run --release -p bts-tests -- mutants`. Prints a table (docs/verification.md), then
+//! `M mutants, C caught`. Fails if a mutant was not caught.
 
 use std::process::ExitCode;
 

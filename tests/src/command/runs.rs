@@ -1,5 +1,5 @@
-//! `library`, `files` and `accidents`: `cargo run --release -p bts-tests -- library --seeds 1000`. Each prints each violation with the
-//! command that replays it, and then `N runs, V violations`.
+//! `library`, `files` and `accidents`: `cargo run --release -p bts-tests -- library --seeds 1000`.
+//! Each prints each violation with the command that replays it, and then `N runs, V violations`.
 
 use std::num::NonZero;
 use std::process::ExitCode;

@@ -1,5 +1,6 @@
-//! Simulates clusters under attack: `cargo run --release -p bts-tests -- sim --seeds 1000`. Prints each failure with the
-//! command that replays it, and then `N runs, V violations`. With `--coverage`, also prints the situations that the runs reached.
+//! Simulates clusters under attack: `cargo run --release -p bts-tests -- sim --seeds 1000`. Prints
+//! each failure with the command that replays it, and then `N runs, V violations`. With
+//! `--coverage`, also prints the situations that the runs reached.
 
 use std::num::NonZero;
 use std::process::ExitCode;

@@ -1,5 +1,6 @@
-//! A faulty replica that agrees with all others. It claims to have stored every entry, and answers each vote of a peer with an
-//! equal vote. It reports to readers either no entry, or any match that it knows, even a taken one.
+//! A faulty replica that agrees with all others. It claims to have stored every entry, and answers
+//! each vote of a peer with an equal vote. It reports to readers either no entry, or any match that
+//! it knows, even a taken one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,14 +26,16 @@ use crate::sim::setup::Setup;
 /// The number of this replica.
 pub const COLLUDER: u16 = 3;
 
-/// Returns a cluster of four replicas, the last of which is the colluder. While the flag is set, the colluder reports no entries.
+/// Returns a cluster of four replicas, the last of which is the colluder. While the flag is set,
+/// the colluder reports no entries.
 pub fn cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();
     (with_switches(Arc::clone(&switch), never), switch)
 }
 
-/// Returns a cluster like [`cluster`]. While the flag is set, the colluder tells every client that another one took the entry.
+/// Returns a cluster like [`cluster`]. While the flag is set, the colluder tells every client that
+/// another one took the entry.
 pub fn denying_cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();

@@ -8,8 +8,8 @@ pub(super) const ALL: &[Schedule] = schedules![a1_b2_clients_may_die_after_any_m
 /// Maximum number of messages before a client crashes. None of its operations needs more.
 const MESSAGES: usize = 40;
 
-/// A client crashes after each possible number of messages. Its operation has taken effect completely or not at all, and no other
-/// client waits for it.
+/// A client crashes after each possible number of messages. Its operation has taken effect
+/// completely or not at all, and no other client waits for it.
 fn a1_b2_clients_may_die_after_any_message() {
     for operation in 0..3 {
         for delivered in 0..MESSAGES {

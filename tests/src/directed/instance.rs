@@ -1,6 +1,6 @@
-//! Attacks on one consensus instance that try to get two decisions. Most of them follow the shortest path
-//! that the model check found with one rule broken. With all rules in force, a correct replica refuses a step, and the attack
-//! ends there.
+//! Attacks on one consensus instance that try to get two decisions. Most of them follow the
+//! shortest path that the model check found with one rule broken. With all rules in force, a
+//! correct replica refuses a step, and the attack ends there.
 
 use bts_core::client::Outcome;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
@@ -67,9 +67,9 @@ fn fast(s: &mut Scenario) -> Fast {
     }
 }
 
-/// All replicas vote for A. Then the faulty replica proposes B. `choose` gets the promises of s0, s1 and the faulty replica, and
-/// returns those that the proposal contains. The promise of the faulty replica reports a vote for B if `reports_b`, and otherwise
-/// no vote.
+/// All replicas vote for A. Then the faulty replica proposes B. `choose` gets the promises of s0,
+/// s1 and the faulty replica, and returns those that the proposal contains. The promise of the
+/// faulty replica reports a vote for B if `reports_b`, and otherwise no vote.
 fn fast_then<const N: usize>(
     reports_b: bool,
     choose: impl Fn([SignedBytes; 3]) -> [SignedBytes; N],
@@ -121,7 +121,8 @@ fn prepared_as_decision() {
     });
 }
 
-/// s1 and s2 receive 3 first votes for A after they have entered ballot 1, where B has its prepare votes.
+/// s1 and s2 receive 3 first votes for A after they have entered ballot 1, where B has its prepare
+/// votes.
 fn prepared_below_promise() {
     run_attack(|s| {
         let half = half_voted(s);
@@ -137,8 +138,8 @@ fn prepared_below_promise() {
     });
 }
 
-/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises report this certificate, but more
-/// first votes for B than for A.
+/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises report
+/// this certificate, but more first votes for B than for A.
 fn prepared_hidden_by_votes() {
     run_attack(|s| {
         let item = s.item();
@@ -156,13 +157,14 @@ fn prepared_hidden_by_votes() {
     });
 }
 
-/// A is decided after a prepared certificate of ballot 0. The promise of a replica that accepted this certificate must report
-/// it.
+/// A is decided after a prepared certificate of ballot 0. The promise of a replica that accepted
+/// this certificate must report it.
 fn prepared_not_told() {
     run_attack(|s| prepared_carried_on(s, |_| {}));
 }
 
-/// B is decided in ballot 1. Then s1, which holds the prepared certificate for B, restarts and receives 3 first votes for A.
+/// B is decided in ballot 1. Then s1, which holds the prepared certificate for B, restarts and
+/// receives 3 first votes for A.
 fn prepared_replaced() {
     run_attack(|s| {
         let half = half_voted(s);
@@ -179,8 +181,8 @@ fn prepared_replaced() {
     });
 }
 
-/// s0 accepts a prepared certificate of ballot 0 for A. B is decided in ballot 1. The promises for ballot 3 report both
-/// certificates.
+/// s0 accepts a prepared certificate of ballot 0 for A. B is decided in ballot 1. The promises for
+/// ballot 3 report both certificates.
 fn two_prepared_certificates() {
     run_attack(|s| {
         let item = s.item();
@@ -199,8 +201,9 @@ fn two_prepared_certificates() {
     });
 }
 
-/// s0 and s1 vote for A, and s2 for B. The faulty replica sends a vote for A to s0 and s1, whose commit votes then decide A. In
-/// ballot 1, the faulty replica reports a vote for B. The promise of s1 must prove that A may be decided.
+/// s0 and s1 vote for A, and s2 for B. The faulty replica sends a vote for A to s0 and s1, whose
+/// commit votes then decide A. In ballot 1, the faulty replica reports a vote for B. The promise of
+/// s1 must prove that A may be decided.
 fn commit_votes_on_a_lie() {
     run_attack(|s| {
         let item = s.item();
@@ -219,8 +222,8 @@ fn commit_votes_on_a_lie() {
     });
 }
 
-/// As [`commit_votes_on_a_lie`], but the faulty replica's vote for A has a wrong signature. s0 and s1 must not count it, because
-/// they could not prove their prepared certificate.
+/// As [`commit_votes_on_a_lie`], but the faulty replica's vote for A has a wrong signature. s0 and
+/// s1 must not count it, because they could not prove their prepared certificate.
 fn commit_votes_on_an_unsigned_vote() {
     run_attack(|s| {
         let item = s.item();
@@ -245,8 +248,8 @@ fn commit_votes_on_an_unsigned_vote() {
     });
 }
 
-/// s0 and s1 vote for A, and s2 for B. The faulty replica sends s1 a vote for B, and then sends s0 and s1 a vote for A. So s0
-/// alone gives a commit vote.
+/// s0 and s1 vote for A, and s2 for B. The faulty replica sends s1 a vote for B, and then sends s0
+/// and s1 a vote for A. So s0 alone gives a commit vote.
 fn commit_votes_on_unequal_votes() {
     run_attack(|s| {
         let item = s.item();
@@ -293,7 +296,8 @@ fn prepared(s: &mut Scenario) -> Prepared {
     }
 }
 
-/// The faulty replica presents the prepare votes of all replicas for A as a decision. B is decided in ballot 3.
+/// The faulty replica presents the prepare votes of all replicas for A as a decision. B is decided
+/// in ballot 3.
 fn prepared_by_all() {
     run_attack(|s| {
         let prepared = prepared(s);
@@ -345,8 +349,8 @@ fn votes_for_another() {
     });
 }
 
-/// All replicas prepare A in ballot 1. B is decided in ballot 3. In its promise for ballot 5, the faulty replica presents the
-/// votes of ballot 1 as a prepared certificate of ballot 4.
+/// All replicas prepare A in ballot 1. B is decided in ballot 3. In its promise for ballot 5, the
+/// faulty replica presents the votes of ballot 1 as a prepared certificate of ballot 4.
 fn votes_of_another_ballot() {
     run_attack(|s| {
         let Prepared {
@@ -378,9 +382,9 @@ fn decision_with_other_take() {
     });
 }
 
-/// One client signs two take requests with the same number and different replacements (A3). It presents four first votes as a
-/// decision of each take request. The votes are all for one take request, or half for each. In the end there must be one
-/// replacement, at all replicas.
+/// One client signs two take requests with the same number and different replacements (A3). It
+/// presents four first votes as a decision of each take request. The votes are all for one take
+/// request, or half for each. In the end there must be one replacement, at all replicas.
 fn a3_takes_of_one_number() {
     for is_split in [false, true] {
         run_attack(|s| {
@@ -413,8 +417,8 @@ fn a3_takes_of_one_number() {
     }
 }
 
-/// A2: a faulty writer signs two contents with one id, and sends both to all replicas. Two clients take one each. Only one of
-/// them wins, and both contents are removed.
+/// A2: a faulty writer signs two contents with one id, and sends both to all replicas. Two clients
+/// take one each. Only one of them wins, and both contents are removed.
 fn a2_only_one_take_of_two_contents_wins() {
     for swaps in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);

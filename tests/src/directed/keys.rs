@@ -53,8 +53,8 @@ fn r83_get_before_the_decision() {
     c.check_history();
 }
 
-/// s3 is mute, and a restart makes s2 begin the TTL again. s2 must still vote with the other two, so that the tuple expires in
-/// time.
+/// s3 is mute, and a restart makes s2 begin the TTL again. s2 must still vote with the other two,
+/// so that the tuple expires in time.
 fn r84_restarted_replica_joins() {
     let (mut c, client) = expiring_tuple();
     c.world.crash_for(ReplicaId(2), RESTART_US);
@@ -62,7 +62,8 @@ fn r84_restarted_replica_joins() {
     assert_eq!(c.rdp(client, template("*")), None);
 }
 
-/// Only s0 hears from a peer that the tuple has expired. s0 must not vote, because a contested entry would block reads.
+/// Only s0 hears from a peer that the tuple has expired. s0 must not vote, because a contested
+/// entry would block reads.
 fn r84_too_few_to_agree() {
     let (mut c, client) = expiring_tuple();
     let lost = c.world.lose(|envelope| {
@@ -79,8 +80,8 @@ fn r84_too_few_to_agree() {
     );
 }
 
-/// Only s0 hears enough peers report the expiry, and votes. Then s1 and s2 restart. They must not begin the TTL again, because
-/// the vote blocks reads.
+/// Only s0 hears enough peers report the expiry, and votes. Then s1 and s2 restart. They must not
+/// begin the TTL again, because the vote blocks reads.
 fn r84_restart_after_expired() {
     let (mut c, client) = expiring_tuple();
     let lost = c
@@ -106,7 +107,8 @@ fn r86_slow_consumer() {
     c.check_history();
 }
 
-/// A replica deletes the records of taken tuples and restarts, before a watch has read them. The watch must report `Missed`.
+/// A replica deletes the records of taken tuples and restarts, before a watch has read them. The
+/// watch must report `Missed`.
 fn r86_shortened_log() {
     let mut c = Cluster::new(1, 0, &[]);
     let client = c.client();
@@ -124,8 +126,8 @@ fn r86_shortened_log() {
     assert!(c.world.watch(client).missed_us.is_some());
 }
 
-/// s0, s1 and s3 store a tuple that is taken at once. s3 does not report the tuple, and s1 answers the watch only afterwards. One
-/// report and one gap must make the watch report `Missed`.
+/// s0, s1 and s3 store a tuple that is taken at once. s3 does not report the tuple, and s1 answers
+/// the watch only afterwards. One report and one gap must make the watch report `Missed`.
 fn r87_late_replica() {
     let mut c = Cluster::new(4, 1, &[]);
     let [watcher, writer] = c.clients();
@@ -153,7 +155,8 @@ fn write(id: VersionId) -> Op {
     compare_and_swap(id, key::UNWRITTEN, new)
 }
 
-/// Returns a cluster in which s3 is mute, and a client. The client has written a tuple, whose TTL is nearly over.
+/// Returns a cluster in which s3 is mute, and a client. The client has written a tuple, whose TTL
+/// is nearly over.
 fn expiring_tuple() -> (Cluster, usize) {
     let mut c = Cluster::new(4, 1, &[3]);
     let client = c.client();

@@ -1,4 +1,5 @@
-//! Schedules for back pressure and for wait queues. `tests/cost/overload.rs` has longer ones.
+//! Schedules for back pressure and for wait queues. `tests/cost/overload.rs` has
+//! longer ones.
 
 use bts_core::client::{Handle, Op, Outcome};
 use bts_core::ids::ReplicaId;
@@ -68,8 +69,8 @@ fn r74_backlog_causes_no_recovery() {
     assert_eq!(promises.lock().expect("one thread").len(), 0);
 }
 
-/// Creates a key that is held, and lets these clients wait for it, one after the other. The first client holds the key, and
-/// releases it at the end. Returns the operations of the waiters.
+/// Creates a key that is held, and lets these clients wait for it, one after the other. The first
+/// client holds the key, and releases it at the end. Returns the operations of the waiters.
 fn fill_wait_queue(c: &mut Cluster, holder: usize, waiters: &[usize]) -> Vec<Handle> {
     let (id, held) = (key::id(&space(), "lock", 0), Some(true.into()));
     let op = compare_and_swap(id.clone(), key::UNWRITTEN, key::tuple("lock", held));
@@ -94,7 +95,8 @@ fn fill_wait_queue(c: &mut Cluster, holder: usize, waiters: &[usize]) -> Vec<Han
     turns
 }
 
-/// The order holds among client keys, and among the sessions of one. A newcomer does not get the reserved version.
+/// The order holds among client keys, and among the sessions of one. A newcomer does not get the
+/// reserved version.
 fn r811_release_wakes_the_oldest_waiter() {
     let mut c = Cluster::new(4, 1, &[]);
     let [holder, a, b, d] = c.clients();

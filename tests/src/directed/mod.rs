@@ -1,7 +1,8 @@
-//! Directed tests. Each is a *schedule*: a fixed order of messages and faults that executes one attack or accident. They are in
-//! the library because both `cargo test` and the command `mutants` run them. If a schedule repeats an attack of docs/attacks.md,
-//! its name contains the number of the attack, such as `a1`. In the comments, s0 to s3 are replicas, and A and B are competing
-//! take requests.
+//! Directed tests. Each is a *schedule*: a fixed order of messages and faults that executes one
+//! attack or accident. They are in the library because both `cargo test` and the command `mutants`
+//! run them. If a schedule repeats an attack of docs/attacks.md, its name contains the number of
+//! the attack, such as `a1`. In the comments, s0 to s3 are replicas, and A and B are competing take
+//! requests.
 
 /// Lists schedules under the names of their functions.
 macro_rules! schedules {

@@ -1,5 +1,5 @@
-//! Accidents and attacks that could stop progress forever. Each schedule ends with operations of correct clients, which must
-//! end.
+//! Accidents and attacks that could stop progress forever. Each schedule ends with operations of
+//! correct clients, which must end.
 
 use std::sync::atomic::Ordering;
 
@@ -32,9 +32,9 @@ pub(super) const ALL: &[Schedule] = schedules![
     a5_disconnected_winner_learns_that_it_won
 ];
 
-/// s2 misses a swap, and receives votes for the take request of the replacement. Then the others garbage-collect the entry, and s2
-/// removes both versions without their decisions. It must not go on with the instance of the replacement, and its log must stay
-/// readable.
+/// s2 misses a swap, and receives votes for the take request of the replacement. Then the others
+/// garbage-collect the entry, and s2 removes both versions without their decisions. It must not go
+/// on with the instance of the replacement, and its log must stay readable.
 fn removal_without_decision_closes_instance() {
     let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(500);
@@ -88,8 +88,8 @@ fn rd_beside_swaps() {
     c.check_history();
 }
 
-/// One replica is silent. A client reads entries while another client takes them. The reads must not make the replicas wait
-/// longer for the votes of the silent one.
+/// One replica is silent. A client reads entries while another client takes them. The reads must
+/// not make the replicas wait longer for the votes of the silent one.
 fn reads_postpone_no_commit_vote() {
     let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(200);
@@ -113,8 +113,9 @@ fn reads_postpone_no_commit_vote() {
     c.check_history();
 }
 
-/// One of three replicas has crashed. A client takes a tuple, but the votes that the other two send each other are lost. With
-/// `f = 0` a recovery needs all three replicas. So unless the two repeat their votes, a read that matches the tuple never ends.
+/// One of three replicas has crashed. A client takes a tuple, but the votes that the other two send
+/// each other are lost. With `f = 0` a recovery needs all three replicas. So unless the two repeat
+/// their votes, a read that matches the tuple never ends.
 fn votes_lost_without_recovery() {
     let mut c = Cluster::new(3, 0, &[]);
     let [writer, taker, reader] = c.clients();
@@ -140,8 +141,9 @@ fn replacement_wakes() {
     c.check_history();
 }
 
-/// A client has won a swap and does not know it. s2 has missed this swap, and receives the next one first. If s2 then told the
-/// winner that another client took the entry, as the faulty replica does, the winner would believe that it has lost (A5).
+/// A client has won a swap and does not know it. s2 has missed this swap, and receives the next one
+/// first. If s2 then told the winner that another client took the entry, as the faulty replica
+/// does, the winner would believe that it has lost (A5).
 fn a5_later_version_first() {
     let (mut c, denies) = colluder::denying_cluster();
     let [writer, winner, other, reader] = c.clients();
@@ -158,7 +160,8 @@ fn a5_later_version_first() {
     }
     c.world.discard(news);
     c.swapp(other, template("doing *"), tuple("done 1"));
-    // The reader finds the last tuple at s0 and the colluder only, and sends s2 the decision that created it.
+    // The reader finds the last tuple at s0 and the colluder only, and sends s2 the decision that
+    // created it.
     let others = c
         .world
         .lose(move |f| f.to == replica(2) && f.from != Node::Client(reader));
@@ -174,8 +177,8 @@ fn a5_later_version_first() {
     c.check_history();
 }
 
-/// s0 alone learns that a take request was decided, and that its client knows of it. s1 and s2 have voted, but cannot decide
-/// without s0. So s0 must keep the decision.
+/// s0 alone learns that a take request was decided, and that its client knows of it. s1 and s2 have
+/// voted, but cannot decide without s0. So s0 must keep the decision.
 fn collected_by_one() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = c.clients();
@@ -197,8 +200,8 @@ fn collected_by_one() {
     c.check_history();
 }
 
-/// An `Out` does not reach s2, and no reader can write the entry back to s2. Later another replica that has the entry crashes. By
-/// then s2 must have found the entry by anti-entropy.
+/// An `Out` does not reach s2, and no reader can write the entry back to s2. Later another replica
+/// that has the entry crashes. By then s2 must have found the entry by anti-entropy.
 fn hole_nobody_tells_of() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, reader] = c.clients();
@@ -213,8 +216,8 @@ fn hole_nobody_tells_of() {
     c.check_history();
 }
 
-/// A replica misses that an entry was taken, and neither the announcements of peers nor clients tell it. It must find out by
-/// anti-entropy.
+/// A replica misses that an entry was taken, and neither the announcements of peers nor clients
+/// tell it. It must find out by anti-entropy.
 fn removal_nobody_tells_of() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = c.clients();
@@ -268,8 +271,9 @@ fn fetch_reply_with_a_forged_entry() {
     c.check_history();
 }
 
-/// A5: s0, s1 and s2 vote for a swap, but the client receives no answer and is cut off. The replicas decide the swap. When the
-/// client is back, it learns that it won, and does not swap again.
+/// A5: s0, s1 and s2 vote for a swap, but the client receives no answer and is cut off. The
+/// replicas decide the swap. When the client is back, it learns that it won, and does not swap
+/// again.
 fn a5_disconnected_winner_learns_that_it_won() {
     let mut c = Cluster::new(4, 1, &[3]);
     let [writer, swapper] = c.clients();

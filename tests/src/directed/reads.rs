@@ -1,5 +1,6 @@
-//! Attacks on what readers conclude. A reader must not miss an entry that a swap replaced, must not conclude "none" from
-//! replicas that were empty at different moments, and must not return an entry that was taken. A [`colluder`] helps the attacker.
+//! Attacks on what readers conclude. A reader must not miss an entry that a swap replaced,
+//! must not conclude "none" from replicas that were empty at different moments, and must not return
+//! an entry that was taken. A [`colluder`] helps the attacker.
 
 use std::sync::atomic::Ordering;
 
@@ -62,8 +63,8 @@ fn has_vote(envelope: &Envelope, wanted: VoteKind) -> bool {
     batch.votes.iter().any(|(kind, _)| *kind == wanted)
 }
 
-/// Lets a client swap `todo 1`, which s2 lacks, for `doing 1`. Only s0 applies the swap, and s1 has voted for it. Returns the
-/// interception that causes this.
+/// Lets a client swap `todo 1`, which s2 lacks, for `doing 1`. Only s0 applies the swap, and s1 has
+/// voted for it. Returns the interception that causes this.
 fn swap_at_one(c: &mut Cluster, swapper: usize) -> Interception {
     c.cut(Node::Client(swapper), replica(2));
     let commits = c
@@ -83,9 +84,10 @@ fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
     c.world.release(lost);
 }
 
-/// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is removed. Then another reader looks for the new
-/// tuple and asks all replicas but s0. It must not conclude that there is none (A1). A reader that reaches s0 finds the new tuple
-/// at once, although the client of the swap has crashed.
+/// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is removed. Then
+/// another reader looks for the new tuple and asks all replicas but s0. It must not conclude that
+/// there is none (A1). A reader that reaches s0 finds the new tuple at once, although the client of
+/// the swap has crashed.
 fn a1_swap_half_seen() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, swapper, one, other] = c.clients();
@@ -106,8 +108,9 @@ fn a1_swap_half_seen() {
     c.check_history();
 }
 
-/// Something matches all the time. s1 is empty when a reader asks it first. Before the reader asks again, s1 votes for a swap
-/// whose replacement matches. Another reader sees that this swap has happened. Then the only other match is taken.
+/// Something matches all the time. s1 is empty when a reader asks it first. Before the reader asks
+/// again, s1 votes for a swap whose replacement matches. Another reader sees that this swap has
+/// happened. Then the only other match is taken.
 fn swap_between_rounds() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, swapper, witness, taker, reader] = c.clients();
@@ -132,8 +135,8 @@ fn swap_between_rounds() {
     recover(&mut c, [commits, apart]);
 }
 
-/// s0 votes for the take request of a client that crashes. s0 must not tell a reader that nothing matches: the entry is still
-/// there, and another client takes it later.
+/// s0 votes for the take request of a client that crashes. s0 must not tell a reader that nothing
+/// matches: the entry is still there, and another client takes it later.
 fn none_before_a_take() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, dead, reader, taker] = c.clients();
@@ -154,8 +157,8 @@ fn none_before_a_take() {
     recover(&mut c, [apart]);
 }
 
-/// Something matches all the time, but each replica is empty at some moment. Two replicas report "empty" before round 2 of the
-/// absence check, and the report of the third arrives late (B3).
+/// Something matches all the time, but each replica is empty at some moment. Two replicas report
+/// "empty" before round 2 of the absence check, and the report of the third arrives late (B3).
 fn b3_late_empty() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, reader, first, second] = c.clients();
@@ -218,7 +221,8 @@ fn none_of_two_moments() {
     recover(&mut c, [apart]);
 }
 
-/// Only s0 holds an entry that is being written. Before a reader returns this entry, it must make a quorum hold it.
+/// Only s0 holds an entry that is being written. Before a reader returns this entry, it must make a
+/// quorum hold it.
 fn read_of_few() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, one, other] = c.clients();
@@ -236,8 +240,8 @@ fn read_of_few() {
     recover(&mut c, [apart]);
 }
 
-/// All replicas have voted for a take request, whose client has left with the tuple, but no replica has received the votes of
-/// others. The colluder names the entry to a reader.
+/// All replicas have voted for a take request, whose client has left with the tuple, but no replica
+/// has received the votes of others. The colluder names the entry to a reader.
 fn read_after_fast_take() {
     let (mut c, _) = colluder::cluster();
     let [writer, taker, reader] = c.clients();
@@ -250,8 +254,8 @@ fn read_after_fast_take() {
     recover(&mut c, [apart]);
 }
 
-/// s0, s1 and the faulty replica decide a take request in ballot 1. s1 has given no first vote. The faulty replica names the
-/// entry to a reader that does not reach s0.
+/// s0, s1 and the faulty replica decide a take request in ballot 1. s1 has given no first vote. The
+/// faulty replica names the entry to a reader that does not reach s0.
 fn read_after_recovered_take() {
     run_attack(|s| {
         let item = s.item();
@@ -281,9 +285,9 @@ fn read_after_recovered_take() {
     });
 }
 
-/// A client reads 20 tuples at once, each with its own template. The first read makes the replicas begin an index for all of
-/// these templates, to which they add one entry at a time. The other reads arrive before the index is complete. They must find
-/// their tuples too.
+/// A client reads 20 tuples at once, each with its own template. The first read makes the replicas
+/// begin an index for all of these templates, to which they add one entry at a time. The other
+/// reads arrive before the index is complete. They must find their tuples too.
 fn reads_during_indexing() {
     let mut setup = Setup::fault_free(4, 1);
     setup.limits.index_chunk = 1;
@@ -301,8 +305,9 @@ fn reads_during_indexing() {
     c.check_history();
 }
 
-/// A7: a swap of `x` to `y` is decided, but only s0 knows, and the client has crashed. A reader finds `y` at s0. It writes back
-/// the whole decision to s2, which has `x`. So nobody finds `x` afterwards, even if s0 is cut off.
+/// A7: a swap of `x` to `y` is decided, but only s0 knows, and the client has crashed. A reader
+/// finds `y` at s0. It writes back the whole decision to s2, which has `x`. So nobody finds `x`
+/// afterwards, even if s0 is cut off.
 fn a7_replacement_is_written_back_with_its_decision() {
     let mut c = cluster_with_liar(&[Agree, FalseAck, NeverMatch]);
     let [writer, reader, swapper] = c.clients();
@@ -324,8 +329,9 @@ fn a7_replacement_is_written_back_with_its_decision() {
     c.check_history();
 }
 
-/// One report is enough to list the replacement of a swap. One replica has longer pages, so it also reports replacements that
-/// belong to later parts of the listing. The reader returns each only once.
+/// One report is enough to list the replacement of a swap. One replica has longer pages, so it also
+/// reports replacements that belong to later parts of the listing. The reader returns each only
+/// once.
 fn listing_beside_a_replica_with_longer_pages() {
     let mut setup = Setup::fault_free(4, 1);
     let configuration = setup.configuration();
@@ -354,8 +360,8 @@ fn listing_beside_a_replica_with_longer_pages() {
     assert_eq!(listed, 6, "a listing returns each entry once");
 }
 
-/// A client has decided its swap with first votes, but no replica knows that yet. A listing that begins now must contain the
-/// replacement.
+/// A client has decided its swap with first votes, but no replica knows that yet. A listing that
+/// begins now must contain the replacement.
 fn listing_after_a_fast_swap() {
     let mut c = Cluster::of(Setup::fault_free(4, 1), &[]);
     let [writer, reader] = c.clients();

@@ -1,5 +1,5 @@
-//! Power cuts. A replica that restarts is still bound by what it said before. The attacks are those on one
-//! instance, with a power cut in the middle.
+//! Power cuts. A replica that restarts is still bound by what it said before. The
+//! attacks are those on one instance, with a power cut in the middle.
 
 use bts_core::content::Content;
 use bts_core::ids::ReplicaId;
@@ -23,7 +23,8 @@ pub(super) const ALL: &[Schedule] = schedules![
     a8_promise_after_disk_loss
 ];
 
-/// A replica loses its disk and votes nevertheless (A8). This schedule must fail, which shows why peers keep such a replica out.
+/// A replica loses its disk and votes nevertheless (A8). This schedule must fail, which shows why
+/// peers keep such a replica out.
 pub const DISK_LOST: Schedule = Schedule::new("a8_disk_lost", a8_disk_lost);
 
 /// How long a replica is without power. After the restart, it needs as long to connect.
@@ -70,23 +71,26 @@ fn vote_twice(s: &mut Scenario) -> Option<()> {
     Some(())
 }
 
-/// The power of a replica fails after it has promised ballot 1. Then it is asked for its first vote.
+/// The power of a replica fails after it has promised ballot 1. Then it is asked for its first
+/// vote.
 fn a11_promise_lost() {
     run_attack(|s| first_vote_after(s, |s| cut_power(s, &[2])));
 }
 
-/// The power of s0 and s1 fails after each proposal of the faulty replica. It makes two in one ballot.
+/// The power of s0 and s1 fails after each proposal of the faulty replica. It makes two in one
+/// ballot.
 fn a10_prepare_vote_lost() {
     run_attack(|s| propose_both(s, |s| cut_power(s, &[0, 1])));
 }
 
-/// The power of a replica fails after it has accepted a prepared certificate. Its promise for ballot 1 must report the
-/// certificate.
+/// The power of a replica fails after it has accepted a prepared certificate. Its promise for
+/// ballot 1 must report the certificate.
 fn prepared_lost() {
     run_attack(|s| prepared_carried_on(s, |s| cut_power(s, &[0])));
 }
 
-/// s0, s1 and the faulty replica decide A. The power of s0 fails. Then the faulty replica asks s0 and s2 to decide B.
+/// s0, s1 and the faulty replica decide A. The power of s0 fails. Then the faulty replica asks s0
+/// and s2 to decide B.
 fn power_cut_between_two_takes() {
     run_attack(|s| decide_twice(s, |s| cut_power(s, &[0])));
 }
@@ -101,8 +105,9 @@ fn a8_disk_lost() {
     });
 }
 
-/// s0, s1 and the faulty replica decide A. Then s0 restarts with an empty disk. Its correct peers refuse it, but the faulty replica
-/// accepts it, and asks for a promise. This promise would hide the commit vote of s0, so that ballot 1 could decide B.
+/// s0, s1 and the faulty replica decide A. Then s0 restarts with an empty disk. Its correct peers
+/// refuse it, but the faulty replica accepts it, and asks for a promise. This promise would hide
+/// the commit vote of s0, so that ballot 1 could decide B.
 fn a8_promise_after_disk_loss() {
     let s = &mut Scenario::of(Setup::fault_free(4, 1));
     let item = s.item();

@@ -1,4 +1,5 @@
-//! Take requests that replicas must not vote for, because the client has no right to them or did not sign them (A3, A4, E6).
+//! Take requests that replicas must not vote for, because the client has no right to them or did
+//! not sign them (A3, A4, E6).
 
 use bts_core::client::Outcome;
 use bts_core::configuration::{Allow, SpacePolicy};
@@ -40,8 +41,8 @@ fn impersonated_take(s: &mut Scenario, item: &Item) -> SignedBytes {
     s.clients[0].forge.sign_take(&payload)
 }
 
-/// Lets the faulty replica and a malicious client show replicas a take request. After several ballots, the entry must still be
-/// there.
+/// Lets the faulty replica and a malicious client show replicas a take request. After several
+/// ballots, the entry must still be there.
 fn try_to_decide(s: &mut Scenario, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     s.ask_votes(take, &[0, 1, 2]);
@@ -83,8 +84,9 @@ fn take_by_nobody() {
     });
 }
 
-/// A take request of the entry that a correct client will write next, with an invented content. The proposer of ballot 1 is
-/// the faulty replica in one run, and a correct one in the other. The correct client can still write and take this entry.
+/// A take request of the entry that a correct client will write next, with an invented content. The
+/// proposer of ballot 1 is the faulty replica in one run, and a correct one in the other. The
+/// correct client can still write and take this entry.
 fn entry_not_held() {
     for ballot_of in [FAULTY, 0] {
         run_attack(|s| {
@@ -113,8 +115,9 @@ fn entry_not_held() {
     }
 }
 
-/// The faulty replica names a take request in its promise, and proposes it. The client of this take request has no right to take
-/// (A4). Correct replicas do not promise or vote for the take request. A client with the right can take the entry.
+/// The faulty replica names a take request in its promise, and proposes it. The client of this take
+/// request has no right to take (A4). Correct replicas do not promise or vote for the take request.
+/// A client with the right can take the entry.
 fn a4_policy() {
     // The two malicious clients come first.
     let entitled = 2;
@@ -145,8 +148,8 @@ fn propose_forbidden(s: &mut Scenario, item: &Item, take: &SignedBytes) -> Optio
     Some(())
 }
 
-/// Connects the correct replicas, and sends them a take request. The faulty replica reports in a promise that it has voted for
-/// the take request.
+/// Connects the correct replicas, and sends them a take request. The faulty replica reports in a
+/// promise that it has voted for the take request.
 fn claim_vote(s: &mut Scenario, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     let signer = s.signer_of(take);
@@ -156,7 +159,8 @@ fn claim_vote(s: &mut Scenario, item: &Item, take: &SignedBytes) {
     s.advance_ms(20 * BALLOT_TIMEOUT_MS);
 }
 
-/// E6: a client that may read but not take calls `inp`. The operation ends soon, and the entry stays.
+/// E6: a client that may read but not take calls `inp`. The operation ends soon, and the entry
+/// stays.
 fn e6_inp_without_the_right_to_take_ends() {
     let mut c = Cluster::of(restricted(0, |rights| &mut rights.take), &[FAULTY]);
     let [entitled, other] = c.clients();
@@ -169,8 +173,8 @@ fn e6_inp_without_the_right_to_take_ends() {
     c.check_history();
 }
 
-/// E6: a client that may take but not write calls `swapp`. All replicas refuse its take request because of the replacement. The
-/// operation ends with the reason, and the entry stays.
+/// E6: a client that may take but not write calls `swapp`. All replicas refuse its take request
+/// because of the replacement. The operation ends with the reason, and the entry stays.
 fn e6_swap_without_the_right_to_write_ends() {
     let mut c = Cluster::of(restricted(0, |rights| &mut rights.insert), &[FAULTY]);
     let [entitled, other] = c.clients();

@@ -40,8 +40,9 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
     }
 }
 
-/// G1: Alice swaps a public entry for a secret one, and crashes after any number of messages. Bob may not read the secret. His
-/// operations on the public entry must end soon with a correct result, and no reply to him may contain the secret.
+/// G1: Alice swaps a public entry for a secret one, and crashes after any number of messages. Bob
+/// may not read the secret. His operations on the public entry must end soon with a correct result,
+/// and no reply to him may contain the secret.
 fn g1_secret_swap_does_not_block_clients_without_rights() {
     let old = || template("old *");
     let operations: [&dyn Fn() -> Op; 5] = [
@@ -88,9 +89,10 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
     }
 }
 
-/// G1: Alice swaps a public entry for a secret one, and s0 loses its power before it knows the decision. In one variant, Alice
-/// then takes the secret. When s0 is back, it misses the announcements of the others, and s3 is unreachable. Bob looks for the
-/// public entry. Before s0 answers, it must find out by itself that the swap was decided.
+/// G1: Alice swaps a public entry for a secret one, and s0 loses its power before it knows the
+/// decision. In one variant, Alice then takes the secret. When s0 is back, it misses the
+/// announcements of the others, and s3 is unreachable. Bob looks for the public entry. Before s0
+/// answers, it must find out by itself that the swap was decided.
 fn g1_restarted_replica_finds_out_that_a_swap_was_decided() {
     for is_taken in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);
@@ -103,7 +105,8 @@ fn g1_restarted_replica_finds_out_that_a_swap_was_decided() {
         if is_taken {
             assert!(c.inp(alice, template(SECRET)).is_some());
         }
-        // Later requests tell the replicas that Alice knows what she won, so that they garbage-collect the decision.
+        // Later requests tell the replicas that Alice knows what she won, so that they
+        // garbage-collect the decision.
         c.out(alice, tuple("new 1"));
         c.run_ms(20_000);
         c.isolate(3);

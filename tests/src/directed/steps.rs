@@ -7,7 +7,8 @@ use super::attackers::Item;
 use super::scenario::{BALLOT_TIMEOUT_MS, Scenario};
 use crate::sim::setup::Setup;
 
-/// Runs an attack, which returns `None` as soon as a correct replica refuses a step. Then checks that the replicas still agree.
+/// Runs an attack, which returns `None` as soon as a correct replica refuses a step. Then checks
+/// that the replicas still agree.
 pub(super) fn run_attack(attack: impl FnOnce(&mut Scenario) -> Option<()>) {
     let mut scenario = Scenario::of(Setup::fault_free(4, 1));
     attack(&mut scenario);
@@ -46,8 +47,8 @@ pub(super) fn half_voted(s: &mut Scenario) -> HalfVoted {
     }
 }
 
-/// Lets two replicas enter ballot 1. Returns their promises, and one of the faulty replica without votes and prepared
-/// certificates.
+/// Lets two replicas enter ballot 1. Returns their promises, and one of the faulty replica without
+/// votes and prepared certificates.
 pub(super) fn promises_of(
     s: &mut Scenario,
     item: &Item,
@@ -58,8 +59,8 @@ pub(super) fn promises_of(
     [one, two, s.false_promise(item, 1, None, takes)]
 }
 
-/// s0 and s1 vote for A. s0 and s2 enter ballot 1, where the faulty replica proposes B. After `between`, s2 is asked to give its
-/// first vote to A. If s2 does so, A has all first votes.
+/// s0 and s1 vote for A. s0 and s2 enter ballot 1, where the faulty replica proposes B. After
+/// `between`, s2 is asked to give its first vote to A. If s2 does so, A has all first votes.
 pub(super) fn first_vote_after(
     s: &mut Scenario,
     between: impl FnOnce(&mut Scenario),
@@ -77,8 +78,9 @@ pub(super) fn first_vote_after(
     Some(())
 }
 
-/// s0 and s1 accept a prepared certificate of ballot 0 for A, and their commit votes decide. After `between`, s0 and s2 enter
-/// ballot 1, where the faulty replica proposes B. The promise of s0 must report the prepared certificate.
+/// s0 and s1 accept a prepared certificate of ballot 0 for A, and their commit votes decide. After
+/// `between`, s0 and s2 enter ballot 1, where the faulty replica proposes B. The promise of s0 must
+/// report the prepared certificate.
 pub(super) fn prepared_carried_on(
     s: &mut Scenario,
     between: impl FnOnce(&mut Scenario),
@@ -97,7 +99,8 @@ pub(super) fn prepared_carried_on(
     Some(())
 }
 
-/// s0 and s1 enter ballot 1. The faulty replica is its proposer. It proposes first A to them and then B.
+/// s0 and s1 enter ballot 1. The faulty replica is its proposer. It proposes first A to them and
+/// then B.
 pub(super) fn propose_both(s: &mut Scenario, after_each: impl Fn(&mut Scenario)) -> Option<()> {
     let item = s.item();
     let (a, b) = s.competing_takes(&item);
@@ -110,7 +113,8 @@ pub(super) fn propose_both(s: &mut Scenario, after_each: impl Fn(&mut Scenario))
     Some(())
 }
 
-/// s0, s1 and the faulty replica decide A. After `between`, the faulty replica asks s0 and s2 to decide B.
+/// s0, s1 and the faulty replica decide A. After `between`, the faulty replica asks s0 and s2 to
+/// decide B.
 pub(super) fn decide_twice(s: &mut Scenario, between: impl FnOnce(&mut Scenario)) -> Option<()> {
     let item = s.item();
     // The entry becomes durable.
@@ -124,7 +128,8 @@ pub(super) fn decide_twice(s: &mut Scenario, between: impl FnOnce(&mut Scenario)
     Some(())
 }
 
-/// Lets these replicas and the faulty replica give first votes, accept them as a prepared certificate, and give commit votes.
+/// Lets these replicas and the faulty replica give first votes, accept them as a prepared
+/// certificate, and give commit votes.
 pub(super) fn decide_slowly(
     s: &mut Scenario,
     item: &Item,

@@ -1,5 +1,5 @@
-//! Votes that reach only some replicas, and clients that compete. Whatever the faulty replica does, each take request must end,
-//! and only one client may win an entry.
+//! Votes that reach only some replicas, and clients that compete. Whatever the faulty replica does,
+//! each take request must end, and only one client may win an entry.
 
 use std::collections::BTreeSet;
 
@@ -40,8 +40,8 @@ fn take_heard(c: &mut Cluster) -> SignedBytes {
         .expect("clients send a take request to all replicas")
 }
 
-/// Lets a client take `prize *`, while the faulty replica sends its first vote to these replicas only. Returns the take request
-/// and its outcome.
+/// Lets a client take `prize *`, while the faulty replica sends its first vote to these replicas
+/// only. Returns the take request and its outcome.
 fn take_with_vote_for(c: &mut Cluster, taker: usize, to: &[u16]) -> (SignedBytes, Outcome) {
     let taken = c.start(taker, take(template("prize *"), false));
     c.run_ms(5);
@@ -68,8 +68,9 @@ fn clients_compete() {
     c.check_history();
 }
 
-/// s0 and s1 vote for the take request of one client, and s2 for that of another. The faulty replica tells the first client that
-/// it has won, and has the replicas decide for the other client in ballot 1.
+/// s0 and s1 vote for the take request of one client, and s2 for that of another. The faulty
+/// replica tells the first client that it has won, and has the replicas decide for the other client
+/// in ballot 1.
 fn won_by_few() {
     run_attack(|s| {
         let item = s.item();
@@ -106,8 +107,8 @@ fn won_by_few() {
     });
 }
 
-/// The faulty replica sends its first vote to one replica only, and is silent otherwise. That replica decides at once. The client
-/// and the other replicas must finish too.
+/// The faulty replica sends its first vote to one replica only, and is silent otherwise. That
+/// replica decides at once. The client and the other replicas must finish too.
 fn vote_for_one_replica_only() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();
@@ -120,8 +121,9 @@ fn vote_for_one_replica_only() {
     c.check_history();
 }
 
-/// s0 has decided a take request with the vote of the faulty replica. s1 and s2 have not received the votes of s0, so they begin
-/// a recovery. s0 must give them the decision, as the two alone cannot finish.
+/// s0 has decided a take request with the vote of the faulty replica. s1 and s2 have not received
+/// the votes of s0, so they begin a recovery. s0 must give them the decision, as the two alone
+/// cannot finish.
 fn applied_by_one() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();
@@ -133,8 +135,9 @@ fn applied_by_one() {
     c.check_history();
 }
 
-/// s0 and s1 have applied a decision, and s2 has not. The faulty replica tells s0 that it has applied the decision too, so s0
-/// garbage-collects it. Then the faulty replica is silent. s2 must get the decision from s1, or reads never end.
+/// s0 and s1 have applied a decision, and s2 has not. The faulty replica tells s0 that it has
+/// applied the decision too, so s0 garbage-collects it. Then the faulty replica is silent. s2 must
+/// get the decision from s1, or reads never end.
 fn discarded_too_early() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();

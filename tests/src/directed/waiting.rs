@@ -1,4 +1,5 @@
-//! Attacks after which an operation could wait for a long time (marks A9, B, D and E). The operation must end within [`SOON_MS`].
+//! Attacks after which an operation could wait for a long time (marks A9, B, D and E). The
+//! operation must end within [`SOON_MS`].
 
 use bts_core::client::Outcome;
 use bts_core::ids::{ReplicaId, TakeNumber};
@@ -36,8 +37,9 @@ pub(super) const ALL: &[Schedule] = schedules![
 /// Time limit for an operation when nothing hinders it any more, in milliseconds.
 pub(super) const SOON_MS: u64 = 2_000;
 
-/// A9: three replicas name an entry before they have stored it, and its writer crashes. A client begins to take the entry. Then
-/// the replicas lose it in a power failure. The client has the only copy, and must send it to them.
+/// A9: three replicas name an entry before they have stored it, and its writer crashes. A client
+/// begins to take the entry. Then the replicas lose it in a power failure. The client has the only
+/// copy, and must send it to them.
 fn a9_entry_lost_by_replicas_can_still_be_taken() {
     let setup = Setup {
         sync_us: (20_000, 20_000),
@@ -64,8 +66,9 @@ fn a9_entry_lost_by_replicas_can_still_be_taken() {
     c.check_history();
 }
 
-/// B1: the faulty replica promises very high ballots, or always a slightly higher one than the others. A take request is still
-/// decided soon, because one replica cannot make others enter a ballot.
+/// B1: the faulty replica promises very high ballots, or always a slightly higher one than the
+/// others. A take request is still decided soon, because one replica cannot make others enter a
+/// ballot.
 fn b1_ballot_of_one() {
     for (ahead, is_contested) in [(u32::MAX, false), (u32::MAX, true), (60, true), (2, true)] {
         let mut c = Cluster::new(4, 1, &[FAULTY]);
@@ -90,8 +93,8 @@ fn b1_ballot_of_one() {
     }
 }
 
-/// B2: a faulty client sends a take request to s0 only, and crashes. s3 claims that it has voted for this take request too.
-/// Others can still read and take the entry.
+/// B2: a faulty client sends a take request to s0 only, and crashes. s3 claims that it has voted
+/// for this take request too. Others can still read and take the entry.
 fn b2_take_of_a_crashed_client_does_not_block_others() {
     let mut c = cluster_with_liar(&[Misbehavior::FalseStatus, Misbehavior::Agree]);
     let [reader, taker] = c.clients();
@@ -124,7 +127,8 @@ fn r42c_none_although_one_replica_reports_an_old_entry() {
     c.check_history();
 }
 
-/// R-4.2c: the answer of s2 to round 1 is late, and s3 does not answer round 2. The client sends round 2 again, also to s2.
+/// R-4.2c: the answer of s2 to round 1 is late, and s3 does not answer round 2. The client sends
+/// round 2 again, also to s2.
 fn r42c_none_although_a_replica_stops_responding() {
     let mut c = Cluster::new(4, 1, &[]);
     let client = c.client();
@@ -140,8 +144,8 @@ fn r42c_none_although_a_replica_stops_responding() {
     c.check_history();
 }
 
-/// R-4.2c: the connections end between round 1 and round 2, and the absence checks with them. The client repeats round 1, and
-/// then returns None.
+/// R-4.2c: the connections end between round 1 and round 2, and the absence checks with them. The
+/// client repeats round 1, and then returns None.
 fn r42c_none_after_lost_connections() {
     let mut c = Cluster::new(4, 1, &[3]);
     let client = c.client();
@@ -158,7 +162,8 @@ fn r42c_none_after_lost_connections() {
     c.check_history();
 }
 
-/// The empty answer to a waiting take or read arrives after the report of a later match. The client asks again.
+/// The empty answer to a waiting take or read arrives after the report of a later match. The client
+/// asks again.
 fn late_empty_answer_does_not_erase_a_new_match() {
     for waiting in [take(template("x *"), true), read(template("x *"), true)] {
         let mut c = Cluster::new(4, 1, &[]);
@@ -184,7 +189,8 @@ fn late_empty_answer_does_not_erase_a_new_match() {
     }
 }
 
-/// B4: a malicious client has 50 blocked `in`s that never take. Another client still gets each entry for which it waits.
+/// B4: a malicious client has 50 blocked `in`s that never take. Another client still gets each
+/// entry for which it waits.
 fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, worker] = c.clients();
@@ -211,8 +217,9 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     c.check_history();
 }
 
-/// D1: a replica is cut off for minutes or for an hour, and knows a take request that is not decided. When it is back, the take
-/// request is decided soon, because the replica has not entered high ballots alone.
+/// D1: a replica is cut off for minutes or for an hour, and knows a take request that is not
+/// decided. When it is back, the take request is decided soon, because the replica has not entered
+/// high ballots alone.
 fn d1_climbing_alone() {
     let long_ms = short_or_long(600_000, 3_600_000);
     for (alone, away_ms, pause_ms) in [(0, 200_000, 1_000), (2, long_ms, 0)] {
@@ -236,9 +243,9 @@ fn d1_climbing_alone() {
     }
 }
 
-/// E3: s0 and s1 enter ballot 1, with or without first votes. The faulty replica is its proposer. It sends its proposal to s2
-/// only, and nothing afterwards. s2 gives a prepare vote, and so enters the ballot. It must also send a promise, because s0 and s1
-/// need one to go on.
+/// E3: s0 and s1 enter ballot 1, with or without first votes. The faulty replica is its proposer.
+/// It sends its proposal to s2 only, and nothing afterwards. s2 gives a prepare vote, and so enters
+/// the ballot. It must also send a promise, because s0 and s1 need one to go on.
 fn e3_joined_by_propose() {
     for voters in [&[][..], &[0, 1]] {
         run_attack(|s| {
@@ -262,8 +269,8 @@ fn e3_joined_by_propose() {
     }
 }
 
-/// E4: one `in` waits for a long time, while its session continues to take tuples. A blocked `in` has no take number yet, so all
-/// earlier take requests can be settled.
+/// E4: one `in` waits for a long time, while its session continues to take tuples. A blocked `in`
+/// has no take number yet, so all earlier take requests can be settled.
 fn e4_blocked_in_does_not_delay_settling() {
     let mut c = Cluster::new(4, 1, &[]);
     let client = c.client();
@@ -295,8 +302,9 @@ fn e5_missed_decide() {
     c.check_history();
 }
 
-/// E5: `x` is taken, but s2 does not know it. The taker has crashed, and s3 is silent. When s2 connects to s0 and s1 again, it
-/// learns from their streams of decisions that `x` is removed. There is no anti-entropy in this test.
+/// E5: `x` is taken, but s2 does not know it. The taker has crashed, and s3 is silent. When s2
+/// connects to s0 and s1 again, it learns from their streams of decisions that `x` is removed.
+/// There is no anti-entropy in this test.
 fn e5_missed_decision_is_found_through_streams() {
     let (mut c, reader, dropped) = missed_by_s2();
     c.run_ms(60_000);
@@ -314,7 +322,8 @@ fn e5_missed_decision_is_found_through_streams() {
     assert_none_soon(&mut c, reader);
 }
 
-/// E5: the same without streams. s2 reports `x` to a reader, and the reader tells s2 that `x` is removed. Then s2 asks the others.
+/// E5: the same without streams. s2 reports `x` to a reader, and the reader tells s2 that `x` is
+/// removed. Then s2 asks the others.
 fn e5_missed_decision_is_found_through_readers() {
     let (mut c, reader, dropped) = missed_by_s2();
     c.world.discard(dropped);
@@ -336,7 +345,8 @@ fn missed_by_s2() -> (Cluster, usize, Interception) {
     (c, reader, dropped)
 }
 
-/// Lets a client take `x` and crash. Returns a reader, and the interception that drops the messages of all others to s2.
+/// Lets a client take `x` and crash. Returns a reader, and the interception that drops the messages
+/// of all others to s2.
 fn take_without_s2(c: &mut Cluster) -> (usize, Interception) {
     let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("x 1"));

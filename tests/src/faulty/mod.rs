@@ -1,5 +1,5 @@
-//! Faulty replicas as real processes. Most consist of the server of `bts-replica` and a state machine of
-//! [`adversary`](crate::adversary). Some send only bytes that are not messages.
+//! Faulty replicas as real processes. Most consist of the server of `bts-replica` and a state
+//! machine of [`adversary`](crate::adversary). Some send only bytes that are not messages.
 
 mod behavior;
 mod noise;

@@ -1,5 +1,6 @@
-//! Faulty replicas that send noise instead of protocol messages. They have valid certificates, and connect to their peers like
-//! correct replicas. After the Hello, they send a frame that never ends, or frames of random bytes.
+//! Faulty replicas that send noise instead of protocol messages. They have valid certificates, and
+//! connect to their peers like correct replicas. After the Hello, they send a frame that never
+//! ends, or frames of random bytes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -130,7 +131,8 @@ impl Source {
 
     /// Connects to a peer again and again, and makes noise.
     async fn keep_connecting(&self, endpoint: &Endpoint, address: SocketAddr, name: &str) {
-        // Each peer has its own count, so that each gets an illegal length first. A legal one is noticed only after minutes.
+        // Each peer has its own count, so that each gets an illegal length first. A legal one is
+        // noticed only after minutes.
         let links = AtomicU64::new(0);
         loop {
             let greeted = timeout(TIMEOUT, self.greet(endpoint, address, name)).await;

@@ -1,5 +1,5 @@
-//! Runs a state machine of [`adversary`](crate::adversary) in a real server. It can also ignore some clients, or delay all
-//! messages.
+//! Runs a state machine of [`adversary`](crate::adversary) in a real server. It can also ignore
+//! some clients, or delay all messages.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +22,13 @@ pub(super) struct FaultyReplica {
     machine: Box<dyn ReplicaMachine>,
     delivery: Delivery,
     rng: Rng,
-    /// Whether [`Delivery::Selective`] ignores each client key: every second one, in the order in which they connected.
+    /// Whether [`Delivery::Selective`] ignores each client key: every second one, in the order in
+    /// which they connected.
     ignored: BTreeMap<PublicKey, bool>,
     late: BTreeMap<(Time, u64), Outgoing>,
     counted: u64,
-    /// The number of records that the store had at the start. The machine ignores these records, and numbers its own from 1.
+    /// The number of records that the store had at the start. The machine ignores these records,
+    /// and numbers its own from 1.
     ignored_records: u64,
 }
 

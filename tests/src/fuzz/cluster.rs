@@ -1,6 +1,6 @@
-//! Fuzzes a whole cluster in the simulator. Three replicas and two clients are correct. One replica and two clients are
-//! malicious: the bytes determine what they send. The answers to correct clients must be linearizable, and their operations must
-//! end after the faults end.
+//! Fuzzes a whole cluster in the simulator. Three replicas and two clients are correct. One replica
+//! and two clients are malicious: the bytes determine what they send. The answers to correct
+//! clients must be linearizable, and their operations must end after the faults end.
 
 use bts_core::client::{Handle, Input, Outcome, Outputs};
 use bts_core::codec;
@@ -175,8 +175,8 @@ impl FuzzedCluster {
         assert!(events < EVENTS_MAX, "too many events: {events}");
     }
 
-    /// Ends all faults. Operations that do not block must finish, and those that still wait are cancelled. Then a client takes
-    /// all remaining tuples, and the history is checked.
+    /// Ends all faults. Operations that do not block must finish, and those that still wait are
+    /// cancelled. Then a client takes all remaining tuples, and the history is checked.
     fn end(mut self) {
         self.cluster.heal();
         self.wait("every operation that does not wait ends", |operation| {
@@ -207,7 +207,8 @@ impl FuzzedCluster {
         assert!(why.is_empty(), "{why}");
     }
 
-    /// Lets time pass until all operations have finished, except those for which `may_be_open` is true.
+    /// Lets time pass until all operations have finished, except those for which `may_be_open` is
+    /// true.
     fn wait(&mut self, what: &str, may_be_open: fn(&Invocation) -> bool) {
         let done =
             |world: &World| world.steps() >= EVENTS_MAX || world.unfinished().all(may_be_open);

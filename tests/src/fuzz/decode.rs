@@ -1,5 +1,5 @@
-//! Fuzzes the decoders. A decoded value is encoded and decoded again, and must stay the same. The new encoding may be shorter,
-//! because numbers can be encoded longer than necessary.
+//! Fuzzes the decoders. A decoded value is encoded and decoded again, and must stay the same. The
+//! new encoding may be shorter, because numbers can be encoded longer than necessary.
 
 use std::fmt::Debug;
 
@@ -18,8 +18,8 @@ use bts_link::{FrameDecoder, FrameError};
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 
-/// Decodes a stream of frames. The first bytes determine the maximum length of a frame, and the size of the pieces in which the
-/// stream arrives. This size must not change the frames.
+/// Decodes a stream of frames. The first bytes determine the maximum length of a frame, and the
+/// size of the pieces in which the stream arrives. This size must not change the frames.
 pub fn frames(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let limit = 1 << rng.index(25);

@@ -1,4 +1,5 @@
-//! The malicious processes of the fuzz targets. Their messages come from the generator that the simulator uses too.
+//! The malicious processes of the fuzz targets. Their messages come from the generator that the
+//! simulator uses too.
 
 use bts_core::client::{Op, Wanted};
 use bts_core::crypto::sign::SignedBytes;
@@ -13,7 +14,8 @@ use crate::kit::rng::Rng;
 use crate::sim::cluster::{out, read, swap, take};
 use crate::sim::setup::Setup;
 
-/// The `expect` message for the generator, which returns a value whenever it has the keys of a replica and of a client.
+/// The `expect` message for the generator, which returns a value whenever it has the keys of a
+/// replica and of a client.
 pub(super) const HAS_KEYS: &str = "a replica and a client can sign";
 
 /// Returns a message of a malicious process. The bytes determine it.
@@ -79,8 +81,8 @@ impl Faulty {
         self.random(rng).peer_message().expect(HAS_KEYS)
     }
 
-    /// Returns an operation for a correct client. Listings, counts, reservations, watches and operations on keys occur only if
-    /// `of_any_kind` is true.
+    /// Returns an operation for a correct client. Listings, counts, reservations, watches and
+    /// operations on keys occur only if `of_any_kind` is true.
     pub(super) fn operation(&self, of_any_kind: bool, rng: &mut Rng) -> Op {
         let mut random = self.random(rng);
         match random.rng.below(if of_any_kind { 12 } else { 6 }) {

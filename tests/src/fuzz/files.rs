@@ -1,4 +1,5 @@
-//! Fuzzes the parsers for text and files that people write or copy: tuples, configurations, certificates and keys.
+//! Fuzzes the parsers for text and files that people write or copy: tuples, configurations,
+//! certificates and keys.
 
 use bts_certs::Description;
 use bts_certs::deployment::{DeploymentPlan, create_deployment};
@@ -43,7 +44,8 @@ pub fn text(bytes: &[u8]) {
     let _ = text::parse_tuples(typed);
 }
 
-/// Parses a cluster file. If it is valid, it is written again, and must be parsed as the same cluster.
+/// Parses a cluster file. If it is valid, it is written again, and must be parsed as the same
+/// cluster.
 pub fn cluster_file(bytes: &[u8]) {
     let Some(file) = toml(bytes, "cluster.toml") else {
         return;
@@ -67,8 +69,8 @@ thread_local! {
     static DEPLOYMENT: TempDir = deployment();
 }
 
-/// Parses the settings of a replica or of a client, as the first byte says. The parser runs in the directory of a real
-/// deployment, so the settings can refer to its files.
+/// Parses the settings of a replica or of a client, as the first byte says. The parser runs in the
+/// directory of a real deployment, so the settings can refer to its files.
 pub fn settings(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let is_client = rng.once_in(2);

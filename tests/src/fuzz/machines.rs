@@ -1,5 +1,6 @@
-//! Fuzzes the state machine of a replica or of a client. The other processes are malicious, and the bytes determine what they
-//! send. The machine must not panic, its messages must be decodable, and a replica must limit the number of waiters.
+//! Fuzzes the state machine of a replica or of a client. The other processes are malicious, and the
+//! bytes determine what they send. The machine must not panic, its messages must be decodable, and
+//! a replica must limit the number of waiters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const SENT_MAX: usize = 500;
 /// A low value for the limits of the replica, so that short inputs reach them.
 const LIMIT: usize = 3;
 
-/// Fuzzes a replica. One of its peers and two clients are malicious, and the other two peers send nothing.
+/// Fuzzes a replica. One of its peers and two clients are malicious, and the other two peers send
+/// nothing.
 pub fn replica(bytes: &[u8]) {
     let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(20);
@@ -135,7 +137,8 @@ impl ReplicaHost {
         assert!(!stuck, "{:?} is over", self.machine.deadline());
     }
 
-    /// Asserts that the replica keeps no more waiters than two clients may have, and exactly two sessions.
+    /// Asserts that the replica keeps no more waiters than two clients may have, and exactly two
+    /// sessions.
     fn end(&mut self) {
         let inspect = client_request(99, ClientBody::Inspect);
         self.report = None;
@@ -147,8 +150,8 @@ impl ReplicaHost {
     }
 }
 
-/// Fuzzes a client. All replicas are malicious, so its answers may be wrong. But it must not panic, and its operations must end
-/// when they are cancelled.
+/// Fuzzes a client. All replicas are malicious, so its answers may be wrong. But it must not panic,
+/// and its operations must end when they are cancelled.
 pub fn client(bytes: &[u8]) {
     let setup = Setup::fault_free(4, 1);
     let faulty = Faulty::new(&setup, &[0, 1, 2, 3]);

@@ -25,8 +25,8 @@ thread_local! {
     static FIXTURE: LazyCell<Fixture> = LazyCell::new(Fixture::new);
 }
 
-/// Decodes a request and a reply, and passes them to a replica that serves and to one that has stopped. Each request must get one
-/// reply, and only the approved change may be decided.
+/// Decodes a request and a reply, and passes them to a replica that serves and to one that has
+/// stopped. Each request must get one reply, and only the approved change may be decided.
 pub fn reconfigurer(bytes: &[u8]) {
     round_trip::<ChangeRequest>(bytes, codec::decode_client);
     round_trip::<ChangeReply>(bytes, codec::decode_peer);

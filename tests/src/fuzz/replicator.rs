@@ -1,6 +1,8 @@
-//! Fuzzes the file protocol: a [`Replicator`] gets any requests, blocks and anchors, and its disk operations end in any order or fail.
+//! Fuzzes the file protocol: a [`Replicator`] gets any requests, blocks and anchors, and its disk
+//! operations end in any order or fail.
 //!
-//! The replicator must answer each request once, sign only for files that it holds, and leave nothing behind.
+//! The replicator must answer each request once, sign only for files that it holds, and leave
+//! nothing behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

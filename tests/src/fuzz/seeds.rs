@@ -1,5 +1,6 @@
-//! The initial corpus for fuzzing: every kind of message that simulated clusters send, the signed parts of messages, and the
-//! files of a real deployment. `cargo run -p bts-tests -- fuzz-seeds` writes it.
+//! The initial corpus for fuzzing: every kind of message that simulated clusters send, the signed
+//! parts of messages, and the files of a real deployment. `cargo run -p bts-tests -- fuzz-seeds`
+//! writes it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -81,7 +82,8 @@ fn simulated_messages() -> Vec<(String, Message)> {
         .collect()
 }
 
-/// Returns random messages of malicious processes. They provide the kinds that the simulated runs lack.
+/// Returns random messages of malicious processes. They provide the kinds that the simulated runs
+/// lack.
 fn invented() -> impl Iterator<Item = Message> {
     let mut rng = Rng::new(7);
     (0..400).map(move |_| message_from(&[rng.bytes(), rng.bytes()].concat()))
@@ -100,8 +102,9 @@ fn length(message: &Message) -> usize {
     encode(message).1.len()
 }
 
-/// Returns all messages of a short run with the keys that the target `verify` uses. Clients write, read, swap and take tuples. One
-/// of them crashes before it knows that it won, so the replicas have to decide its take request.
+/// Returns all messages of a short run with the keys that the target `verify` uses. Clients write,
+/// read, swap and take tuples. One of them crashes before it knows that it won, so the replicas
+/// have to decide its take request.
 fn short_run() -> Vec<Message> {
     let mut cluster = Cluster::new(4, 1, &[]);
     let heard = cluster.record(|envelope| Some(envelope.message.clone()));
@@ -123,7 +126,8 @@ fn short_run() -> Vec<Message> {
     heard.clone()
 }
 
-/// Returns signed parts of messages, as payloads and with their signatures: the two longest of each kind.
+/// Returns signed parts of messages, as payloads and with their signatures: the two longest of each
+/// kind.
 fn signed() -> Seeds {
     let promises = invented().filter(|message| message.kind() == "promise");
     let mut claims: BTreeMap<(&str, u8), Vec<Vec<u8>>> = BTreeMap::new();

@@ -26,7 +26,8 @@ use crate::sim::cluster::{Cluster, take, template, tuple};
 use crate::sim::setup::Setup;
 
 const REPLICAS: u16 = 4;
-/// The faulty replica. It is the first one, because the first `n-f` snapshots determine which take request has won.
+/// The faulty replica. It is the first one, because the first `n-f` snapshots determine which take
+/// request has won.
 const FAULTY: ReplicaId = ReplicaId(0);
 /// Maximum number of invented records in a snapshot.
 const RECORDS_MAX: usize = 64;
@@ -38,9 +39,10 @@ thread_local! {
     });
 }
 
-/// Merges snapshots. The first byte determines whether one or all of the four replicas are faulty, and the other bytes determine
-/// the records of the faulty replicas. An entry that three correct replicas hold must not be lost, and one that was taken must
-/// not come back. A replica must be able to start from the result.
+/// Merges snapshots. The first byte determines whether one or all of the four replicas are faulty,
+/// and the other bytes determine the records of the faulty replicas. An entry that three correct
+/// replicas hold must not be lost, and one that was taken must not come back. A replica must be
+/// able to start from the result.
 pub fn snapshot(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let all_are_faulty = rng.once_in(4);
@@ -192,7 +194,8 @@ impl Fixture {
         self.start_replica(&merged);
     }
 
-    /// Returns whether this version follows from a swap that was not decided. Then another take request may win instead.
+    /// Returns whether this version follows from a swap that was not decided. Then another take
+    /// request may win instead.
     fn is_open_before(&self, id: &VersionId) -> bool {
         let mut before = self.truth.recovered.range(id.at(0)..id.clone());
         before.next().is_some()
@@ -265,8 +268,8 @@ struct RecordedRun {
 }
 
 impl RecordedRun {
-    /// Runs a cluster. Some entries are present, some were swapped, some were taken and garbage-collected, and two are about to be
-    /// taken.
+    /// Runs a cluster. Some entries are present, some were swapped, some were taken and
+    /// garbage-collected, and two are about to be taken.
     fn record() -> Self {
         let setup = Setup::fault_free(REPLICAS, 1);
         let mut cluster = Cluster::of(setup, &[]);
@@ -287,7 +290,8 @@ impl RecordedRun {
         cluster.run_ms(3_000);
         let replacement = tuple("done 3");
         cluster.swapp(two, template("task 3"), replacement);
-        // Three replicas vote for one take request at once, and only one replica receives the second take request.
+        // Three replicas vote for one take request at once, and only one replica receives the
+        // second take request.
         cluster.cut(replica(0), Node::Client(one));
         for (client, wanted) in [(one, "task 4"), (two, "task 5")] {
             let takes = cluster.world.observer.takes().count();

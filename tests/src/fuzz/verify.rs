@@ -1,5 +1,5 @@
-//! Fuzzes the verification of signatures. Random bytes never have a valid signature. So the fuzzer may have them signed with the
-//! keys of a cluster, as a malicious replica or client can.
+//! Fuzzes the verification of signatures. Random bytes never have a valid signature. So the fuzzer
+//! may have them signed with the keys of a cluster, as a malicious replica or client can.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -94,8 +94,8 @@ thread_local! {
     static KEYS: LazyCell<Keys> = LazyCell::new(Keys::new);
 }
 
-/// Verifies a signed value. The first bytes determine its type, whether it gets a real signature, and with which key. A valid
-/// value must still be valid after it is relayed.
+/// Verifies a signed value. The first bytes determine its type, whether it gets a real signature,
+/// and with which key. A valid value must still be valid after it is relayed.
 pub fn verify(bytes: &[u8]) {
     KEYS.with(|keys| {
         let mut rng = Rng::from_input(bytes);
@@ -177,7 +177,8 @@ impl Claim<'_> {
         }
     }
 
-    /// Verifies a batch of votes. Each of its votes must be valid alone too, or replicas could not put it into a certificate.
+    /// Verifies a batch of votes. Each of its votes must be valid alone too, or replicas could not
+    /// put it into a certificate.
     fn votes(&self, bytes: &[u8]) {
         let voter = ReplicaId(u16::from(self.key) % 4);
         let batch = self.read(bytes, |keys, _, batch| keys.sign_batch(voter, batch));

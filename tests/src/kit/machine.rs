@@ -1,5 +1,5 @@
-//! The interfaces through which the simulator runs replicas and clients: the real state machines of bts-core, or faulty ones. A
-//! real process can run the faulty replicas too.
+//! The interfaces through which the simulator runs replicas and clients: the real state machines of
+//! bts-core, or faulty ones. A real process can run the faulty replicas too.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -9,7 +9,8 @@ use bts_core::message::{ClientRequest, PeerMessage, Reply};
 /// A replica or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Node {
-    /// A replica, by its [key number](super::constants). In the first configuration, this number is also its id.
+    /// A replica, by its [key number](super::constants). In the first configuration, this number is
+    /// also its id.
     Replica(ReplicaId),
     /// A client, by the order in which it joined.
     Client(usize),
@@ -66,7 +67,8 @@ impl Envelope {
 }
 
 impl Message {
-    /// Names the kind of message. A request and a peer message with the same purpose, such as `fetch`, share a name.
+    /// Names the kind of message. A request and a peer message with the same purpose, such as
+    /// `fetch`, share a name.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Request(request) => request.body.name(),

@@ -24,7 +24,8 @@ pub enum Part<'a> {
     Decision(&'a mut Decision),
 }
 
-/// Identifies signed bytes. The signature alone does not, because several messages may share it.
+/// Identifies signed bytes. The signature alone does not, because several messages may share it
+///
 pub type Mark = ([u8; 64], u64);
 
 pub fn mark(signed: &SignedBytes) -> Mark {

@@ -1,5 +1,6 @@
-//! The random numbers of simulated runs. They do not come from a library, because an update could change the run of each seed.
-//! Fuzz targets take the same choices from the bytes of a fuzzer, so that the fuzzer can learn which choices reach new code.
+//! The random numbers of simulated runs. They do not come from a library, because an update could
+//! change the run of each seed. Fuzz targets take the same choices from the bytes of a fuzzer, so
+//! that the fuzzer can learn which choices reach new code.
 
 /// A source of choices: SplitMix64 (Steele, Lea and Flood 2014), or the input of a fuzzer.
 #[derive(Clone, Debug)]
@@ -13,7 +14,8 @@ impl Rng {
         Self { state, input: None }
     }
 
-    /// Takes all choices from these bytes. A choice among at most 256 values uses one byte. After the last byte, every number is 0.
+    /// Takes all choices from these bytes. A choice among at most 256 values uses one byte. After
+    /// the last byte, every number is 0.
     pub fn from_input(bytes: &[u8]) -> Self {
         let input = Some(Vec::from(bytes).into_iter());
         Self { state: 0, input }
@@ -35,8 +37,8 @@ impl Rng {
         self.input.iter_mut().flatten().collect()
     }
 
-    /// Returns an independent sequence. A part of a run that has its own sequence can draw more numbers without affecting the
-    /// other parts.
+    /// Returns an independent sequence. A part of a run that has its own sequence can draw more
+    /// numbers without affecting the other parts.
     pub fn fork(&mut self) -> Self {
         Self::new(self.number())
     }
@@ -65,7 +67,8 @@ impl Rng {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// Returns a number from `low` to `high` with a probability of `per_mille` in 1000, and otherwise 0.
+    /// Returns a number from `low` to `high` with a probability of `per_mille` in 1000, and
+    /// otherwise 0.
     pub fn sometimes(&mut self, per_mille: u64, low: u64, high: u64) -> u64 {
         if self.chance(per_mille) {
             self.between(low, high)
@@ -120,7 +123,8 @@ impl Rng {
         }
     }
 
-    /// Reads as many bytes of the fuzzer's input as `max` has, least significant first. Returns `None` if there is no fuzzer.
+    /// Reads as many bytes of the fuzzer's input as `max` has, least significant first. Returns
+    /// `None` if there is no fuzzer.
     fn read(&mut self, max: u64) -> Option<u64> {
         let bytes = self.input.as_mut()?.take((max | 1).ilog(256) as usize + 1);
         Some(

@@ -23,7 +23,8 @@ pub fn tuple(key: Field, number: u64, fields: usize) -> Tuple {
     Tuple(tuple)
 }
 
-/// Returns a tuple that the template matches. `number` fills the fields that the template leaves open.
+/// Returns a tuple that the template matches. `number` fills the fields that the template leaves
+/// open.
 pub fn matching(template: &Template, number: u64) -> Tuple {
     let field = |pattern: &Pattern| match pattern {
         Pattern::Exact(field) => field.clone(),

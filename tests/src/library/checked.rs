@@ -1,4 +1,5 @@
-//! A submitter of checked tasks, and the workers of their attesters. Two of the three attesters are honest.
+//! A submitter of checked tasks, and the workers of their attesters. Two of the three attesters are
+//! honest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,7 +110,8 @@ async fn run_one(program: &Program) -> Result<(), Error> {
     }
 }
 
-/// Checks the result of a task, or that it had to be disputed. Its deadline lies between these two times.
+/// Checks the result of a task, or that it had to be disputed. Its deadline lies between these two
+/// times.
 fn check_end(
     lab: &Lab,
     number: usize,

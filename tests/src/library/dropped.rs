@@ -1,5 +1,6 @@
-//! Drops futures at random instants, and checks what their sections *Cancel safety* promise. This runs after all faults but the lying
-//! replica have ended, because a fault would excuse most outcomes.
+//! Drops futures at random instants, and checks what their sections *Cancel safety* promise. This
+//! runs after all faults but the lying replica have ended, because a fault would excuse most
+//! outcomes.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -54,7 +55,8 @@ fn ensure(holds: bool, promise: &str) -> Checked {
     holds.then_some(()).ok_or(promise.into())
 }
 
-/// Repeats a call, and drops each future after a few milliseconds, as a `select!` with a timer does.
+/// Repeats a call, and drops each future after a few milliseconds, as a `select!` with a timer
+/// does.
 macro_rules! in_a_loop {
     ($call:expr) => {
         loop {
@@ -75,7 +77,8 @@ impl Trial {
         }
     }
 
-    /// Polls a call a few times, and drops it a few round trips later at most. So its answer may have arrived unseen.
+    /// Polls a call a few times, and drops it a few round trips later at most. So its answer may
+    /// have arrived unseen.
     async fn cut<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         let lab = &self.program.lab;
         let mut polls_left = lab.rng().between(1, 8);

@@ -1,4 +1,5 @@
-//! A submitter and a worker of tasks with files and logs. Their files are real ones, in temporary directories.
+//! A submitter and a worker of tasks with files and logs. Their files are real ones, in temporary
+//! directories.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +20,8 @@ pub(super) const WITH_FILES: &str = "with-files";
 /// The name of the file that all tasks bring.
 const MODEL: &str = "model";
 
-/// Runs the worker until the collection has ended. A task returns its own file, followed by the shared one.
+/// Runs the worker until the collection has ended. A task returns its own file, followed by the
+/// shared one.
 pub(super) async fn work(lab: Arc<Lab>) {
     let program = async |program: Program| {
         let lab = Arc::clone(&program.lab);

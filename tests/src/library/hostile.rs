@@ -1,4 +1,5 @@
-//! A client that imitates the records of others. It takes nothing, because the guarantees for ordinary tasks would end then.
+//! A client that imitates the records of others. It takes nothing, because the guarantees for
+//! ordinary tasks would end then.
 
 use std::sync::Arc;
 
@@ -43,7 +44,8 @@ pub(super) async fn imitate(lab: Arc<Lab>) {
     lab.run("mallory", Faults::None, program).await;
 }
 
-/// Checks that the tasks of a later version are as their submitter has written them, and removes them.
+/// Checks that the tasks of a later version are as their submitter has written them, and removes
+/// them.
 pub(super) async fn check_later_tasks(program: &Program) -> Result<(), bts_client::Error> {
     let mut later = Template::new(vec![Pattern::Any; TASK_FIELDS]);
     later.patterns[VERSION] = Pattern::Exact(LATER_VERSION.into());

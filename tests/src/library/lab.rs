@@ -1,4 +1,5 @@
-//! What the programs of a run share: the plan, the ledger, random numbers, and the means to start processes.
+//! What the programs of a run share: the plan, the ledger, random numbers, and the means to start
+//! processes.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -140,7 +141,8 @@ impl Lab {
         self.ledger().violation.clone().unwrap_or_default()
     }
 
-    /// Runs a program in a new process, and closes its client afterwards. Returns `None` if the process crashes.
+    /// Runs a program in a new process, and closes its client afterwards. Returns `None` if the
+    /// process crashes.
     pub(super) async fn run<T, F>(
         self: &Arc<Self>,
         name: &'static str,
@@ -191,7 +193,8 @@ impl Lab {
         }
     }
 
-    /// Awaits a call. While there are faults, sometimes drops it at one of its first awaits, and returns `None`.
+    /// Awaits a call. While there are faults, sometimes drops it at one of its first awaits, and
+    /// returns `None`.
     pub(super) async fn sometimes_cancelled<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         let mut rng = self.rng();
         let mut polls_left = if self.has_faults() && rng.chance(150) {

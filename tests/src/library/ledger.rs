@@ -1,5 +1,5 @@
-//! What has really happened to each input. The programs report here what they do and see, and the ledger checks that against the
-//! guarantees of the library.
+//! What has really happened to each input. The programs report here what they do and see, and the
+//! ledger checks that against the guarantees of the library.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,7 +14,8 @@ use super::process::Process;
 
 /// The number of attempts of most tasks.
 pub(super) const ATTEMPTS: usize = 3;
-/// The time between a claim and the start of its attempt, or between the end of an attempt and its delivery, without faults.
+/// The time between a claim and the start of its attempt, or between the end of an attempt and its
+/// delivery, without faults.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
 
 /// Records have whole milliseconds.
@@ -338,7 +339,8 @@ impl Ledger {
             || self.may_be_declined_by_all(input)
     }
 
-    /// A trusting map does not wait for a worker that is away. An outage of the cluster is no such reason.
+    /// A trusting map does not wait for a worker that is away. An outage of the cluster is no such
+    /// reason.
     fn may_be_declined_by_all(&self, input: &Input) -> bool {
         let Some((AttemptOutcome::Declined, at)) =
             input.attempts.last().and_then(|attempt| attempt.end)

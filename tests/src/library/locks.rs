@@ -20,7 +20,8 @@ enum Lock {
     Write,
 }
 
-/// The leases that programs have got, by the numbers of their processes. Those of crashed processes stay.
+/// The leases that programs have got, by the numbers of their processes. Those of crashed processes
+/// stay.
 #[derive(Debug, Default)]
 struct Holders {
     leases: Vec<(usize, Lock, Lease)>,

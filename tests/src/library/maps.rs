@@ -77,7 +77,8 @@ async fn in_order(program: &Program, queue: &Queue, numbers: &[usize]) -> Result
     }
 }
 
-/// Works as an executor does: it sends whole inputs and parts, alone and in series, and takes some back.
+/// Works as an executor does: it sends whole inputs and parts, alone and in series, and takes some
+/// back.
 async fn feed(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(), Error> {
     let lab = &program.lab;
     let (feed, mut map) = queue.map_unordered()?;
@@ -137,7 +138,8 @@ async fn feed(program: &Program, queue: &Queue, numbers: &[usize]) -> Result<(),
     read
 }
 
-/// Begins a job with some of its inputs in another order, leaves it, repeats it until it has all results, and removes it.
+/// Begins a job with some of its inputs in another order, leaves it, repeats it until it has all
+/// results, and removes it.
 async fn job(lab: &Arc<Lab>) {
     let numbers = add_inputs(lab, false);
     let count = 1 + lab.rng().index(numbers.len());

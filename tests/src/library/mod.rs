@@ -1,15 +1,17 @@
-//! The simulation of the client library. It runs the unchanged code of `bts-client` on one thread, with tokio's paused clock,
-//! against the replicas of the [simulator](crate::sim). A seed always produces the same run.
+//! The simulation of the client library. It runs the unchanged code of `bts-client` on one thread,
+//! with tokio's paused clock, against the replicas of the [simulator](crate::sim). A seed always
+//! produces the same run.
 //!
 //! A run has three stages:
 //!
-//! 1. *Faults*: programs push tasks, map inputs, work and lock. Processes crash, sleep and cancel their calls. Replicas lie, restart
-//!    and make checkpoints, quotas fill, and a hostile client imitates records.
+//! 1. *Faults*: programs push tasks, map inputs, work and lock. Processes crash, sleep and cancel
+//!    their calls. Replicas lie, restart and make checkpoints, quotas fill, and a hostile client
+//!    imitates records.
 //! 2. *Collection*: the faults have ended. All work must finish, and each outcome is checked.
 //! 3. *Tidying*: all programs end. Only what was asked to stay may remain in the space.
 //!
-//! Each eighth run is different: one program holds a lock and another waits for it, while the replicas pause in many ways. Another
-//! eighth has tasks and workers of different sizes.
+//! Each eighth run is different: one program holds a lock and another waits for it, while the
+//! replicas pause in many ways. Another eighth has tasks and workers of different sizes.
 //!
 //! | module | contents |
 //! |---|---|
@@ -50,7 +52,8 @@ use lab::Lab;
 use network::Network;
 use plan::{Plan, Subject};
 
-/// Whether a seed always produces the same run. This needs `--cfg tokio_unstable`, which `.cargo/config.toml` sets.
+/// Whether a seed always produces the same run. This needs `--cfg tokio_unstable`, which
+/// `.cargo/config.toml` sets.
 pub const IS_REPLAYABLE: bool = cfg!(tokio_unstable);
 
 /// Executes the run of a seed. A panic counts as a violation.

@@ -1,4 +1,5 @@
-//! Connects simulated processes to the replicas of a [`World`], and keeps the time of this world equal to tokio's.
+//! Connects simulated processes to the replicas of a [`World`], and keeps the time of this world
+//! equal to tokio's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

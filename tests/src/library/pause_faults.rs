@@ -1,5 +1,6 @@
-//! The replicas of a run about pauses. Their clocks drift. Replica [`LIAR`] runs the correct code, but also announces that
-//! everything has expired, and attests whatever a holder would like to hear.
+//! The replicas of a run about pauses. Their clocks drift. Replica [`LIAR`] runs the
+//! correct code, but also announces that everything has expired, and attests whatever a holder
+//! would like to hear.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ pub(super) struct PausePlan {
     pub(super) length_us: u64,
     /// Whether one correct replica keeps serving.
     pub(super) has_straggler: bool,
-    /// Whether the holder loses its connections just before the end, and so has to rely on its last attestations.
+    /// Whether the holder loses its connections just before the end, and so has to rely on its last
+    /// attestations.
     pub(super) cuts_holder: bool,
     grace_us: u64,
     rng: Rng,
@@ -39,9 +41,11 @@ pub(super) enum PauseKind {
     Checkpoint,
     /// Spares replace this many correct replicas, and fetch the state slowly.
     Replacement(usize),
-    /// The correct replicas take turns: one serves for longer than its grace, while the others attest. No renewal arrives.
+    /// The correct replicas take turns: one serves for longer than its grace, while the others
+    /// attest. No renewal arrives.
     Turns,
-    /// Spares replace two correct replicas, which do not learn that. The holder reaches only these two, and the liar.
+    /// Spares replace two correct replicas, which do not learn that. The holder reaches only these
+    /// two, and the liar.
     UnseenSuccessor,
 }
 
@@ -98,7 +102,8 @@ impl PausePlan {
         }
     }
 
-    /// Returns whether a quorum attests the whole pause to the holder, and resumes at about the same time.
+    /// Returns whether a quorum attests the whole pause to the holder, and resumes at about the
+    /// same time.
     pub(super) fn spares_leases(&self) -> bool {
         !self.cuts_holder && !matches!(self.kind, PauseKind::Turns | PauseKind::UnseenSuccessor)
     }
@@ -153,7 +158,8 @@ impl PausePlan {
         }
     }
 
-    /// All replicas run at the start of each turn, because none serves until its peers have accepted its log.
+    /// All replicas run at the start of each turn, because none serves until its peers have
+    /// accepted its log.
     fn take_turns(&self, world: &mut World, holder: usize, correct: &[ReplicaId]) {
         let turn_us = self.length_us / 3;
         let together_us = self.grace_us / 5;

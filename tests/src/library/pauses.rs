@@ -1,4 +1,5 @@
-//! The programs of a run about pauses: one holds a lock while the replicas pause, and a rival waits for it.
+//! The programs of a run about pauses: one holds a lock while the replicas pause, and a
+//! rival waits for it.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

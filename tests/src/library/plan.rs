@@ -34,7 +34,8 @@ pub(super) struct Plan {
     pub(super) has_busy_worker: bool,
     /// Whether submitters and workers verify each other's signatures.
     pub(super) is_trusting: bool,
-    /// How many tasks each submitter pushes, how many inputs are mapped, and how many tasks are checked.
+    /// How many tasks each submitter pushes, how many inputs are mapped, and how many tasks are
+    /// checked.
     pub(super) pushes: u64,
     pub(super) mapped: u64,
     pub(super) checked: u64,
@@ -51,7 +52,8 @@ pub(super) struct Plan {
 pub(super) enum Subject {
     /// All kinds of programs run through the three stages.
     Work,
-    /// Only locks, through long pauses and with drifting clocks. Such a run ignores the programs and faults of its plan.
+    /// Only locks, through long pauses and with drifting clocks. Such a run ignores the programs
+    /// and faults of its plan.
     Pauses,
     /// Only tasks that need cores and memory, with the workers and the faults of the plan.
     Sizes,

@@ -113,7 +113,8 @@ impl SimulatedHost for Process {
     }
 
     fn since_1970(&self) -> Duration {
-        // Real processes do not start in the same microsecond, from which they derive their sessions.
+        // Real processes do not start in the same microsecond, from which they derive their
+        // sessions.
         EPOCH + self.uptime() + Duration::from_micros(self.number as u64)
     }
 

@@ -1,6 +1,8 @@
-//! A run with tasks and workers of different sizes. Bob keeps all slots busy with small tasks, while Alice waits for large ones.
+//! A run with tasks and workers of different sizes. Bob keeps all slots busy with small tasks,
+//! while Alice waits for large ones.
 //!
-//! No worker may be overbooked, no large task may starve, and Alice must hear of the task that fits nowhere.
+//! No worker may be overbooked, no large task may starve, and Alice must hear of the task that fits
+//! nowhere.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -151,7 +153,8 @@ async fn await_large_tasks(program: &Program, workers: &[Size]) -> Result<(), Er
     Ok(())
 }
 
-/// Keeps a few small tasks waiting, and checks that they get on although a task that fits nowhere is older.
+/// Keeps a few small tasks waiting, and checks that they get on although a task that fits nowhere
+/// is older.
 async fn keep_busy(program: Program, slots: u64) {
     let lab = &program.lab;
     let queue = queue_of(&program);

@@ -1,4 +1,5 @@
-//! The course of a run: it starts the programs, checks that they get on, and looks at what they leave behind.
+//! The course of a run: it starts the programs, checks that they get on, and looks at what they
+//! leave behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,11 +103,13 @@ async fn busy_worker(lab: Arc<Lab>) {
     lab.run("bob", Faults::None, program).await;
 }
 
-/// Reports a violation once nothing has happened for long, although the faults have ended and work is left.
+/// Reports a violation once nothing has happened for long, although the faults have ended and work
+/// is left.
 async fn standstill(lab: &Lab) {
     lab.after_faults().await;
     let idle_max = lab.plan.scaled(IDLE_MAX / 5).max(IDLE_MAX);
-    // After a checkpoint, the last swaps of a crashed process may fill a small quota. Real replicas then make checkpoints by themselves.
+    // After a checkpoint, the last swaps of a crashed process may fill a small quota. Real replicas
+    // then make checkpoints by themselves.
     let has_checkpoint_after_crash = ["crash", "checkpoint"]
         .iter()
         .all(|mark| lab.ledger().coverage.contains(mark));
@@ -256,7 +259,8 @@ async fn left_over(program: &Program) -> Result<Option<String>, Error> {
 fn may_stay(lab: &Lab, tuple: &Tuple) -> bool {
     let ledger = lab.ledger();
     let is_unused = |input: &Input| !input.after.is_empty() && input.result.is_none();
-    // A latch goes with the success of its dependant, unless that never happens, or its worker is disturbed.
+    // A latch goes with the success of its dependant, unless that never happens, or its worker is
+    // disturbed.
     let has_spare_latches = lab.plan.faults > 0 || ledger.inputs.iter().any(is_unused);
     match tuple.fields() {
         [kind, _, _] => *kind == "task drops".into(),

@@ -1,5 +1,5 @@
-//! Memoizes a real replica as a finite automaton with numbered states. A state is stored as a sequence of inputs that
-//! leads to it. Each input is tried once in each state.
+//! Memoizes a real replica as a finite automaton with numbered states. A state is stored as a
+//! sequence of inputs that leads to it. Each input is tried once in each state.
 
 use std::collections::HashMap;
 
@@ -99,7 +99,8 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
         next
     }
 
-    /// Creates a machine and repeats these inputs. Returns the machine, and its outputs for the last input.
+    /// Creates a machine and repeats these inputs. Returns the machine, and its outputs for the
+    /// last input.
     fn drive(&self, path: &[u16]) -> (M, Vec<M::Output>) {
         let mut machine = (self.make)();
         let mut outputs = Vec::new();
@@ -110,7 +111,8 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
     }
 }
 
-/// Copies a `Debug` output, but leaves out the values of the fields and tuple structs with these names.
+/// Copies a `Debug` output, but leaves out the values of the fields and tuple structs with these
+/// names.
 pub(super) fn strip(text: &str, names: &[&str]) -> String {
     let bytes = text.as_bytes();
     let mut into = String::with_capacity(text.len());

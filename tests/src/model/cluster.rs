@@ -1,4 +1,5 @@
-//! The cluster that all models share: its keys, an entry, and the means to create replicas and clients of bts-core.
+//! The cluster that all models share: its keys, an entry, and the means to create replicas and
+//! clients of bts-core.
 
 use bts_core::client::{self, Client};
 use bts_core::ids::{ReplicaId, RunId, Session, SpaceName, VersionId};

@@ -1,7 +1,8 @@
 //! The merge of snapshots, for one entry.
 //!
-//! The model takes no steps. For each `Fate` of the entry, it lists all logs that the correct replicas can have, and all that
-//! `f` faulty replicas can claim. Then it merges each set of at least `n-f` snapshots.
+//! The model takes no steps. For each `Fate` of the entry, it lists all logs that the correct
+//! replicas can have, and all that `f` faulty replicas can claim. Then it merges each set of at
+//! least `n-f` snapshots.
 
 use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::VoteKind;
@@ -61,7 +62,8 @@ enum Fate {
     Acknowledged,
     /// First votes have decided the take request.
     Fast(Take),
-    /// Commit votes of ballot 2 have decided the take request, after another one was prepared in ballot 1.
+    /// Commit votes of ballot 2 have decided the take request, after another one was prepared in
+    /// ballot 1.
     Slow(Take),
     /// `n-f` replicas have stored this last take request, so replicas may garbage-collect it.
     Collectable(Take),
@@ -80,7 +82,8 @@ struct Messages {
     takes: [SignedBytes; 3],
 }
 
-/// Checks all merges. The verdict counts each combination of logs as a state, and each merge as a transition.
+/// Checks all merges. The verdict counts each combination of logs as a state, and each merge as a
+/// transition.
 pub fn run(bounds: &MergeBounds) -> Verdict {
     use Take::{Remove, RemoveNext, Swap};
     let (messages, mut verdict) = (Messages::new(bounds), Verdict::default());
@@ -103,7 +106,8 @@ pub fn run(bounds: &MergeBounds) -> Verdict {
 }
 
 impl Fate {
-    /// Returns the logs that a correct replica can have. Faulty replicas cannot forge certificates beyond those in these logs.
+    /// Returns the logs that a correct replica can have. Faulty replicas cannot forge certificates
+    /// beyond those in these logs.
     fn logs(self) -> Vec<Log> {
         use Log::{Collected, Decided, Empty, Holds, Prepared, Voted};
         use Take::{Remove, RemoveNext, Swap};

@@ -19,7 +19,8 @@ pub(super) trait Model {
     /// Returns the states in which the system may begin.
     fn starts(&mut self) -> Vec<Self::State>;
 
-    /// Returns a number that identifies a state: its [`digest`], unless the model can pack it, which is faster.
+    /// Returns a number that identifies a state: its [`digest`], unless the model can pack it,
+    /// which is faster.
     fn key(&mut self, state: &Self::State) -> u128 {
         digest(state)
     }
@@ -45,7 +46,8 @@ pub(super) trait Model {
         None
     }
 
-    /// Returns how often the search reached certain situations. A search that never reaches them proves nothing.
+    /// Returns how often the search reached certain situations. A search that never reaches them
+    /// proves nothing.
     fn met(&self) -> BTreeMap<&'static str, usize>;
 }
 
@@ -126,7 +128,8 @@ pub(super) fn search(model: impl Model, states_max: usize) -> Verdict {
 
 struct Search<M: Model> {
     model: M,
-    /// The keys of all states found so far, in order, each with the index of its predecessor. A first state has its own index.
+    /// The keys of all states found so far, in order, each with the index of its predecessor. A
+    /// first state has its own index.
     seen: IndexMap<u128, usize, FxBuildHasher>,
     /// The states to be visited.
     waiting: VecDeque<M::State>,
@@ -141,7 +144,8 @@ impl<M: Model> Search<M> {
         }
     }
 
-    /// Checks a state and adds those that follow. Returns a violation, and the steps that lead to it.
+    /// Checks a state and adds those that follow. Returns a violation, and the steps that lead to
+    /// it.
     fn visit(&mut self, at: usize, transitions: &mut usize) -> Option<(Violation, Vec<String>)> {
         let state = self.waiting.pop_front();
         let state = state.expect("every state waits until it is visited");
@@ -161,8 +165,8 @@ impl<M: Model> Search<M> {
         None
     }
 
-    /// Describes the steps to a state, and another step if that led to a violation. Only the keys of visited states are
-    /// stored, so the steps are taken again.
+    /// Describes the steps to a state, and another step if that led to a violation. Only the keys
+    /// of visited states are stored, so the steps are taken again.
     fn trace(&mut self, at: usize, step: Option<Violation>) -> Vec<String> {
         let path = self.path(at);
         let mut starts = self.model.starts().into_iter();

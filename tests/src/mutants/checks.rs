@@ -1,4 +1,5 @@
-//! Runs the checks that may notice a broken rule. The environment variable `BTS_MUTANT` has selected the mutant for this process.
+//! Runs the checks that may notice a broken rule. The environment variable `BTS_MUTANT` has
+//! selected the mutant for this process.
 
 use std::time::{Duration, Instant};
 
@@ -31,8 +32,8 @@ pub struct SearchBudget {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     pub from: u64,
-    /// Maximum number of seeds to simulate if a directed test or a model has already caught the mutant. With 0, the first
-    /// check that catches it is the last.
+    /// Maximum number of seeds to simulate if a directed test or a model has already caught the
+    /// mutant. With 0, the first check that catches it is the last.
     #[arg(long, default_value_t = 300)]
     pub least_seeds: u64,
     /// Maximum number of seeds to simulate if no other check has caught the mutant.
@@ -92,8 +93,8 @@ fn schedules() -> Vec<(String, String)> {
     failed.take(1).collect()
 }
 
-/// Runs the models of agreement, of garbage collection and of the merge, until one finds a violation. Returns the number of
-/// states that this model visited, and the violation.
+/// Runs the models of agreement, of garbage collection and of the merge, until one finds a
+/// violation. Returns the number of states that this model visited, and the violation.
 fn states(most: usize) -> Option<(u64, String)> {
     let usual = Bounds {
         states_max: most,
@@ -144,7 +145,8 @@ fn violation(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
     }
 }
 
-/// Returns the parameters for a seed. Adds keys, ranks, failed writes or a reconfiguration if the broken rule needs them.
+/// Returns the parameters for a seed. Adds keys, ranks, failed writes or a reconfiguration if the
+/// broken rule needs them.
 fn draw(seed: u64, mutant: Option<&Mutant>) -> RunParams {
     let is_about = |rules| mutant.is_some_and(|mutant| mutant.rule.starts_with(rules));
     let mut params = RunParams::draw(seed);

@@ -1,5 +1,5 @@
-//! Runs checks in a child process. Only a failure that the child reports catches a mutant. If the child runs out of time, dies
-//! or cannot start, the machine may be the cause.
+//! Runs checks in a child process. Only a failure that the child reports catches a mutant. If the
+//! child runs out of time, dies or cannot start, the machine may be the cause.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

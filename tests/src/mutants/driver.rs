@@ -1,4 +1,5 @@
-//! Builds a copy of the workspace that contains the mutants, runs the checks for several mutants at once, and formats the table.
+//! Builds a copy of the workspace that contains the mutants, runs the checks for several mutants at
+//! once, and formats the table.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -70,7 +71,8 @@ impl Mutated {
         cargo(&copy_workspace()?, "check --package=bts-core").map(drop)
     }
 
-    /// Tests these mutants, `threads` at once. `on_result` receives each result as soon as it is known.
+    /// Tests these mutants, `threads` at once. `on_result` receives each result as soon as it is
+    /// known.
     pub fn test_all(
         &self,
         wanted: &[Mutant],
@@ -94,7 +96,8 @@ impl Mutated {
         all
     }
 
-    /// Runs the checks against a mutant, or without any. The tests of bts-core come first, and end at their first failure.
+    /// Runs the checks against a mutant, or without any. The tests of bts-core come first, and end
+    /// at their first failure.
     pub fn test(&self, mutant: Option<&Mutant>, mut budget: SearchBudget) -> Findings {
         let began = Instant::now();
         let limit = Duration::from_secs(budget.seconds) + GRACE;
@@ -115,7 +118,8 @@ impl Mutated {
         findings
     }
 
-    /// Runs the directed tests, the models and the simulations. A failed seed counts only if it passes without the mutant.
+    /// Runs the directed tests, the models and the simulations. A failed seed counts only if it
+    /// passes without the mutant.
     fn search(&self, mutant: Option<&Mutant>, budget: SearchBudget, limit: Duration) -> Findings {
         let run = |turned_on, budget: SearchBudget| {
             let mut command = self.command(&self.program, turned_on);
@@ -182,8 +186,8 @@ fn copy_workspace() -> Result<PathBuf, Failure> {
     Ok(target)
 }
 
-/// Copies a file or a directory, with the texts of `changed` in place of the originals. Does not write files that are already the
-/// same, so that cargo does not build them again.
+/// Copies a file or a directory, with the texts of `changed` in place of the originals. Does not
+/// write files that are already the same, so that cargo does not build them again.
 fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Result<()> {
     if let Some(text) = changed.get(from) {
         return write_if_new(to, text.as_bytes());

@@ -1,4 +1,5 @@
-//! The results of testing a mutant. The changed program prints them, and the command `mutants` reads them, as JSON.
+//! The results of testing a mutant. The changed program prints them, and the command `mutants`
+//! reads them, as JSON.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ pub struct Findings {
     pub tried: u64,
     /// The number of states until the model check failed, and why.
     pub states: Option<(u64, String)>,
-    /// Why checks prove nothing: they ended without a verdict, which a busy machine can cause, or also fail without the mutant.
+    /// Why checks prove nothing: they ended without a verdict, which a busy machine can cause, or
+    /// also fail without the mutant.
     pub unfinished: Vec<String>,
     #[serde(skip)]
     pub took: Duration,

@@ -37,7 +37,8 @@ impl Package {
 }
 
 impl Mutant {
-    /// Returns the files that the mutant changes, relative to the [source](Package::source) of its package.
+    /// Returns the files that the mutant changes, relative to the [source](Package::source) of its
+    /// package.
     pub fn files(&self) -> impl Iterator<Item = &str> {
         let places = self.edits.iter();
         places.filter_map(|Edit(place, ..)| place.split(' ').next())

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use super::list::{Edit, Mutant, Package};
 
-/// A module that is added to the copy of the package. An environment variable says which rule is broken.
+/// A module that is added to the copy of the package. An environment variable says which rule is
+/// broken.
 const SWITCH: &str = r#"//! Which rule is broken on purpose.
 
 use std::env;
@@ -21,8 +22,8 @@ pub(crate) fn is_broken(number: usize) -> bool {
 }
 "#;
 
-/// Returns the changed files of a package in the workspace `root`, by their paths below its source. The number of a mutant is its index
-/// in `mutants`.
+/// Returns the changed files of a package in the workspace `root`, by their paths below its source.
+/// The number of a mutant is its index in `mutants`.
 pub fn mutated(
     root: &Path,
     package: Package,
@@ -56,7 +57,8 @@ pub fn mutated(
         }
         let text = files.entry(file.to_owned()).or_insert(original);
         let body = within(text, function).ok_or("the function is still there")?;
-        // An earlier edit puts its mutated code before the original, so the last occurrence is the original.
+        // An earlier edit puts its mutated code before the original, so the last occurrence is the
+        // original.
         let last = found(&text[body.clone()], code).pop();
         let last =
             last.ok_or_else(|| format!("{name}: another mutant changes a part of {code}"))?;

@@ -18,7 +18,8 @@ use super::scripted::ScriptedClient;
 use super::until;
 use crate::faulty::Behavior;
 
-/// A running cluster. Its processes end when it is dropped. If the test has failed, it prints the ends of their logs.
+/// A running cluster. Its processes end when it is dropped. If the test has failed, it prints the
+/// ends of their logs.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Processes,
@@ -30,8 +31,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all replicas of the deployment with `program`, which must be able to run as a replica, like `bts-tests`. Those in
-    /// `faulty` misbehave. Waits until the others accept clients.
+    /// Starts all replicas of the deployment with `program`, which must be able to run as a
+    /// replica, like `bts-tests`. Those in `faulty` misbehave. Waits until the others accept
+    /// clients.
     pub async fn start(
         program: impl AsRef<Path>,
         deployment: Deployment,
@@ -40,7 +42,8 @@ impl Cluster {
         Self::start_at(program, None, deployment, faulty).await
     }
 
-    /// Starts all replicas, each in the namespace of its number. The caller must run in a namespace of the same network.
+    /// Starts all replicas, each in the namespace of its number. The caller must run in a namespace
+    /// of the same network.
     pub async fn start_in(
         lab: &Arc<Lab>,
         program: impl AsRef<Path>,
@@ -80,7 +83,8 @@ impl Cluster {
         Client::connect(config).await.expect("a quorum")
     }
 
-    /// Connects the client of this number, and returns one of its spaces. Blocking operations wait without a time limit.
+    /// Connects the client of this number, and returns one of its spaces. Blocking operations wait
+    /// without a time limit.
     pub async fn space(&self, number: usize, name: &str) -> Space {
         let client = Client::connect(self.deployment.config(number)).await;
         client.expect("a quorum").space(name).expect("a valid name")
@@ -164,7 +168,8 @@ impl Cluster {
         info
     }
 
-    /// Kills these replicas at nearly the same moment. Unlike in a power failure, writes that were not synced survive.
+    /// Kills these replicas at nearly the same moment. Unlike in a power failure, writes that were
+    /// not synced survive.
     pub fn kill(&mut self, replicas: &[u16]) {
         for replica in replicas {
             self.node(*replica).start_kill();

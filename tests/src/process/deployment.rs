@@ -1,4 +1,5 @@
-//! A temporary deployment: keys, certificates, cluster file and settings in a directory that is removed with it.
+//! A temporary deployment: keys, certificates, cluster file and settings in a directory that is
+//! removed with it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,20 +19,22 @@ use tempfile::TempDir;
 use super::TIMEOUT;
 use super::disk::SmallDisk;
 
-/// A temporary deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. By default, replicas store
-/// nothing, and the files are removed when the deployment is dropped.
+/// A temporary deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator.
+/// By default, replicas store nothing, and the files are removed when the deployment is dropped.
 #[derive(Debug)]
 pub struct Deployment {
     /// These are unmounted before the directory is removed.
     disks: Vec<SmallDisk>,
     directory: TempDir,
     cluster: Cluster,
-    /// The program `bts-replica`. Without it, the program of the tests acts as the correct replicas.
+    /// The program `bts-replica`. Without it, the program of the tests acts as the correct
+    /// replicas.
     pub(crate) replica_program: Option<PathBuf>,
 }
 
 impl Deployment {
-    /// Creates a deployment with this many replicas and clients. Up to `faults` replicas may be faulty.
+    /// Creates a deployment with this many replicas and clients. Up to `faults` replicas may be
+    /// faulty.
     pub fn new(replicas: u32, faults: usize, clients: usize) -> Self {
         Self::create(&plan(replicas, faults, clients))
     }
@@ -161,7 +164,8 @@ impl Deployment {
             .with_connect_timeout(TIMEOUT)
     }
 
-    /// Makes the key, the certificate and the settings of a further replica. The cluster does not contain it yet.
+    /// Makes the key, the certificate and the settings of a further replica. The cluster does not
+    /// contain it yet.
     pub fn add_replica(&self, index: u16) -> ReplicaInfo {
         let free = DeploymentPlan::temporary(1, Vec::new()).expect("a free port");
         let address = free.addresses.concat();
@@ -203,7 +207,8 @@ impl Deployment {
     }
 }
 
-/// Loads the cluster file and the key and certificate of a client from the directory of a deployment.
+/// Loads the cluster file and the key and certificate of a client from the directory of a
+/// deployment.
 pub(crate) fn load(directory: &Path, number: usize) -> (Cluster, LocalIdentity) {
     let cluster = Cluster::load(&settings_path(directory, "cluster"));
     let client = load_identity(directory, &client_name(number));

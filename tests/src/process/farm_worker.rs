@@ -22,8 +22,9 @@ pub(crate) type Squares = Tasks<Task, Answer>;
 
 /// The environment variable with the TTL of claims, in milliseconds.
 const CLAIM_TTL: &str = "BTS_FARM_CLAIM_TTL_MS";
-/// If this environment variable is set, the worker writes [`STUCK`] when it has task 0, and finishes this task only after [`GO`].
-/// After [`END`], it stops, and writes [`REFUSED`] with the number of claims that it has lost.
+/// If this environment variable is set, the worker writes [`STUCK`] when it has task 0, and
+/// finishes this task only after [`GO`]. After [`END`], it stops, and writes [`REFUSED`] with the
+/// number of claims that it has lost.
 pub(crate) const HESITATES: &str = "BTS_FARM_HESITATES";
 pub(crate) const STUCK: &str = "stuck";
 pub(crate) const GO: &str = "go";

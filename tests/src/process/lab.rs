@@ -1,5 +1,6 @@
-//! Virtual networks: each process runs in a network namespace with its own address, and a namespace in the middle forwards the
-//! packets. Tests can take links down and block directions. The network of the machine does not change.
+//! Virtual networks: each process runs in a network namespace with its own address, and a namespace
+//! in the middle forwards the packets. Tests can take links down and block directions. The network
+//! of the machine does not change.
 //!
 //! This needs the right to create namespaces. Without it, [`Lab::new`] returns an error.
 
@@ -15,7 +16,8 @@ use std::thread;
 const NAMES: &str = "/run/netns";
 /// The first part of the names of all namespaces. The process id and a number follow.
 const PREFIX: &str = "bts";
-/// The address of the namespace in the middle. The last byte of a host's address is 10 plus its number.
+/// The address of the namespace in the middle. The last byte of a host's address is 10 plus its
+/// number.
 const MIDDLE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 /// The namespaces. They are removed when the handle is dropped.

@@ -1,5 +1,5 @@
-//! Tests with real processes: temporary deployments on loopback or in network namespaces, replicas that are killed, paused or
-//! malicious, unreliable networks, and malicious clients.
+//! Tests with real processes: temporary deployments on loopback or in network namespaces, replicas
+//! that are killed, paused or malicious, unreliable networks, and malicious clients.
 //!
 //! * [`Deployment`] creates an authority, certificates and settings in a temporary directory.
 //! * [`Cluster`] runs one process per replica, and kills all of them when the test ends.

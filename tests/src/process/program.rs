@@ -73,7 +73,8 @@ pub(crate) fn positive<T: TryFrom<u64>>() -> RangedU64ValueParser<T> {
     RangedU64ValueParser::new().range(1..)
 }
 
-/// Runs a correct or faulty replica until it is told to stop, or until its standard input is closed.
+/// Runs a correct or faulty replica until it is told to stop, or until its standard input is
+/// closed.
 fn be_replica(config: &Path, behavior: Option<Behavior>) -> ExitCode {
     let _log = log_to_stderr();
     end_with_stdin();

@@ -1,4 +1,5 @@
-//! A slow or unreliable network: a UDP proxy in front of a replica, which drops and delays datagrams.
+//! A slow or unreliable network: a UDP proxy in front of a replica, which drops and delays
+//! datagrams.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -29,13 +30,15 @@ pub struct NetworkConditions {
     pub latency_ms: u64,
     /// Maximum further delay of each datagram. These delays also change the order.
     pub delay_ms_max: u64,
-    /// The speed towards the replica, if it is limited. Datagrams wait in the buffer of the proxy's socket.
+    /// The speed towards the replica, if it is limited. Datagrams wait in the buffer of the proxy's
+    /// socket.
     pub bytes_per_second: Option<u32>,
     /// Whether all datagrams to the replica are lost.
     pub cut_towards: bool,
     /// Whether all datagrams from the replica are lost.
     pub cut_back: bool,
-    /// When this number changes, all senders get new ports and lose their old ones, as behind a NAT.
+    /// When this number changes, all senders get new ports and lose their old ones, as behind a
+    /// NAT.
     pub mapping: u32,
 }
 

@@ -9,9 +9,11 @@ use bts_core::tuple::{FieldType, Tuple};
 use super::recorder::{ClientResult, HistoryRecorder};
 use crate::check::history::Call;
 
-/// The keys of the tuples that clients look for without waiting. In these tests, a *key* is the first field of a tuple.
+/// The keys of the tuples that clients look for without waiting. In these tests, a *key* is the
+/// first field of a tuple.
 pub const KEYS: [&str; 3] = ["a", "b", "c"];
-/// The first field of the tuples for which clients wait. A client writes one before it waits for one.
+/// The first field of the tuples for which clients wait. A client writes one before it waits for
+/// one.
 pub(crate) const HANDED: &str = "handed";
 /// The first field of a tuple that clients only swap, so that no operation may find it missing.
 pub(crate) const TOKEN: &str = "token";
@@ -70,7 +72,8 @@ impl RecordedSpace {
             .map(drop)
     }
 
-    /// Returns whether the operation replaced a tuple. `replace` must always return the same for the same tuple.
+    /// Returns whether the operation replaced a tuple. `replace` must always return the same for
+    /// the same tuple.
     pub(crate) async fn swapp(
         &self,
         template: Template,
@@ -89,7 +92,8 @@ impl RecordedSpace {
         self.record(call, swapp, result).await
     }
 
-    /// Runs and records an operation, which must not begin before it is polled. Returns false if nothing matched.
+    /// Runs and records an operation, which must not begin before it is polled. Returns false if
+    /// nothing matched.
     async fn record<T>(
         &self,
         call: Call,

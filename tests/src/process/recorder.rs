@@ -1,6 +1,8 @@
-//! Records the operations of correct clients, with times and answers, for the checkers in [`check`](crate::check).
+//! Records the operations of correct clients, with times and answers, for the checkers in
+//! [`check`](crate::check).
 //!
-//! Programs see tuples, but the checkers need entries. So each tuple in these tests has its own number in the second field.
+//! Programs see tuples, but the checkers need entries. So each tuple in these tests has its own
+//! number in the second field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -100,13 +102,14 @@ impl HistoryRecorder {
         self.write(who, call, began, ended, result);
     }
 
-    /// Records an effect that a malicious or crashed client may have had, at any time after `began`.
+    /// Records an effect that a malicious or crashed client may have had, at any time after
+    /// `began`.
     pub fn note_possible(&self, who: &str, began: Moment, result: ClientResult) {
         self.write(who, Call::Ghost, began, None, result);
     }
 
-    /// Checks the history, and panics if there is a violation. If too many operations overlap for the exact checker, uses only
-    /// the fast checker, and prints a note.
+    /// Checks the history, and panics if there is a violation. If too many operations overlap for
+    /// the exact checker, uses only the fast checker, and prints a note.
     pub fn check(&self) -> CheckedBy {
         self.try_check().unwrap_or_else(|why| panic!("{why}"))
     }
@@ -117,8 +120,8 @@ impl HistoryRecorder {
         accept(&history, &check::check_history(&history))
     }
 
-    /// Returns the numbers of the tuples that clients have written, and of those that they have taken, according to their
-    /// answers.
+    /// Returns the numbers of the tuples that clients have written, and of those that they have
+    /// taken, according to their answers.
     pub fn acknowledged(&self) -> (Vec<u64>, Vec<u64>) {
         let (mut written, mut taken) = (Vec::new(), Vec::new());
         for (_, call, _, _, result) in &self.lines().operations {
@@ -161,7 +164,8 @@ impl HistoryRecorder {
         let taken = lines.surely_taken();
         let found =
             |tuple: &Tuple| TupleVersion::new(self.id_of(&lines, number_of(tuple)), tuple.clone());
-        // If a client certainly took a tuple, no other client can have taken it. So the checker need not consider such takes.
+        // If a client certainly took a tuple, no other client can have taken it. So the checker
+        // need not consider such takes.
         let is_possible = |result: &ClientResult| match result {
             ClientResult::MaybeTaken(tuple, _) => !taken.contains(&number_of(tuple)),
             _ => true,

@@ -6,8 +6,8 @@ use std::{env, thread};
 /// Is set in the process that repeats a test.
 const REPEATED: &str = "BTS_TEST_IN_USER_NAMESPACE";
 
-/// Returns false if this process has the rights. Otherwise runs the current test again in a user namespace, panics unless it passes
-/// there, and returns true.
+/// Returns false if this process has the rights. Otherwise runs the current test again in a user
+/// namespace, panics unless it passes there, and returns true.
 pub fn has_passed_in_user_namespace() -> bool {
     let probe = Command::new("unshare")
         .args(["--mount", "--net", "true"])

@@ -1,5 +1,5 @@
-//! A client that a test drives step by step. It authenticates like any other, and then sends whatever the test wants, valid or
-//! not.
+//! A client that a test drives step by step. It authenticates like any other, and then sends
+//! whatever the test wants, valid or not.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -68,7 +68,8 @@ impl ScriptedClient {
         }
     }
 
-    /// Connects to a replica. The error says why the replica refused, or why there is no connection.
+    /// Connects to a replica. The error says why the replica refused, or why there is no
+    /// connection.
     pub async fn connect(&mut self, replica: ReplicaId) -> Result<(), String> {
         let info = self
             .cluster

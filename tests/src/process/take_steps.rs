@@ -58,7 +58,8 @@ impl ScriptedClient {
         (target, tuple)
     }
 
-    /// Sends the read with which an `inp` begins to all connected replicas, and waits until a quorum has answered.
+    /// Sends the read with which an `inp` begins to all connected replicas, and waits until a
+    /// quorum has answered.
     pub async fn begin_inp(&mut self, template: Template) {
         let read = ReadRequest {
             space: space_name(),
@@ -81,8 +82,8 @@ impl ScriptedClient {
         self.take(&target.id, content, replacement.map(NewTuple::from))
     }
 
-    /// Sends a take request to these replicas, and waits for the first answer of each. A replica that cannot vote answers when it
-    /// knows the outcome.
+    /// Sends a take request to these replicas, and waits for the first answer of each. A replica
+    /// that cannot vote answers when it knows the outcome.
     pub async fn ask_for_votes(
         &mut self,
         of: &[ReplicaId],

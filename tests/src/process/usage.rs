@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bts_bench::usage::{Memory, cpu_of, memory_of};
 
-/// Returns the CPU time of all threads of a process so far. Linux reports it in hundredths of a second.
+/// Returns the CPU time of all threads of a process so far. Linux reports it in hundredths of a
+/// second.
 pub(crate) fn cpu_time(pid: u32) -> Duration {
     cpu_of(pid).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! Correct clients with a mixed workload. They use the real client library, and few keys, so that they compete. Their history is
-//! checked in the end.
+//! Correct clients with a mixed workload. They use the real client library, and few keys, so that
+//! they compete. Their history is checked in the end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -60,7 +60,8 @@ impl Workers {
         self
     }
 
-    /// Creates a group without clients. Clients that join use this recorder, and are numbered from `first`.
+    /// Creates a group without clients. Clients that join use this recorder, and are numbered from
+    /// `first`.
     pub fn writing(recorder: Arc<HistoryRecorder>, first: usize) -> Self {
         Self {
             recorder,
@@ -150,7 +151,8 @@ impl Workers {
         self.recorder.check();
     }
 
-    /// Waits until all clients have finished, and closes them. Does not check the history, because others continue it.
+    /// Waits until all clients have finished, and closes them. Does not check the history, because
+    /// others continue it.
     pub async fn leave(mut self) {
         self.end_work().await;
         self.close().await;
@@ -190,8 +192,8 @@ impl Workers {
     }
 }
 
-/// Runs the rounds of the client with this index. The first client also writes the token, a tuple that clients only read and
-/// swap.
+/// Runs the rounds of the client with this index. The first client also writes the token, a tuple
+/// that clients only read and swap.
 async fn work(
     space: RecordedSpace,
     index: usize,

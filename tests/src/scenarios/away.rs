@@ -1,5 +1,5 @@
-//! Stops a replica while clients continue with the others, and starts it again. Measures how long it needs to catch up, and how
-//! much this slows down the clients.
+//! Stops a replica while clients continue with the others, and starts it again. Measures how long
+//! it needs to catch up, and how much this slows down the clients.
 
 use std::time::{Duration, Instant};
 
@@ -106,7 +106,8 @@ impl Scenario for Away {
         Ok(())
     }
 
-    /// All replicas must hold the tuples that are left. The replica may have fetched 10 % plus 100 more than it lacked.
+    /// All replicas must hold the tuples that are left. The replica may have fetched 10 % plus 100
+    /// more than it lacked.
     async fn check(&mut self, round: Round, cluster: &mut Cluster) -> Result<String> {
         let lacked = round.new.div_ceil(LEFT_ONE_OF);
         let reports = settle(&cluster.client(1).await, |report| report.entries == lacked).await?;

@@ -21,7 +21,8 @@ const FAULTY: u16 = 0;
 pub struct Bench {
     #[command(flatten)]
     options: bts_bench::Bench,
-    /// Delay of each message, as between distant sites. The CPU time of the clients includes that of the delaying proxies.
+    /// Delay of each message, as between distant sites. The CPU time of the clients includes that
+    /// of the delaying proxies.
     #[arg(long, value_name = "MILLISECONDS")]
     delay: Option<u64>,
     /// Kill one replica.

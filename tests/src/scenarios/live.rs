@@ -23,8 +23,8 @@ const WRITERS: usize = 4;
 /// Number of writes in progress at once.
 const AT_ONCE: usize = 1024;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit of one attempt to connect. A replica that is starting does not answer, and a connection repeats lost packets less
-/// and less often.
+/// Time limit of one attempt to connect. A replica that is starting does not answer, and a
+/// connection repeats lost packets less and less often.
 const ATTEMPT: Duration = Duration::from_millis(100);
 
 /// A replica with many entries restarts, and must still have all of them.

@@ -1,5 +1,5 @@
-//! Steady work of all kinds, while a replica is killed, another one freezes, and the worker is killed, again and again. All data
-//! is removed again, so memory and disk must stop growing.
+//! Steady work of all kinds, while a replica is killed, another one freezes, and the worker is
+//! killed, again and again. All data is removed again, so memory and disk must stop growing.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -28,7 +28,8 @@ const STEP_MAX: Duration = Duration::from_secs(5);
 const CHECKPOINTS: u64 = 30;
 /// Shorter runs end before memory and disk have settled.
 const JUDGED_SECONDS_MIN: u64 = 600;
-/// By how much the peak of the last third of a run may exceed that of the second. A store grows in segments of 8 MiB.
+/// By how much the peak of the last third of a run may exceed that of the second. A store grows in
+/// segments of 8 MiB.
 const MEMORY_GROWTH_MIB_MAX: f64 = 8.0;
 const DISK_GROWTH_MIB_MAX: f64 = 16.0;
 
@@ -38,7 +39,8 @@ pub struct Mixed {
     /// Duration in seconds. Growth counts as a failure only from 600 on.
     #[arg(long, default_value_t = 3600, value_parser = positive::<u64>())]
     seconds: u64,
-    /// The program `bts-replica`. Without it, the replicas run with the allocator of the tests, whose peaks vary more.
+    /// The program `bts-replica`. Without it, the replicas run with the allocator of the tests,
+    /// whose peaks vary more.
     #[arg(long, value_name = "PATH")]
     replica: Option<PathBuf>,
 }

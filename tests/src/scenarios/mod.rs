@@ -1,5 +1,5 @@
-//! Long runs with real processes: `cargo run --release -p bts-tests -- run SCENARIO`. A *scenario* consists of a workload, a
-//! schedule of faults and a checker. This file runs it.
+//! Long runs with real processes: `cargo run --release -p bts-tests -- run SCENARIO`. A *scenario*
+//! consists of a workload, a schedule of faults and a checker. This file runs it.
 
 pub mod attack;
 mod away;
@@ -55,7 +55,8 @@ impl LongRun {
     }
 }
 
-/// In each round, the workload and the faults run at the same time. The checker runs when both have ended.
+/// In each round, the workload and the faults run at the same time. The checker runs when both have
+/// ended.
 trait Scenario {
     /// The clients and the observations of one round.
     type Round;

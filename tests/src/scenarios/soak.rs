@@ -1,4 +1,5 @@
-//! Writes and takes tuples for a long time, and samples the latency, the memory and the disk usage, which should not grow.
+//! Writes and takes tuples for a long time, and samples the latency, the memory and the disk usage,
+//! which should not grow.
 
 use std::time::Duration;
 

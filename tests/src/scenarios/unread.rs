@@ -1,5 +1,6 @@
-//! Passes many tasks through a cluster with a small quota. Nobody reads their results, and the queue has its default settings. The
-//! producer and the worker share a client key, so results and waiting tasks compete for one quota.
+//! Passes many tasks through a cluster with a small quota. Nobody reads their results, and the
+//! queue has its default settings. The producer and the worker share a client key, so results and
+//! waiting tasks compete for one quota.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! A cluster for directed tests. Nothing fails by itself: the test decides what happens, step by step.
+//! A cluster for directed tests. Nothing fails by itself: the test decides what happens, step by
+//! step.
 //!
 //! ```no_run
 //! use bts_tests::sim::cluster::{Cluster, template, tuple};
@@ -17,14 +18,17 @@
 //! # let _ = swap;
 //! ```
 //!
-//! * Tuples and templates consist of words. Numbers become unsigned integers, and other words become texts. In templates, `*`
-//!   matches anything, and `uint` and `text` match all values of a type.
-//! * `out`, `rdp`, `inp`, `take` (an `in`) and `swapp` wait until the operation ends, and panic after a minute of virtual
-//!   time. `start` does not wait. `finish` waits for an operation that was started.
-//! * [`World::hold`] delays the messages that its filter selects until [`World::release`], and [`World::lose`] drops them.
-//!   [`World::send`] sends a message in the name of any node.
-//! * The replicas listed in [`Cluster::new`] are scripted: they send nothing by themselves. [`Cluster::heard`] returns what they
-//!   received, and [`Cluster::forge`] signs with their private keys. [`Cluster::with`] takes any other machine.
+//! * Tuples and templates consist of words. Numbers become unsigned integers, and other words
+//!   become texts. In templates, `*` matches anything, and `uint` and `text` match all values of a
+//!   type.
+//! * `out`, `rdp`, `inp`, `take` (an `in`) and `swapp` wait until the operation ends, and panic
+//!   after a minute of virtual time. `start` does not wait. `finish` waits for an operation that
+//!   was started.
+//! * [`World::hold`] delays the messages that its filter selects until [`World::release`], and
+//!   [`World::lose`] drops them. [`World::send`] sends a message in the name of any node.
+//! * The replicas listed in [`Cluster::new`] are scripted: they send nothing by themselves.
+//!   [`Cluster::heard`] returns what they received, and [`Cluster::forge`] signs with their private
+//!   keys. [`Cluster::with`] takes any other machine.
 //! * `c.show()` prints all events from then on. To see them, run `cargo test NAME -- --nocapture`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -60,8 +64,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster of `n` replicas, of which up to `f` may be faulty. The replicas in `scripted` send nothing by
-    /// themselves.
+    /// Creates a cluster of `n` replicas, of which up to `f` may be faulty. The replicas in
+    /// `scripted` send nothing by themselves.
     pub fn new(n: u16, f: usize, scripted: &[u16]) -> Self {
         Self::of(Setup::fault_free(n, f), scripted)
     }
@@ -252,7 +256,8 @@ impl Cluster {
         }
     }
 
-    /// Ends all watches. Checks the watches, the keys and the history. Panics on a violation, or if the exact checker gives up.
+    /// Ends all watches. Checks the watches, the keys and the history. Panics on a violation, or if
+    /// the exact checker gives up.
     pub fn check_history(&mut self) {
         self.world.end_watches();
         self.world.check_keys();

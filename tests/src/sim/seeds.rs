@@ -91,7 +91,8 @@ impl Ended {
     }
 }
 
-/// Runs a seed again with a trace, and describes the result. With `print`, each event is printed as it happens.
+/// Runs a seed again with a trace, and describes the result. With `print`, each event is printed as
+/// it happens.
 pub fn explain(seed: u64, print: bool) -> String {
     let mut run = Run::new(seed);
     let mut lines = vec![run.params.to_string()];
@@ -115,7 +116,8 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Calls a function. If it panics, returns the message instead of printing it. Other threads are not affected.
+/// Calls a function. If it panics, returns the message instead of printing it. Other threads are
+/// not affected.
 pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -137,8 +139,8 @@ pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| text.unwrap_or_default())
 }
 
-/// Starts the seeds in order on several threads, and passes each result to `tell`. With `first`, starts no further seed after a
-/// failure.
+/// Starts the seeds in order on several threads, and passes each result to `tell`. With `first`,
+/// starts no further seed after a failure.
 pub fn run(seeds: Range<u64>, threads: usize, first: bool, tell: impl Fn(&Ended) + Sync) -> Batch {
     let next = AtomicU64::new(seeds.start);
     let all = Mutex::new(Batch::default());

@@ -58,7 +58,8 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Returns the setup of a cluster without faults. Each message takes 1 ms, and each sync 0.5 ms.
+    /// Returns the setup of a cluster without faults. Each message takes 1 ms, and each sync 0.5
+    /// ms.
     pub fn fault_free(replicas: u16, faults: usize) -> Self {
         Self {
             seed: 0,

@@ -1,4 +1,5 @@
-//! The events of a run as text. Nothing is recorded by default, because a failed seed can be run again.
+//! The events of a run as text. Nothing is recorded by default, because a failed seed can be run
+//! again.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -6,7 +7,8 @@ use std::sync::{Arc, Mutex};
 /// Maximum number of lines. New lines replace the oldest ones.
 pub const LINES_KEPT: usize = 200;
 
-/// A trace, empty unless switched on. Clones share the lines, so a clone still has them after a panic.
+/// A trace, empty unless switched on. Clones share the lines, so a clone still has them after a
+/// panic.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     on: bool,

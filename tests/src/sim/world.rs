@@ -1,8 +1,9 @@
-//! The simulated cluster: replicas, clients, a network, and a virtual clock that jumps from event to event. A seed always
-//! produces the same run.
+//! The simulated cluster: replicas, clients, a network, and a virtual clock that jumps from event
+//! to event. A seed always produces the same run.
 //!
-//! Other modules contain parts of [`World`]: `drivers` passes inputs to the state machines and connects them, and `process` stores
-//! the records and files of a replica, and crashes and restarts it.
+//! Other modules contain parts of [`World`]: `drivers` passes inputs to the state machines and
+//! connects them, and `process` stores the records and files of a replica, and crashes and restarts
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -68,7 +69,8 @@ pub struct ReplicaNode {
 }
 
 impl ReplicaNode {
-    /// Returns whether the peers accept the write-ahead log. They always accept that of a Byzantine replica.
+    /// Returns whether the peers accept the write-ahead log. They always accept that of a Byzantine
+    /// replica.
     pub(crate) fn wal_verdict(&self) -> WalVerdict {
         let supervisor = self.supervisor.as_ref();
         supervisor.map_or(WalVerdict::Accepted, Supervisor::wal_verdict)
@@ -126,7 +128,8 @@ pub struct World {
     schedule: EventQueue<Self>,
     violations: Vec<String>,
     healing: bool,
-    /// Whether more than `f` replicas may be faulty, so that the invariants of the protocol need not hold.
+    /// Whether more than `f` replicas may be faulty, so that the invariants of the protocol need
+    /// not hold.
     pub(crate) has_too_many_faults: bool,
     /// The replicas that have got a later cluster file than the first.
     pub(crate) cluster_files: BTreeMap<ReplicaId, Arc<Configuration>>,
@@ -287,7 +290,8 @@ impl World {
         self.steps
     }
 
-    /// Leaves the current event out of [`Self::steps`], because it was only a poll by a workload that waits.
+    /// Leaves the current event out of [`Self::steps`], because it was only a poll by a workload
+    /// that waits.
     pub(crate) fn discount_step(&mut self) {
         self.steps -= 1;
     }
@@ -360,8 +364,8 @@ impl World {
         self.now_us = self.now_us.max(end);
     }
 
-    /// Runs until the condition holds, a violation is recorded, or no event is left within `span_us` of virtual time. Returns
-    /// whether the condition holds.
+    /// Runs until the condition holds, a violation is recorded, or no event is left within
+    /// `span_us` of virtual time. Returns whether the condition holds.
     pub fn run_until(&mut self, span_us: u64, holds: impl Fn(&Self) -> bool) -> bool {
         let end = self.now_us.saturating_add(span_us);
         loop {
@@ -408,8 +412,8 @@ impl World {
         self.schedule.plan(at_us, event);
     }
 
-    /// Drops the notices about the old connections of a machine. These notices would otherwise reach its next process, or arrive in
-    /// its next configuration.
+    /// Drops the notices about the old connections of a machine. These notices would otherwise
+    /// reach its next process, or arrive in its next configuration.
     pub(crate) fn drop_notices(&mut self, to: Node) {
         self.schedule.drop_notices(to);
         if let Node::Replica(id) = to
@@ -471,7 +475,8 @@ impl World {
         }
     }
 
-    /// Plans the tick that the machine wants. Ticks that were planned before are dropped when their time comes.
+    /// Plans the tick that the machine wants. Ticks that were planned before are dropped when their
+    /// time comes.
     pub(crate) fn arm(&mut self, node: Node) {
         let deadline = self.deadline(node).map(|(at, _)| at);
         let now_us = self.now_us;

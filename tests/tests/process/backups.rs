@@ -16,7 +16,8 @@ use crate::large::{Outcome, random};
 
 const TUPLES: u64 = 40;
 
-/// Runs `disturb` when a backup has begun to fetch its snapshots. Returns by how many generations the cluster has advanced.
+/// Runs `disturb` when a backup has begun to fetch its snapshots. Returns by how many generations
+/// the cluster has advanced.
 async fn back_up_during(
     disturb: impl AsyncFnOnce(&mut Cluster, &mut Operator) -> Outcome,
 ) -> Result<u64, Box<dyn std::error::Error>> {
@@ -59,7 +60,8 @@ async fn back_up_during(
     Ok(newest.cluster().configuration().generation().number)
 }
 
-/// The scratch directory has the unfinished backup from the start. Each further file is one of a snapshot.
+/// The scratch directory has the unfinished backup from the start. Each further file is one of a
+/// snapshot.
 fn has_fetched(directory: &Path) -> bool {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut scratch = entries.flat_map(|entry| fs::read_dir(entry.path()));

@@ -1,4 +1,5 @@
-//! Calls of several steps that fail, or are cancelled, at any step: their timeouts, and what their errors say.
+//! Calls of several steps that fail, or are cancelled, at any step: their timeouts, and what their
+//! errors say.
 
 use std::time::Duration;
 
@@ -177,7 +178,8 @@ async fn calls_that_wait_for_results_outlast_an_outage() -> Outcome {
     Ok(())
 }
 
-/// a faulty replica could keep a signed request until the right is granted. So only an unsigned one has no effect.
+/// a faulty replica could keep a signed request until the right is granted. So only an
+/// unsigned one has no effect.
 #[tokio::test]
 async fn calls_without_the_right_sign_nothing() -> Outcome {
     let cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;

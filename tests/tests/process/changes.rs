@@ -63,7 +63,8 @@ async fn start_work(cluster: &Cluster) -> Workers {
     workers
 }
 
-/// Each kind of change, one after the other. The workers panic if an operation fails, and their history is checked.
+/// Each kind of change, one after the other. The workers panic if an operation fails, and their
+/// history is checked.
 #[tokio::test]
 async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     let mut cluster = Cluster::start(NODE, deployment(), &[(LIAR, Behavior::Liar)]).await;
@@ -188,7 +189,8 @@ async fn restrict_and_exclude_a_client(cluster: &Cluster) {
     until("the tuple of the excluded client expires", has_expired).await;
 }
 
-/// A replica without a disk cannot take part in changes. It keeps answering as if the first configuration had not ended.
+/// A replica without a disk cannot take part in changes. It keeps answering as if the first
+/// configuration had not ended.
 #[tokio::test]
 async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_configuration() {
     let deployment = deployment();
@@ -220,7 +222,8 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     let [mut one, mut other] = [first.unchanged(), first.unchanged()];
     one.policy.remove(&key(&cluster, STOLEN));
     other.policy.remove(&key(&cluster, 2));
-    // One operator key cannot stop a replica, however often it approves. Neither can a client that is not an operator.
+    // One operator key cannot stop a replica, however often it approves. Neither can a client that
+    // is not an operator.
     for _ in 0..2 {
         assert!(matches!(
             show(0, 0, &one).await,
@@ -247,8 +250,8 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     workers.finish().await;
 }
 
-/// A8: a replica that was down during several changes catches up by itself. One that has lost its data takes part again only
-/// after the next change.
+/// A8: a replica that was down during several changes catches up by itself. One that has lost its
+/// data takes part again only after the next change.
 #[tokio::test]
 async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     let mut cluster = Cluster::start(NODE, deployment(), &[]).await;

@@ -16,7 +16,8 @@ use crate::NODE;
 /// Numbers of replicas that have voted for the take request when its client crashes.
 const VOTES: [usize; 5] = [0, 1, 2, 3, 4];
 
-/// Maximum number of attempts to crash after a given number of votes. An attempt fails if others take the tuple first.
+/// Maximum number of attempts to crash after a given number of votes. An attempt fails if others
+/// take the tuple first.
 const ATTEMPTS_MAX: usize = 20;
 
 #[tokio::test]
@@ -42,7 +43,8 @@ async fn die_at_every_step(swaps: bool) {
     workers.finish().await;
 }
 
-/// Writes a tuple, begins to take it, and crashes. Returns false if others took the tuple before this many replicas had voted.
+/// Writes a tuple, begins to take it, and crashes. Returns false if others took the tuple before
+/// this many replicas had voted.
 async fn die_after(
     votes: usize,
     key: &str,
@@ -114,8 +116,8 @@ async fn request_votes(
     }
 }
 
-/// A writer crashes when only one replica has its entry. A client reads the entry, and then the test pauses this replica. The
-/// next reader must find the entry too.
+/// A writer crashes when only one replica has its entry. A client reads the entry, and then the
+/// test pauses this replica. The next reader must find the entry too.
 #[tokio::test]
 async fn clients_that_crash_in_an_out_write_all_or_nothing() {
     let mut cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;

@@ -32,7 +32,8 @@ async fn stop_and_start(cluster: &mut Cluster, replica: u16) {
     cluster.wait_ready(replica).await;
 }
 
-/// Stops replica 3, copies its store, and starts it again. Returns the directories of the store and of the copy.
+/// Stops replica 3, copies its store, and starts it again. Returns the directories of the store and
+/// of the copy.
 async fn copy_store(cluster: &mut Cluster) -> (PathBuf, PathBuf) {
     let data = cluster.deployment().data_of(ReplicaId(3));
     let copy = data.with_extension("copy");
@@ -160,7 +161,8 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     workers.finish().await;
 }
 
-/// A8: a copy may lack only entries that nobody has taken. The peers notice this too, even if they were killed themselves.
+/// A8: a copy may lack only entries that nobody has taken. The peers notice this too, even if they
+/// were killed themselves.
 #[tokio::test]
 async fn durable_a8_replica_without_the_last_entries_is_excluded() {
     let mut cluster = cluster().await;
@@ -169,7 +171,8 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
     let (data, copy) = copy_store(&mut cluster).await;
     let mut scripted = cluster.scripted_client().await;
     scripted.write(Tuple(vec!["after the copy".into()])).await;
-    // The replica announces the length of its log after half a second, and the peers store it within a second.
+    // The replica announces the length of its log after half a second, and the peers store it
+    // within a second.
     sleep(Duration::from_secs(4)).await;
     cluster.kill(&[0, 1, 2, 3]);
     fs::remove_dir_all(&data).expect("it exists");
@@ -275,7 +278,8 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     stop_and_start(&mut cluster, 2).await;
 }
 
-/// the default quota follows the disk space, also if another program had most of the disk at the start.
+/// the default quota follows the disk space, also if another program had most of the disk at
+/// the start.
 #[tokio::test]
 #[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 async fn durable_quota_grows_when_the_disk_is_cleaned() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,5 @@
-//! Clusters with malicious replicas: one of four that misbehaves in each known way, and two of seven together.
+//! Clusters with malicious replicas: one of four that misbehaves in each known way, and two of
+//! seven together.
 
 use std::time::{Duration, Instant};
 
@@ -36,8 +37,8 @@ async fn faulty_wrong_certificates_are_survived_and_reported() {
     noticed(async || forgeries_of(&cluster, FAULTY).await).await;
 }
 
-/// Here s2 is malicious instead of s1, because all tests in this process share one log. So only this test can cause lines about
-/// s2.
+/// Here s2 is malicious instead of s1, because all tests in this process share one log. So only
+/// this test can cause lines about s2.
 #[tokio::test]
 async fn faulty_altered_entries_are_survived_and_reported() {
     logged::start();
@@ -157,7 +158,8 @@ async fn survives_at(faulty: u16, behavior: Behavior) -> Cluster {
     cluster
 }
 
-/// Waits until `count` returns more than 0. The clients may finish before the first invalid message arrives.
+/// Waits until `count` returns more than 0. The clients may finish before the first invalid message
+/// arrives.
 async fn noticed(count: impl AsyncFn() -> u64) {
     until("somebody notices", async || {
         (count().await > 0).then_some(())

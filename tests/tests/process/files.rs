@@ -1,4 +1,5 @@
-//! The files of large values on the disks of the replicas.
+//! The files of large values on the disks of the replicas (R-8.13, R-8.14, R-8.15, R-8.16, R-8.18,
+//!
 
 use std::fs;
 use std::path::PathBuf;
@@ -250,7 +251,8 @@ async fn partial_uploads_burden_only_their_author() -> Outcome {
 #[tokio::test]
 async fn file_of_an_interrupted_writer_resumes_or_goes() -> Outcome {
     let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
-    // Progress is that of a quorum. With four replicas, a slow one could be in the first quorum of the second writer.
+    // Progress is that of a quorum. With four replicas, a slow one could be in the first quorum of
+    // the second writer.
     cluster.kill(&[3]);
     let path = cluster.deployment().path().join("scan");
     fs::write(&path, random(30_000_000))?;

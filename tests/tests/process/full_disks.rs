@@ -1,5 +1,6 @@
-//! Full clusters. A client that fills its quota does not stop others from writing. If the whole store is full,
-//! clients can still take tuples, which frees disk space, and workers can still empty a queue.
+//! Full clusters. A client that fills its quota does not stop others from writing.
+//! If the whole store is full, clients can still take tuples, which frees disk space, and workers
+//! can still empty a queue.
 
 use std::time::Duration;
 
@@ -85,8 +86,8 @@ async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
     one.out(("task", 1_u64)).await.expect("within the quota");
 }
 
-/// With a large quota, one client fills the whole store. The disk headroom still lets clients take tuples, which frees disk space
-/// for new ones.
+/// With a large quota, one client fills the whole store. The disk headroom still lets clients take
+/// tuples, which frees disk space for new ones.
 #[tokio::test]
 async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;

@@ -54,7 +54,8 @@ async fn checkpoints_free_the_quota_of_released_locks_while_a_replica_is_down() 
     Ok(())
 }
 
-/// Returns false if the outcome is unknown. Only the second checkpoint frees garbage, and a write that has waited for both is old by then.
+/// Returns false if the outcome is unknown. Only the second checkpoint frees garbage, and a write
+/// that has waited for both is old by then.
 async fn lock_and_release(space: &Space, name: usize) -> Result<bool, Error> {
     let mutex = space
         .with_lease_ttl(4 * TIMEOUT)
@@ -142,7 +143,8 @@ async fn changes_become_known_while_a_replica_fills_its_store() -> Outcome {
     Ok(())
 }
 
-/// Clients fill the store to its limit, and then replace a part of it, so that its snapshot differs from the initial state.
+/// Clients fill the store to its limit, and then replace a part of it, so that its snapshot differs
+/// from the initial state.
 #[tokio::test]
 #[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 async fn changes_succeed_with_the_largest_store_that_a_disk_allows() -> Outcome {

@@ -1,4 +1,5 @@
-//! Keys, logs, watches, expiry and locks, while one replica lies and the others are killed and restarted.
+//! Keys, logs, watches, expiry and locks, while one replica lies and the others are killed and
+//! restarted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -199,7 +200,8 @@ async fn locks_exclude_and_barriers_wait_despite_a_liar_and_a_restart() -> Resul
 
 #[tokio::test]
 async fn waiters_are_served_in_order_and_own_writes_are_combined() -> Result<(), Error> {
-    // The next waiter overtakes one that needs longer than its reservation, as it may on a busy machine.
+    // The next waiter overtakes one that needs longer than its reservation, as it may on a busy
+    // machine.
     let deployment = Deployment::new(4, 1, CLIENTS as usize)
         .durable()
         .with_limits("[timing]\nreservation_ms = 10000");
@@ -279,8 +281,8 @@ async fn lease_that_expires_on_its_way_is_not_returned() {
     let client = Client::connect(config.expect("a client"))
         .await
         .expect("a quorum runs");
-    // A round trip is shorter than the TTL, so renewals succeed, but longer than the part of the TTL for which the holder trusts
-    // its lease.
+    // A round trip is shorter than the TTL, so renewals succeed, but longer than the part of the
+    // TTL for which the holder trusts its lease.
     let slow = NetworkConditions {
         latency_ms: 910,
         ..NetworkConditions::default()
@@ -294,7 +296,8 @@ async fn lease_that_expires_on_its_way_is_not_returned() {
     assert!(matches!(error.reason(), Error::LeaseLost), "{error}");
 }
 
-/// Uses `amount` of a resource for a moment, and checks that all holders together stay within its capacity.
+/// Uses `amount` of a resource for a moment, and checks that all holders together stay within its
+/// capacity.
 async fn occupy(lease: Lease, used: &AtomicU64, amount: u64, capacity: u64) -> Result<(), Error> {
     assert!(used.fetch_add(amount, Ordering::SeqCst) + amount <= capacity);
     tokio::time::sleep(Duration::from_millis(200)).await;

@@ -1,4 +1,5 @@
-//! The log messages of all clients in this process. The clients run in several threads and share one log.
+//! The log messages of all clients in this process. The clients run in several threads and share
+//! one log.
 
 use std::io::{self, Write};
 use std::sync::{Mutex, Once, PoisonError};

@@ -1,5 +1,5 @@
-//! Clusters of real processes, which communicate over QUIC on loopback or in network namespaces. Correct clients work during
-//! faults, and their history is checked.
+//! Clusters of real processes, which communicate over QUIC on loopback or in network namespaces.
+//! Correct clients work during faults, and their history is checked.
 
 mod backups;
 mod calls;

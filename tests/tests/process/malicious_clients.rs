@@ -1,5 +1,5 @@
-//! Malicious clients: they sign several take requests or contents, send forged or old messages, do not finish their takes, or flood
-//! replicas with requests.
+//! Malicious clients: they sign several take requests or contents, send forged or old messages, do
+//! not finish their takes, or flood replicas with requests.
 
 use std::thread;
 
@@ -59,7 +59,8 @@ fn take_request(
     })
 }
 
-/// Waits until all replicas know the outcome of a take request, and returns whether it has won. Asserts that they agree.
+/// Waits until all replicas know the outcome of a take request, and returns whether it has won.
+/// Asserts that they agree.
 async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: ClientBody) -> bool {
     let request = scripted.send(replicas, take);
     let outcome = |body| match body {
@@ -219,8 +220,8 @@ async fn malicious_client_that_floods_does_not_block_others() {
     assert!(checked > 500, "the flood did not arrive: {report:?}");
 }
 
-/// A client in its own thread. It sends each replica invalid signatures without pause, which are cheap to make and expensive to
-/// check.
+/// A client in its own thread. It sends each replica invalid signatures without pause, which are
+/// cheap to make and expensive to check.
 struct Flood {
     stop: oneshot::Sender<()>,
     thread: thread::JoinHandle<()>,

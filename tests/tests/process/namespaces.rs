@@ -1,5 +1,5 @@
-//! Each replica and each client has its own network namespace. Links are cut in one or both directions, processes are paused and
-//! killed, and the history of the clients is checked.
+//! Each replica and each client has its own network namespace. Links are cut in one or both
+//! directions, processes are paused and killed, and the history of the clients is checked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Runs the fuzz targets without a fuzzer, with the stored corpus and with random messages. Also checks how much memory decoding
-//! needs.
+//! Runs the fuzz targets without a fuzzer, with the stored corpus and with random messages. Also
+//! checks how much memory decoding needs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,11 +27,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 const CORPORA_BYTES_MAX: usize = 300_000;
-/// Memory that decoding may use besides the decoded value. A list that claims to be long gets a capacity of 1 MB at once, and three
-/// lists can be nested.
+/// Memory that decoding may use besides the decoded value. A list that claims to be long gets a
+/// capacity of 1 MB at once, and three lists can be nested.
 const ALLOCATED_AT_ONCE_MAX: u64 = 3 << 20;
-/// Maximum ratio between the memory and the encoded bytes of a value. A counter without a name takes 2 encoded bytes and 32 bytes
-/// of memory, and a growing list has up to half as much in reserve.
+/// Maximum ratio between the memory and the encoded bytes of a value. A counter without a name
+/// takes 2 encoded bytes and 32 bytes of memory, and a growing list has up to half as much in
+/// reserve.
 const GROWTH_MAX: u64 = 48;
 
 #[test]
@@ -86,7 +87,8 @@ fn fuzz_prefixes_of_recorded_messages_are_refused() {
     assert!(met >= 50, "only {met} messages decode");
 }
 
-/// A message may claim a list or text of any length. The decoder needs little memory if the bytes are missing.
+/// A message may claim a list or text of any length. The decoder needs little memory if the bytes
+/// are missing.
 #[test]
 fn fuzz_claims_of_length_take_no_memory() {
     let claims: [&[u8]; 3] = [
@@ -129,8 +131,8 @@ fn fuzz_long_messages_take_bounded_memory() {
     }
 }
 
-/// A faulty replica sends a snapshot of many records that need no signature. If the time to verify it were quadratic, this test
-/// would exceed its time limit.
+/// A faulty replica sends a snapshot of many records that need no signature. If the time to verify
+/// it were quadratic, this test would exceed its time limit.
 #[test]
 fn fuzz_time_to_verify_a_snapshot_is_linear() {
     const MANY: u16 = 30_000;

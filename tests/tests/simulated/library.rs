@@ -1,4 +1,5 @@
-//! Short runs of the simulation of the client library. For long runs, use `cargo run --release -p bts-tests -- library --seeds 10000`.
+//! Short runs of the simulation of the client library. For long runs, use
+//! `cargo run --release -p bts-tests -- library --seeds 10000`.
 
 use bts_tests::kit::runs::{Detail, run_all};
 use bts_tests::kit::short_or_long;

@@ -1,4 +1,5 @@
-//! The checks that need no network, disk or clock. They are one program, so that they keep all cores busy.
+//! The checks that need no network, disk or clock. They are one program, so that they keep all
+//! cores busy.
 
 mod accidents;
 mod cost;

@@ -49,7 +49,8 @@ fn model_holds_with_three_takes() {
     );
 }
 
-/// A11: a recovery never decides a second take request. Mutants in `tests/mutants.toml` break the rules that prevent this.
+/// A11: a recovery never decides a second take request. Mutants in `tests/mutants.toml` break the
+/// rules that prevent this.
 #[test]
 fn model_a11_holds_up_to_ballot_2() {
     assert_eq!(
@@ -118,7 +119,8 @@ fn model_omitted_details_do_not_matter() {
     holds(&unreduced);
 }
 
-/// A garbage-collected entry does not come back, whatever the order of messages is. Late replicas remove it too.
+/// A garbage-collected entry does not come back, whatever the order of messages is. Late replicas
+/// remove it too.
 #[test]
 fn model_a5_c1_collected_entry_does_not_return() {
     let verdict = gc::run(&GcBounds::default());
@@ -127,7 +129,8 @@ fn model_a5_c1_collected_entry_does_not_return() {
     assert_met(&verdict, &["collected", "dropped", "finished"]);
 }
 
-/// A faulty replica announces a version that does not exist. The others keep the decision that ended the entry.
+/// A faulty replica announces a version that does not exist. The others keep the decision that
+/// ended the entry.
 #[test]
 fn model_a5_c1_invented_version_does_not_remove_the_decision() {
     let bounds = GcBounds {

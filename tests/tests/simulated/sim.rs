@@ -1,5 +1,5 @@
-//! Short runs of the simulator: seeds that failed before, and some others. For long runs, use `cargo run --release -p bts-tests
-//! -- sim --seeds 100000`.
+//! Short runs of the simulator: seeds that failed before, and some others. For long runs, use
+//! `cargo run --release -p bts-tests -- sim --seeds 100000`.
 
 use bts_tests::kit::rng::Rng;
 use bts_tests::kit::short_or_long;
@@ -29,7 +29,8 @@ fn sim_seeds_hold() {
         "{} are too long for the exact checker",
         batch.undecided
     );
-    // About twenty situations are so rare that each change of a hash decides anew whether these seeds reach them.
+    // About twenty situations are so rare that each change of a hash decides anew whether these
+    // seeds reach them.
     let missing = batch.coverage.missing();
     assert!(
         missing.len() <= 20,
@@ -49,7 +50,8 @@ fn sim_reconfigurations_succeed() {
     }
 }
 
-/// A8: the faulty replicas have lost their logs, or a part of them. They stay out until they are replaced.
+/// A8: the faulty replicas have lost their logs, or a part of them. They stay out until they are
+/// replaced.
 #[test]
 fn sim_a8_replicas_with_lost_logs_are_excluded() {
     let mut coverage = Coverage::default();
@@ -69,7 +71,8 @@ fn sim_a8_replicas_with_lost_logs_are_excluded() {
     }
 }
 
-/// writes fail, and replicas rebuild themselves from their disks without a restart. `BTS_SEEDS` sets the number of seeds.
+/// writes fail, and replicas rebuild themselves from their disks without a restart.
+/// `BTS_SEEDS` sets the number of seeds.
 #[test]
 fn sim_failed_writes_lose_nothing() {
     let count = std::env::var("BTS_SEEDS").map_or(Ok(FAILED_WRITES), |seeds| seeds.parse());

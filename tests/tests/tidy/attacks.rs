@@ -1,4 +1,5 @@
-//! Checks that each attack in docs/attacks.md has a test with its mark, such as `a8`, in the name, or a listed exception.
+//! Checks that each attack in docs/attacks.md has a test with its mark, such as `a8`, in the name,
+//! or a listed exception.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Checks what cargo-deny does not: the features of the dependencies, and the oldest compiler that all of them
-//! support.
+//! Checks what cargo-deny does not: the features of the dependencies, and the oldest compiler that
+//! all of them support.
 
 use std::collections::BTreeSet;
 use std::process::Command;

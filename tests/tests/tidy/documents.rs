@@ -1,5 +1,5 @@
-//! Checks what the documents say about the repository: links resolve, the code map names existing files, each package has
-//! a description, and the test command is that of CI.
+//! Checks what the documents say about the repository: links resolve, the code map names existing
+//! files, each package has a description, and the test command is that of CI.
 
 use std::collections::BTreeSet;
 use std::path::Path;

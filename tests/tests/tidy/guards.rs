@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::{demand_none, tree};
 
-/// The actions that are no record, message or snapshot of a replica. The simulator checks only their results.
+/// The actions that are no record, message or snapshot of a replica. The simulator checks only
+/// their results.
 const OTHER_ACTIONS: [&[&str]; 4] = [
     // Facts about several replicas, which `guards/view.rs` computes.
     &[

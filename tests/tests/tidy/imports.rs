@@ -1,5 +1,6 @@
-//! Checks that the modules of a package do not import each other in cycles, so that they can be read from the bottom up. A module
-//! and its parent may import each other. The top-level directories of a package must not form cycles either.
+//! Checks that the modules of a package do not import each other in cycles, so that they can be
+//! read from the bottom up. A module and its parent may import each other. The top-level
+//! directories of a package must not form cycles either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +64,8 @@ fn consensus_imports_no_module_about_tuples_or_messages() {
     assert!(found.is_empty(), "consensus depends on {found:?}");
 }
 
-/// Each part of the replica can be read without the dispatcher, and without the other parts except the kernel and the takes.
+/// Each part of the replica can be read without the dispatcher, and without the other parts except
+/// the kernel and the takes.
 #[test]
 fn parts_of_the_replica_import_only_what_is_below_them() {
     let (files, mut findings) = (tree::files("rs"), Vec::new());
@@ -156,7 +158,8 @@ fn is_within(inner: &str, outer: &str) -> bool {
     inner == outer || inner.starts_with(&format!("{outer}::"))
 }
 
-/// Returns the paths in a file that begin with `crate` or `super`, except for those in comments and tests.
+/// Returns the paths in a file that begin with `crate` or `super`, except for those in comments and
+/// tests.
 fn paths(text: &str) -> Vec<String> {
     let is_code = |line: &&str| !line.trim_start().starts_with("//");
     let code: Vec<_> = text.lines().filter(is_code).collect();
@@ -208,8 +211,8 @@ fn resolve(module: &str, path: &str, is_module: impl Fn(&str) -> bool) -> Option
     None
 }
 
-/// Returns the modules in cycles, and those between cycles. Repeatedly removes the modules that import nothing, or that no other
-/// one imports.
+/// Returns the modules in cycles, and those between cycles. Repeatedly removes the modules that
+/// import nothing, or that no other one imports.
 fn cyclic(mut imports: Imports) -> Imports {
     loop {
         let before = imports.len();

@@ -1,4 +1,5 @@
-//! Checks that all mutants in `tests/mutants.toml` fit the code, and that SECURITY.md sends reviewers to this code.
+//! Checks that all mutants in `tests/mutants.toml` fit the code, and that SECURITY.md sends
+//! reviewers to this code.
 
 use std::path::Path;
 

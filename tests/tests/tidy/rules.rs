@@ -1,8 +1,9 @@
-//! Checks that each numbered rule of the protocol documents is named by code in bts-core and by a test, and that code and tests
-//! name no undefined rules.
+//! Checks that each numbered rule of the protocol documents is named by code in bts-core and by a
+//! test, and that code and tests name no undefined rules.
 //!
-//! A rule is defined where its number is bold (`**R-4.2**`), in a heading, or in a row of a table. Code and comments write
-//! `R-4.2`, names of tests `r42`. A part (`R-4.2b`) also counts for the whole rule.
+//! A rule is defined where its number is bold (`**R-4.2**`), in a heading, or in a row of a table.
+//! Code and comments write `R-4.2`, names of tests `r42`. A part (`R-4.2b`) also counts for the
+//! whole rule.
 
 use std::collections::BTreeSet;
 
@@ -113,13 +114,15 @@ fn named_in_repository() -> (BTreeSet<String>, BTreeSet<String>) {
     (code, tests)
 }
 
-/// Returns whether this is a test file of any package. The checks in this directory name rules without testing them.
+/// Returns whether this is a test file of any package. The checks in this directory name rules
+/// without testing them.
 fn is_of_test_package(path: &str) -> bool {
     let is_test = path.starts_with("tests/") || path.contains("/tests/");
     is_test && !path.starts_with("tests/tests/tidy/")
 }
 
-/// Splits a file into code and tests. Unit tests are at the end of a file, or in a file of their own.
+/// Splits a file into code and tests. Unit tests are at the end of a file, or in a file of their
+/// own.
 fn split_at_tests(file: &Source) -> (&str, &str) {
     let is_all_tests = file.path.ends_with("tests.rs") || file.path.contains("/tests/");
     let bottom = if is_all_tests {

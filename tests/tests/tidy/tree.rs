@@ -61,8 +61,8 @@ fn read_from(root: &Path, path: &Path) -> Source {
     }
 }
 
-/// Adds the files of a directory. Skips hidden directories, and those that cargo fills, which contain a CACHEDIR.TAG.
-/// `target` lacks this file if a script has created it before cargo.
+/// Adds the files of a directory. Skips hidden directories, and those that cargo fills, which
+/// contain a CACHEDIR.TAG. `target` lacks this file if a script has created it before cargo.
 fn collect(directory: &Path, paths: &mut Vec<PathBuf>) {
     if directory.join("CACHEDIR.TAG").exists() || directory == root().join("target") {
         return;

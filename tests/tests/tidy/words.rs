@@ -1,5 +1,6 @@
-//! Searches the sources for forbidden words: marks of unfinished work; clocks, networks, threads and random order in bts-core;
-//! and calls that skip a check of signatures or rights. Also checks that each file begins with a description.
+//! Searches the sources for forbidden words: marks of unfinished work; clocks, networks, threads
+//! and random order in bts-core; and calls that skip a check of signatures or rights. Also checks
+//! that each file begins with a description.
 
 use crate::demand_none;
 use crate::tree::{self, Source};
@@ -13,7 +14,8 @@ const UNFINISHED: &[&str] = &[
     concat!("#[ign", "ore"),
 ];
 
-/// `bts-core/clippy.toml` forbids many of these types. This list also finds them behind `cfg` and in macros.
+/// `bts-core/clippy.toml` forbids many of these types. This list also finds them behind `cfg` and
+/// in macros.
 const NOT_IN_CORE: &[&str] = &[
     "std::net",
     "std::fs",
@@ -50,8 +52,8 @@ fn words_core_is_deterministic() {
     );
 }
 
-/// a reply may contain a take request only if the client may read it. Rust's visibility rules cannot enforce this, because
-/// tests of faulty replicas must create a `Disclosed` too.
+/// a reply may contain a take request only if the client may read it. Rust's visibility
+/// rules cannot enforce this, because tests of faulty replicas must create a `Disclosed` too.
 #[test]
 fn words_only_one_file_of_the_replica_discloses() {
     let mut findings = Vec::new();

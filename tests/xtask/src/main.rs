@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
-/// A test is slow if its name contains one of these words. The others are quick, so each test is run by exactly one of the two commands.
+/// A test is slow if its name contains one of these words. The others are quick, so each test is
+/// run by exactly one of the two commands.
 const SLOW: &str = include_str!("../slow.txt");
 
 struct Task {
@@ -38,7 +39,8 @@ fn run() -> io::Result<ExitCode> {
         let message = format!("there is no task {name:?}: `cargo xtask` lists them");
         return Err(io::Error::other(message));
     };
-    // Build scripts such as that of ring watch these variables of `cargo run`, and would build everything again.
+    // Build scripts such as that of ring watch these variables of `cargo run`, and would build
+    // everything again.
     for (variable, _) in env::vars_os() {
         let text = variable.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

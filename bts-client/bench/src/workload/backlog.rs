@@ -14,8 +14,8 @@ use crate::worker::{Histogram, Worker, histogram};
 /// Number of tasks for which the submitter waits at the same time.
 const READS_AT_ONCE: usize = 256;
 
-/// Pushes the tasks, starts a worker on each of the clients `workers`, and collects the results. Returns the time from the start until
-/// each task was removed.
+/// Pushes the tasks, starts a worker on each of the clients `workers`, and collects the results.
+/// Returns the time from the start until each task was removed.
 pub(crate) async fn run(
     submitter: &Worker,
     workers: &[Worker],

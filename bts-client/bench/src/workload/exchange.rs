@@ -1,5 +1,5 @@
-//! Producers write tuples to queues, and takers take them. After each take, the taker sends its producer a credit for one more
-//! tuple. This keeps the queues short, and refills them.
+//! Producers write tuples to queues, and takers take them. After each take, the taker sends its
+//! producer a credit for one more tuple. This keeps the queues short, and refills them.
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -10,7 +10,8 @@ use crate::worker::{Histogram, Worker};
 
 /// Number of queues in the workload `queues`.
 pub(super) const QUEUES: usize = 32;
-/// Initial credits of each taker. During the measurement, a queue holds at most this many tuples per taker.
+/// Initial credits of each taker. During the measurement, a queue holds at most this many tuples
+/// per taker.
 const AHEAD: usize = 2;
 
 #[derive(Debug)]
@@ -28,7 +29,8 @@ pub(super) enum Role {
     },
 }
 
-/// Assigns the roles. Half of the workers write tuples. The others take tuples from `queues` queues.
+/// Assigns the roles. Half of the workers write tuples. The others take tuples from `queues`
+/// queues.
 pub(super) fn roles(workers: usize, queues: usize) -> Vec<Role> {
     let producers = (workers / 2).max(1);
     let takers = workers.saturating_sub(producers);
@@ -66,7 +68,8 @@ pub(super) async fn exchange(
     }
 }
 
-/// Writes a tuple for each credit. At the end, writes one more for each taker, because the taker may be waiting.
+/// Writes a tuple for each credit. At the end, writes one more for each taker, because the taker
+/// may be waiting.
 async fn produce(
     worker: &Worker,
     mut credits: UnboundedReceiver<usize>,

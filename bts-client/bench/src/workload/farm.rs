@@ -21,7 +21,8 @@ pub(super) fn claimers(workers: &[Worker]) -> BTreeMap<usize, Claimer> {
     workers.iter().map(claimer).collect()
 }
 
-/// Pushes a task and then executes any task, in a loop. The queue holds at most one task per worker, so the workers compete.
+/// Pushes a task and then executes any task, in a loop. The queue holds at most one task per
+/// worker, so the workers compete.
 pub(super) async fn tasks(worker: &Worker, claimer: Claimer) -> Result<Histogram, BenchError> {
     let queue = queue(worker);
     let task = || async {

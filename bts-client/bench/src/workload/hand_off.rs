@@ -9,8 +9,8 @@ use crate::error::BenchError;
 use crate::tuples::{Tag, any_of};
 use crate::worker::{Histogram, Worker, histogram};
 
-/// Measures the time from the start of the `out` until both operations have ended. The taker decides which tuple is the last, and
-/// tells the writer, so that neither waits forever.
+/// Measures the time from the start of the `out` until both operations have ended. The taker
+/// decides which tuple is the last, and tells the writer, so that neither waits forever.
 pub(super) async fn hand_off(
     taker: &Worker,
     assignment: Assignment,

@@ -43,7 +43,8 @@ pub(crate) enum Workload {
     Queues,
     /// Push a task, claim one, and deliver its result, all in one task queue
     Tasks,
-    /// Push many tasks, run them on workers (4x8 is 4 workers with 8 slots), and read and remove the results
+    /// Push many tasks, run them on workers (4x8 is 4 workers with 8 slots), and read and remove
+    /// the results
     Backlog,
     /// Mix of 50 % reads, 20 % writes, 20 % takes and 10 % swaps
     Mixed,
@@ -86,7 +87,8 @@ impl Workload {
         )
     }
 
-    /// Returns whether all measured workers compete for the same data, so that some may be served less than others.
+    /// Returns whether all measured workers compete for the same data, so that some may be served
+    /// less than others.
     pub(super) fn do_workers_compete(self) -> bool {
         matches!(
             self,
@@ -122,8 +124,9 @@ impl Workload {
         roles.into_iter().enumerate().map(assignment).collect()
     }
 
-    /// Prepares the space. Replicas build an index when they first see a kind of template, and this must not be measured.
-    /// Neither must the race of all workers to write a lock that nobody has used yet.
+    /// Prepares the space. Replicas build an index when they first see a kind of template, and this
+    /// must not be measured. Neither must the race of all workers to write a lock that nobody has
+    /// used yet.
     pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), BenchError> {
         match self {
             Self::Hot => Ok(worker.out(Tag::Hot, 0).await?),
@@ -138,7 +141,8 @@ impl Workload {
         }
     }
 
-    /// Runs a worker, and returns its latencies. Returns `None` for a producer, which is not measured.
+    /// Runs a worker, and returns its latencies. Returns `None` for a producer, which is not
+    /// measured.
     pub(super) async fn work(
         self,
         worker: &Worker,

@@ -40,7 +40,8 @@ pub(super) async fn rdp_miss(worker: &Worker) -> Result<(), BenchError> {
     }
 }
 
-/// Takes a job from the worker's queue. If the queue is empty, the measurement ends for all workers.
+/// Takes a job from the worker's queue. If the queue is empty, the measurement ends for all
+/// workers.
 pub(super) async fn inp(worker: &Worker, own: usize) -> Result<(), BenchError> {
     if worker.space.inp(&any_of(Tag::Job, own)).await?.is_none() {
         worker.clock.stop();
@@ -63,7 +64,8 @@ pub(super) async fn swaps(worker: &Worker, own: usize) -> Result<Histogram, Benc
     Ok(latencies)
 }
 
-/// Takes the hot tuple and writes it again. At the end, each worker that still waits gets it once more, so all of them finish.
+/// Takes the hot tuple and writes it again. At the end, each worker that still waits gets it once
+/// more, so all of them finish.
 pub(super) async fn hot(worker: &Worker) -> Result<(), BenchError> {
     worker.take(&super::hot_template()).await?;
     Ok(worker.out(Tag::Hot, 0).await?)

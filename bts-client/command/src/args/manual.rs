@@ -1,4 +1,5 @@
-//! `bts completions` and `bts man`. Both generate their output from the definition of the command line.
+//! `bts completions` and `bts man`. Both generate their output from the definition of the command
+//! line.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

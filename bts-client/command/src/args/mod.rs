@@ -1,4 +1,5 @@
-//! The command line. The parser also checks tuples and templates, so `bts` reports mistakes before it connects.
+//! The command line. The parser also checks tuples and templates, so `bts` reports mistakes before
+//! it connects.
 
 pub(crate) mod help;
 pub(crate) mod manual;
@@ -32,15 +33,17 @@ use crate::up::{self, LIAR_COMMAND, Up, demo};
 use crate::value::Ttl;
 use crate::web::console::ConsoleOptions;
 
-/// How long `status` and `evidence` wait for a replica. Exceeds the 5 s after which an attempt to connect fails with a reason.
+/// How long `status` and `evidence` wait for a replica. Exceeds the 5 s after which an attempt to
+/// connect fails with a reason.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Byzantine fault-tolerant task queues, keys, locks and tuples, from the shell.
 #[derive(Debug, Parser)]
 #[command(name = "bts", version, next_help_heading = "Global options")]
 pub(crate) struct Args {
-    /// Settings of this client: cluster file, certificate, private key [default: $BTS_CONFIG, or else client.toml or the settings
-    /// of `bts up` in the current directory, or else ~/.config/bts/client.toml]
+    /// Settings of this client: cluster file, certificate, private key [default: $BTS_CONFIG, or
+    /// else client.toml or the settings of `bts up` in the current directory, or else
+    /// ~/.config/bts/client.toml]
     #[arg(
         long,
         global = true,
@@ -52,20 +55,21 @@ pub(crate) struct Args {
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) space: Option<String>,
-    /// Time limit for each call, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and `tasks wait` wait
-    /// indefinitely. `tasks work` and `tasks map` ignore this limit
+    /// Time limit for each call, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and
+    /// `tasks wait` wait indefinitely. `tasks work` and `tasks map` ignore this limit
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
-    /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)
+    /// Seal and open tuples with the sealing key that the client FOUNDER has created (see
+    /// `bts seal`)
     #[arg(long, global = true, value_name = "FOUNDER")]
     pub(crate) sealed: Option<String>,
-    /// See tuples as replicas store them: sealed, and with references instead of large values. Also write plain data into a
-    /// sealed space
+    /// See tuples as replicas store them: sealed, and with references instead of large values. Also
+    /// write plain data into a sealed space
     #[arg(long, global = true, conflicts_with = "sealed")]
     pub(crate) raw: bool,
-    /// Maximum size of the large values in a tuple or task that this client reads. Also limits the results of `tasks work`, the
-    /// files of a task, and the request bodies of `serve`. K, M and G multiply by 1024, as in 10M [default: 1G, and for the files of a
-    /// task the quota]
+    /// Maximum size of the large values in a tuple or task that this client reads. Also limits the
+    /// results of `tasks work`, the files of a task, and the request bodies of `serve`. K, M and G
+    /// multiply by 1024, as in 10M [default: 1G, and for the files of a task the quota]
     #[arg(long, global = true, value_name = "SIZE", value_parser = crate::value::size)]
     pub(crate) size_limit: Option<u64>,
     /// Print JSON
@@ -139,34 +143,41 @@ pub(crate) enum Command {
     Pem(verify::Pem),
     /// Save all data of the cluster, as of one instant, in a new file. Or verify such a file
     ///
-    /// Only operators may make a backup. Clients keep working. The file gets its name only when it is complete.
+    /// Only operators may make a backup. Clients keep working. The file gets its name only when it
+    /// is complete.
     Backup(Backup),
     /// Make a backup from the data directories of stopped replicas. Needs no running cluster
     ///
-    /// The command changes nothing in the directories, verifies all signatures and hashes, and skips damage. Name the replica whose
-    /// owner has supplied each directory, because a directory can claim any name. The command prints the members and rights, and up
-    /// to which time the data is complete. That needs the directories of n-f replicas, such as three of four. Continue with
-    /// `bts restore`.
+    /// The command changes nothing in the directories, verifies all signatures and hashes, and
+    /// skips damage. Name the replica whose owner has supplied each directory, because a directory
+    /// can claim any name. The command prints the members and rights, and up to which time the data
+    /// is complete. That needs the directories of n-f replicas, such as three of four. Continue
+    /// with `bts restore`.
     Rescue(Rescue),
     /// Prepare a cluster to start again from a backup. Needs no running cluster
     ///
-    /// Members and rights come from two sources: the BACKUP, and the cluster FILE. The CLIENT of --config is a third source if it
-    /// remembers a later change. By default, nobody gets a right that one source denies. The command prints a table of the
-    /// differences, with the result in the column RESTORED.
+    /// Members and rights come from two sources: the BACKUP, and the cluster FILE. The CLIENT of
+    /// --config is a third source if it remembers a later change. By default, nobody gets a right
+    /// that one source denies. The command prints a table of the differences, with the result in
+    /// the column RESTORED.
     Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     ///
-    /// STATE is `ok`, `warning` (ready, but something needs attention), a problem such as `disk stalled`, `faulty` (accused by f+1
-    /// replicas), `silent` (connected, but no answer), `unreachable`, `refuses you`, or `not trusted` (the server is not the replica
-    /// in the cluster file, or its certificate is refused). VIA is the way from this client: `UDP`, `TCP`, `proxy` or `forward`. Replicas
-    /// reach each other by UDP, unless a line names TCP. The lines below the table say what to do.
+    /// STATE is `ok`, `warning` (ready, but something needs attention), a problem such as
+    /// `disk stalled`, `faulty` (accused by f+1 replicas), `silent` (connected, but no answer),
+    /// `unreachable`, `refuses you`, or `not trusted` (the server is not the replica in the cluster
+    /// file, or its certificate is refused). VIA is the way from this client: `UDP`, `TCP`, `proxy`
+    /// or `forward`. Replicas reach each other by UDP, unless a line names TCP. The lines below the
+    /// table say what to do.
     ///
-    /// DATA says whether a replica has caught up with the others, and holds all files. UP is its uptime. ENTRIES counts its stored
-    /// tuples, including those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS
-    /// and PEERS count the connected client sessions and replicas. REFUSED counts the requests that the replica has refused since
-    /// its start.
+    /// DATA says whether a replica has caught up with the others, and holds all files. UP is its
+    /// uptime. ENTRIES counts its stored tuples, including those of tasks, keys and logs. BLOCKED
+    /// counts the `rd`, `in` and watches that wait for a match. SESSIONS and PEERS count the
+    /// connected client sessions and replicas. REFUSED counts the requests that the replica has
+    /// refused since its start.
     Status {
-        /// Exit with 0 if all replicas are ready, even if there are warnings. One replica may then be stopped
+        /// Exit with 0 if all replicas are ready, even if there are warnings. One replica may then
+        /// be stopped
         #[arg(long)]
         ready: bool,
     },
@@ -186,11 +197,13 @@ pub(crate) enum Command {
     Invite,
     /// Make a private key and settings on this host, and print the join code that operators add
     ///
-    /// If the cluster requires certificates of an authority, the command first writes a signing request, and exits with 4. Run it
-    /// again with --certificate. You can always run it again: it keeps the key, and fetches the newest cluster file.
+    /// If the cluster requires certificates of an authority, the command first writes a signing
+    /// request, and exits with 4. Run it again with --certificate. You can always run it again: it
+    /// keeps the key, and fetches the newest cluster file.
     #[command(after_help = join::EXAMPLE)]
     Join(Join),
-    /// Make the first cluster file from join codes. Each founder gives the same codes the same roles, in any order
+    /// Make the first cluster file from join codes. Each founder gives the same codes the same
+    /// roles, in any order
     #[command(after_help = join::FOUNDING)]
     Found(Found),
     /// Run one replica, like the program `bts-replica`; see `bts replica --help`
@@ -255,17 +268,20 @@ pub(crate) enum TupleCommand {
         /// Remove the matching tuples that have missing files or invalid seals
         #[arg(value_parser = template, required_unless_present = "mine")]
         template: Option<Template>,
-        /// Free this client's quota in the space: remove all tuples, tasks, results and values of keys that it has written last,
-        /// and its files in all other tasks. Locks and permanent data stay
+        /// Free this client's quota in the space: remove all tuples, tasks, results and values of
+        /// keys that it has written last, and its files in all other tasks. Locks and permanent
+        /// data stay
         #[arg(long, conflicts_with = "template")]
         mine: bool,
     },
-    /// Write the tuples of a file (- is stdin), many at a time: a JSON list of lists, or a tuple on each line
+    /// Write the tuples of a file (- is stdin), many at a time: a JSON list of lists, or a tuple on
+    /// each line
     Load { file: PathBuf },
-    /// Print all tuples of the space, or all that match. `load` can read the output. Tuples that are written, taken or
-    /// swapped meanwhile may be missing
+    /// Print all tuples of the space, or all that match. `load` can read the output. Tuples that
+    /// are written, taken or swapped meanwhile may be missing
     ///
-    /// A dump has only the fields of tuples. To save keys, logs, tasks, TTLs and access lists, use `backup`.
+    /// A dump has only the fields of tuples. To save keys, logs, tasks, TTLs and access lists, use
+    /// `backup`.
     Dump {
         #[arg(value_parser = template)]
         template: Option<Template>,
@@ -280,14 +296,15 @@ pub(crate) struct Read {
     pub(crate) template: Template,
     #[command(flatten)]
     pub(crate) authors: ShowAuthors,
-    /// Print only this field, counted from 0. Text and bytes are written unchanged unless you use --json or a terminal, so
-    /// `> FILE` saves a large value
+    /// Print only this field, counted from 0. Text and bytes are written unchanged unless you use
+    /// --json or a terminal, so `> FILE` saves a large value
     #[arg(long, value_name = "POSITION", conflicts_with = "author")]
     pub(crate) field: Option<usize>,
 }
 
 impl Command {
-    /// Returns whether connecting and all steps share one timeout. Other commands make a call for each input or request.
+    /// Returns whether connecting and all steps share one timeout. Other commands make a call for
+    /// each input or request.
     pub(crate) fn is_one_call(&self) -> bool {
         match self {
             Self::Tuples(TupleCommand::Out { tuples, file, .. }) => {
@@ -317,7 +334,8 @@ impl Command {
         }
     }
 
-    /// Returns whether others depend on the command while it runs, so that its messages must not block it.
+    /// Returns whether others depend on the command while it runs, so that its messages must not
+    /// block it.
     pub(crate) fn is_service(&self) -> bool {
         matches!(
             self,
@@ -429,7 +447,8 @@ impl Args {
         }
     }
 
-    /// Refuses `--sealed` for commands that do not support it. Some of them would write their data unencrypted.
+    /// Refuses `--sealed` for commands that do not support it. Some of them would write their data
+    /// unencrypted.
     pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
         let can_seal = matches!(self.command, Command::Tuples(_) | Command::Seal(_));
         if self.sealed.is_none() || can_seal {
@@ -447,8 +466,8 @@ impl Args {
         self.space.as_deref().unwrap_or("default")
     }
 
-    /// Returns the log level that applies if `RUST_LOG` is not set. `bench` and `up` log only errors, because their replicas may
-    /// be faulty on purpose.
+    /// Returns the log level that applies if `RUST_LOG` is not set. `bench` and `up` log only
+    /// errors, because their replicas may be faulty on purpose.
     pub(crate) fn log_level(&self) -> &'static str {
         match (self.verbose, &self.command) {
             (true, _) => "debug",

@@ -37,20 +37,23 @@ pub(crate) enum Admin {
     Pending,
     /// Approve a change of the replicas, clients, operators, rights or authorities, or drop data.
     ///
-    /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
+    /// The command prints the change and approves it at once. You cannot withdraw an approval, so
+    /// use --dry-run first.
     ///
-    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients keep working if
-    /// the change only adds clients or rights. Otherwise they wait until it is complete. A new replica must be running already.
+    /// Each operator runs the same command. When enough have done so, the replicas make the change.
+    /// Clients keep working if the change only adds clients or rights. Otherwise they wait until it
+    /// is complete. A new replica must be running already.
     ///
     /// After a change of the replicas, the command waits until the files are copied.
     Change(Box<ChangeArgs>),
     /// Give a replica a new copy of the data, because its disk is empty, old or damaged.
     ///
-    /// The replica must be running. Do not restart one that reports damage. If it does not start, move its data aside, and
-    /// run `bts replica prepare repair`.
+    /// The replica must be running. Do not restart one that reports damage. If it does not start,
+    /// move its data aside, and run `bts replica prepare repair`.
     ///
-    /// Each operator runs the same command, and the cluster pauses as for a change. The last command waits until all replicas
-    /// have the data and the files. When it prints `done`, you may touch the next replica.
+    /// Each operator runs the same command, and the cluster pauses as for a change. The last
+    /// command waits until all replicas have the data and the files. When it prints `done`, you may
+    /// touch the next replica.
     Repair {
         /// The replicas to repair
         #[arg(required = true, value_name = "NAME")]
@@ -67,11 +70,13 @@ pub(crate) enum Admin {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     newcomers: Newcomers,
-    /// Remove a replica, client or operator. Give its name or, for a client, at least 8 leading hex digits of its public key
+    /// Remove a replica, client or operator. Give its name or, for a client, at least 8 leading hex
+    /// digits of its public key
     #[arg(long, value_name = "NAME|KEY")]
     remove: Vec<String>,
-    /// Drop data, even if it is permanent or protected: client/NAME, space/NAME, or in the space of --space key/NAME,
-    /// counter/NAME, log/NAME, lock/NAME, semaphore/NAME, election/NAME or barrier/NAME
+    /// Drop data, even if it is permanent or protected: client/NAME, space/NAME, or in the space of
+    /// --space key/NAME, counter/NAME, log/NAME, lock/NAME, semaphore/NAME, election/NAME or
+    /// barrier/NAME
     #[arg(long, value_name = "KIND/NAME")]
     drop: Vec<Target>,
     /// Trim a log: drop only its values below this index
@@ -83,17 +88,19 @@ pub(crate) struct ChangeArgs {
     /// Give up the lost files although this replica, which may have a copy, does not answer
     #[arg(long, value_name = "NAME", requires = "drop_lost_files")]
     without_replica: Vec<String>,
-    /// Number of replicas that may be faulty [default: the maximum if --add-replica or --remove changes the number of replicas]
+    /// Number of replicas that may be faulty [default: the maximum if --add-replica or --remove
+    /// changes the number of replicas]
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
     /// Number of operators that must approve later changes
     #[arg(long, value_name = "N")]
     approvals: Option<NonZeroU16>,
-    /// Accept exactly the certificate authorities in these PEM files. Repeat the option for each file
+    /// Accept exactly the certificate authorities in these PEM files. Repeat the option for each
+    /// file
     #[arg(long, value_name = "FILE")]
     authority: Vec<PathBuf>,
-    /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`. The file cannot add an operator or
-    /// a replica
+    /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`. The
+    /// file cannot add an operator or a replica
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -216,7 +223,8 @@ fn ask_for_approvals(given: usize, needed: usize, output: &Output) -> Result<Exi
     Ok(Exit::Done)
 }
 
-/// Returns the files that a change may drop. Fails if there are none, or if a replica may have one, unless the operator has named it.
+/// Returns the files that a change may drop. Fails if there are none, or if a replica may have one,
+/// unless the operator has named it.
 async fn find_lost_files(
     operator: &mut Operator,
     options: &ChangeArgs,
@@ -249,8 +257,8 @@ async fn find_lost_files(
     Ok(found.files)
 }
 
-/// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas copy their files. Returns the
-/// replicas for which it has not waited.
+/// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas
+/// copy their files. Returns the replicas for which it has not waited.
 async fn wait_for_files(operator: &Operator, output: &Output) -> Result<Unanswered, Failure> {
     let mut shown_at = Instant::now();
     let show = |left: &BTreeMap<String, u64>| {
@@ -328,7 +336,8 @@ async fn describe_pause(
     })
 }
 
-/// Prints what a change drops. Only a dry run measures it, because a change must also work while the cluster serves no clients.
+/// Prints what a change drops. Only a dry run measures it, because a change must also work while
+/// the cluster serves no clients.
 async fn print_drops(
     config: &Config,
     drops: &[Dropped],
@@ -351,7 +360,8 @@ async fn print_drops(
     Ok(())
 }
 
-/// Returns the client key with this name in the policy, or with these hex digits. A key that the policy does not list needs all 64.
+/// Returns the client key with this name in the policy, or with these hex digits. A key that the
+/// policy does not list needs all 64.
 fn client_named(policy: &Policy, name: &str) -> Result<PublicKey, String> {
     let whole = name.parse::<PublicKey>().ok();
     match (whole, &clients_named(policy, name)[..]) {
@@ -423,8 +433,8 @@ impl ChangeArgs {
     }
 }
 
-/// Fails if an edited cluster file has a new operator or replica. Somebody else may have written the file, so each approver must
-/// give these roles on the command line.
+/// Fails if an edited cluster file has a new operator or replica. Somebody else may have written
+/// the file, so each approver must give these roles on the command line.
 fn check_roles(current: &ConfigurationChange, edited: &ConfigurationChange) -> Result<(), String> {
     let mut operators = edited
         .policy

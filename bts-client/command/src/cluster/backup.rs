@@ -26,7 +26,8 @@ pub(crate) const DOUBTS: &str = "WARNING: this backup was rescued from directori
 pub(crate) struct Backup {
     /// The file to create, or to verify
     file: PathBuf,
-    /// Read all of an existing backup, check its hashes and references, and print what it has. Needs no cluster and no settings
+    /// Read all of an existing backup, check its hashes and references, and print what it has.
+    /// Needs no cluster and no settings
     #[arg(long, conflicts_with = "without_lost_files")]
     pub(crate) verify: bool,
     #[command(flatten)]
@@ -37,7 +38,8 @@ pub(crate) struct Backup {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WithoutLostFiles {
-    /// Make the backup even if files are lost, and list them. Their tuples and tasks are saved, but stay unreadable
+    /// Make the backup even if files are lost, and list them. Their tuples and tasks are saved, but
+    /// stay unreadable
     #[arg(long)]
     without_lost_files: bool,
 }
@@ -141,7 +143,8 @@ pub(crate) fn date_of(saved: &backup::Backup) -> String {
     saved.made_at().map_or("an unknown time".into(), utc)
 }
 
-/// Loads the settings of this computer's client. They need not exist, unless the user has named them.
+/// Loads the settings of this computer's client. They need not exist, unless the user has named
+/// them.
 pub(crate) fn own_client(settings: &Path) -> Result<Option<Config>, Failure> {
     match Config::load(settings) {
         Err(_) if settings == Config::default_path() => Ok(None),

@@ -151,7 +151,8 @@ impl Dropped {
     }
 }
 
-/// Describes a selection. `keys` says which keys it selects, because it has only the hash of their name.
+/// Describes a selection. `keys` says which keys it selects, because it has only the hash of their
+/// name.
 pub(crate) fn title(
     selection: &Selection,
     keys: &str,

@@ -1,4 +1,5 @@
-//! `bts evidence`: saves evidence against replicas that have lied, and checks it without a connection.
+//! `bts evidence`: saves evidence against replicas that have lied, and checks it without a
+//! connection.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -30,7 +31,8 @@ pub(crate) enum Check {
     Check {
         /// The file that `bts evidence` has written (- is stdin)
         file: PathBuf,
-        /// The cluster file, which has the public keys of the replicas [default: the cluster file of --config, or cluster.toml]
+        /// The cluster file, which has the public keys of the replicas [default: the cluster file
+        /// of --config, or cluster.toml]
         #[arg(long, value_name = "FILE")]
         cluster: Option<PathBuf>,
     },
@@ -98,7 +100,8 @@ pub(crate) fn check(
     Ok(Exit::Done)
 }
 
-/// Returns whether a text is empty, or has the form of saved evidence of any release: comments, and lines `VERSION:HEX`.
+/// Returns whether a text is empty, or has the form of saved evidence of any release: comments, and
+/// lines `VERSION:HEX`.
 fn has_only_evidence(text: &str) -> bool {
     let is_evidence = |line: &str| {
         line.split_once(':').is_some_and(|(version, hex)| {

@@ -1,4 +1,5 @@
-//! `bts invite`, `bts join` and `bts found`: hosts enter a cluster by pasted lines, and keep their private keys.
+//! `bts invite`, `bts join` and `bts found`: hosts enter a cluster by pasted lines, and keep their
+//! private keys.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,7 +37,8 @@ pub(crate) struct Join {
     /// The line that `bts invite` has printed. Take it only from somebody whom you trust
     #[arg(required_unless_present = "new")]
     invitation: Option<Invitation>,
-    /// Only make the key and the join code, for a cluster that does not exist yet. Continue with `bts found`
+    /// Only make the key and the join code, for a cluster that does not exist yet. Continue with
+    /// `bts found`
     #[arg(long, conflicts_with_all = ["invitation", "certificate"])]
     new: bool,
     /// The name of this client or replica in the cluster
@@ -65,7 +67,8 @@ pub(crate) struct Found {
 
 #[derive(Debug, clap::Args)]
 struct Files {
-    /// The certificate that the authority has issued for the signing request, followed by its intermediate ones (- is stdin)
+    /// The certificate that the authority has issued for the signing request, followed by its
+    /// intermediate ones (- is stdin)
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
     /// Directory for the private key and the settings [default: ~/.config/bts]
@@ -172,7 +175,8 @@ impl Found {
         Ok(Exit::Done)
     }
 
-    /// Returns the members in the directory, which are at least one. Fails if the code of one is missing.
+    /// Returns the members in the directory, which are at least one. Fails if the code of one is
+    /// missing.
     fn own_members(&self) -> Result<Vec<Member>, Failure> {
         let dir = &self.files.dir;
         let mut members: Vec<_> = Member::open(dir, Role::Replica)?.into_iter().collect();

@@ -1,6 +1,7 @@
 //! The progress of replicas that catch up with their peers, for `bts status` and the console.
 //!
-//! A replica reports how many entries it has compared with each peer. The peer's own report says how many entries the peer has.
+//! A replica reports how many entries it has compared with each peer. The peer's own report says
+//! how many entries the peer has.
 
 use bts_client::ReplicaStatus;
 use bts_core::file::{FileCount, FileSummary};
@@ -11,11 +12,13 @@ use serde_json::{Value, json};
 /// Whether a replica has the entries and the files that its peers have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// The replica has [caught up](StatusReport::is_caught_up) with `q - 1` peers, and holds all stored files.
+    /// The replica has [caught up](StatusReport::is_caught_up) with `q - 1` peers, and holds all
+    /// stored files.
     UpToDate,
     /// The replica is catching up. Contains the estimated percentage.
     CatchingUp(u64),
-    /// The replica has caught up, but lacks files. Contains the percentage of the bytes that it holds.
+    /// The replica has caught up, but lacks files. Contains the percentage of the bytes that it
+    /// holds.
     LacksFiles(u64),
     /// The replica is connected to fewer than `q - 1` peers.
     CutOff,
@@ -30,7 +33,8 @@ impl Progress {
         let done = |pass: &AntiEntropyProgress| percent(pass, replicas);
         let mut done: Vec<_> = report.anti_entropy.iter().map(done).collect();
         done.sort_unstable_by(|one, other| other.cmp(one));
-        // The replica must catch up with `q - 1` peers, so its progress is the `q - 1`-th highest percentage.
+        // The replica must catch up with `q - 1` peers, so its progress is the `q - 1`-th highest
+        // percentage.
         let last = done.get(quorum.saturating_sub(2));
         last.map_or(Self::CutOff, |percent| Self::CatchingUp(*percent))
     }
@@ -63,7 +67,8 @@ impl Progress {
     }
 }
 
-/// Estimates the percentage of a peer's entries that were compared. Returns 100 only if the replica has caught up with the peer.
+/// Estimates the percentage of a peer's entries that were compared. Returns 100 only if the replica
+/// has caught up with the peer.
 fn percent(pass: &AntiEntropyProgress, replicas: &[ReplicaStatus]) -> u64 {
     if pass.is_caught_up {
         return 100;

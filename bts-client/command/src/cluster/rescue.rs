@@ -17,13 +17,14 @@ use crate::output::Output;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rescue {
-    /// The data directories or copies of them, each with the replica whose owner has supplied it. Without a name, only the signed
-    /// records of a directory count
+    /// The data directories or copies of them, each with the replica whose owner has supplied it.
+    /// Without a name, only the signed records of a directory count
     #[arg(required = true, value_name = "NAME=DIR")]
     directories: Vec<Directory>,
     /// The file to create
     file: PathBuf,
-    /// A cluster file from somebody else, which most named replicas, and at least f+1, must confirm [default: that of your client]
+    /// A cluster file from somebody else, which most named replicas, and at least f+1, must confirm
+    /// [default: that of your client]
     #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
     #[command(flatten)]

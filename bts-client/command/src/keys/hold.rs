@@ -1,4 +1,5 @@
-//! `bts lock`, `bts semaphore`, `bts elect` and `bts hold`: run a program while the client holds a lease.
+//! `bts lock`, `bts semaphore`, `bts elect` and `bts hold`: run a program while the client holds a
+//! lease.
 
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -48,8 +49,9 @@ pub(crate) struct Program {
     /// Time after which the lease expires if this process dies, in whole seconds
     #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
     lease_ttl: u64,
-    /// The program and its arguments, after `--`. The program is killed if the lease is lost, or if bts dies. With an exclusive
-    /// lock, an election or a key, the program gets the fencing token in BTS_FENCING_TOKEN
+    /// The program and its arguments, after `--`. The program is killed if the lease is lost, or if
+    /// bts dies. With an exclusive lock, an election or a key, the program gets the fencing token
+    /// in BTS_FENCING_TOKEN
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     words: Vec<String>,
 }
@@ -124,7 +126,8 @@ impl Program {
         };
         // Descendants that have ignored a signal must end before the next holder begins.
         drop(tree);
-        // A failed release is harmless if the lease was held until the program ended, because the lease expires.
+        // A failed release is harmless if the lease was held until the program ended, because the
+        // lease expires.
         let was_held = lease.is_held();
         // The release would wait for the end of a pause.
         let released = tokio::select! {

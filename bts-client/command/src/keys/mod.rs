@@ -16,8 +16,8 @@ const VALUES: &str = r#"Values are written like the fields of tuples: 17, 0.5, t
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Print the value and a line feed. Text and bytes are written unchanged unless you use a terminal, --author or --json. With
-    /// --json, also print the version
+    /// Print the value and a line feed. Text and bytes are written unchanged unless you use a
+    /// terminal, --author or --json. With --json, also print the version
     Get {
         name: String,
         #[command(flatten)]
@@ -33,7 +33,8 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         ttl: Ttl,
     },
-    /// Set a permanent value unless the key already has a permanent one, and print the permanent value
+    /// Set a permanent value unless the key already has a permanent one, and print the permanent
+    /// value
     Once(NamedValue),
     /// Delete the value
     Delete { name: String },

@@ -1,6 +1,6 @@
-//! Output to stdout and stderr. Control characters, and others that could mislead readers of a terminal, are escaped.
-//! On stdout this includes line feeds, so data cannot forge a line. Only a single value or the output of a task goes to a file or
-//! pipe unchanged.
+//! Output to stdout and stderr. Control characters, and others that could mislead readers of a
+//! terminal, are escaped. On stdout this includes line feeds, so data cannot forge a line. Only a
+//! single value or the output of a task goes to a file or pipe unchanged.
 
 pub(crate) mod pipe;
 pub(crate) mod printer;
@@ -30,8 +30,8 @@ impl Output {
         }
     }
 
-    /// Returns the output for taken tuples. They exist nowhere else, so a closed pipe is an error. A reader that leaves after
-    /// the write goes unnoticed.
+    /// Returns the output for taken tuples. They exist nowhere else, so a closed pipe is an error.
+    /// A reader that leaves after the write goes unnoticed.
     pub(crate) fn for_taken_tuples(&self) -> Self {
         Self {
             needs_reader: true,
@@ -39,7 +39,8 @@ impl Output {
         }
     }
 
-    /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts can use it.
+    /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts
+    /// can use it.
     pub(crate) fn value(&self, value: Option<Field>) -> Result<Exit, Failure> {
         let Some(value) = value else {
             return Ok(Exit::NotFound);
@@ -62,7 +63,8 @@ impl Output {
         }
     }
 
-    /// Returns the bytes that show the output of a task. Text and bytes stay unchanged, except on a terminal.
+    /// Returns the bytes that show the output of a task. Text and bytes stay unchanged, except on a
+    /// terminal.
     pub(crate) fn contents(&self, field: &Field) -> Vec<u8> {
         match (self.unchanged(field), field) {
             (Some(bytes), _) => bytes.into(),

@@ -11,7 +11,8 @@ pub(crate) use std::os::fd::AsFd as Readable;
 /// Time between two checks whether the reader of stdout is still there.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits until the reader of stdout has closed the pipe. Never returns unless stdout is a pipe on Linux.
+/// Waits until the reader of stdout has closed the pipe. Never returns unless stdout is a pipe on
+/// Linux.
 pub(crate) async fn closed() {
     while !is_closed() {
         tokio::time::sleep(PAUSE).await;

@@ -1,4 +1,5 @@
-//! Prints messages on a thread of its own, so that a reader of stderr who has stopped reading cannot stop a worker or a lease.
+//! Prints messages on a thread of its own, so that a reader of stderr who has stopped reading
+//! cannot stop a worker or a lease.
 
 use std::io;
 use std::sync::mpsc::{self, SyncSender};

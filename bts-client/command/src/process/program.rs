@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 
 static COMMAND: OnceLock<Vec<OsString>> = OnceLock::new();
 
-/// Sets the command line that starts `bts`, such as `python -m bts`. Only the first call has an effect.
+/// Sets the command line that starts `bts`, such as `python -m bts`. Only the first call has an
+/// effect.
 pub fn set_command(program: OsString, arguments: &[&str]) {
     let arguments = arguments.iter().map(OsString::from);
     COMMAND.get_or_init(|| [program].into_iter().chain(arguments).collect());
@@ -18,7 +19,8 @@ pub(crate) fn command(arguments: &[&str]) -> Command {
     let bts = COMMAND.get_or_init(|| vec![this()]);
     let mut command = Command::new(&bts[0]);
     command.args(&bts[1..]).args(arguments);
-    // With a process group for each child, Ctrl-C reaches only this process, which stops the others in order.
+    // With a process group for each child, Ctrl-C reaches only this process, which stops the others
+    // in order.
     #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
     command

@@ -6,7 +6,8 @@ use std::{future::poll_fn, task::Poll};
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Receives each of some signals from its creation on. These signals then no longer end the process.
+/// Receives each of some signals from its creation on. These signals then no longer end the
+/// process.
 pub(crate) struct Signals {
     /// Empty if the operating system has refused the handlers.
     #[cfg(unix)]
@@ -25,7 +26,8 @@ impl Signals {
         }
     }
 
-    /// Also listens for the other signals with which batch systems end an allocation, unless the process ignores them, as under `nohup`.
+    /// Also listens for the other signals with which batch systems end an allocation, unless the
+    /// process ignores them, as under `nohup`.
     #[cfg_attr(not(unix), expect(unused_mut))]
     pub(crate) fn listen_as_worker() -> Self {
         let mut signals = Self::listen();
@@ -60,7 +62,8 @@ impl Signals {
     }
 }
 
-/// Returns the mask of the signals that this process ignores. Only Linux tells this without unsafe code.
+/// Returns the mask of the signals that this process ignores. Only Linux tells this without unsafe
+/// code.
 #[cfg(unix)]
 fn ignored_signals() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

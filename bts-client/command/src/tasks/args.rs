@@ -22,87 +22,101 @@ pub(crate) enum Command {
     ///
     /// Example: find . -type f | bts tasks map hashes -- sha256sum {} > sums
     ///
-    /// The workers of the queue run the tasks. With a PROGRAM, this command also runs its own inputs as `work` does, but no
-    /// other tasks of the queue. It warns if a worker with another command delivers a result, so give each program a queue of
-    /// its own.
+    /// The workers of the queue run the tasks. With a PROGRAM, this command also runs its own
+    /// inputs as `work` does, but no other tasks of the queue. It warns if a worker with another
+    /// command delivers a result, so give each program a queue of its own.
     ///
     /// Empty lines are skipped. Outputs reach a file or pipe byte for byte.
     ///
-    /// Inputs that fail are reported on stderr, and the exit code is then 1. It is 141 if the reader closes the pipe early. With --json, each line is {"task", "result"} or
-    /// {"task", "error", "reason"}.
+    /// Inputs that fail are reported on stderr, and the exit code is then 1. It is 141 if the
+    /// reader closes the pipe early. With --json, each line is {"task", "result"} or {"task",
+    /// "error", "reason"}.
     ///
-    /// With --job, the tasks and their results stay without this command. Repeating it reuses each result whose input, command and
-    /// files of --file and --depends are unchanged. Without, the tasks leave the queue when the command ends, even if it is interrupted.
-    /// It may sleep for an hour.
+    /// With --job, the tasks and their results stay without this command. Repeating it reuses each
+    /// result whose input, command and files of --file and --depends are unchanged. Without, the
+    /// tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an
+    /// hour.
     ///
-    /// With --file and --return, workers need no shared file system. Each returned file or directory is replaced whole, and must not
-    /// overlap another one, an input or the program. --results gives each input a directory instead, into which any names may return.
+    /// With --file and --return, workers need no shared file system. Each returned file or
+    /// directory is replaced whole, and must not overlap another one, an input or the program.
+    /// --results gives each input a directory instead, into which any names may return.
     /// Example: ls scans/*.tiff | bts tasks map ocr --job night --file {} --file model --return 'out/*' --results results -- ./ocr {}
     ///
-    /// The placeholders are those of GNU parallel. For the input scans/a.tiff, {} is scans/a.tiff, {.} is scans/a, {/} is a.tiff,
-    /// {//} is scans, and {/.} is a.
+    /// The placeholders are those of GNU parallel. For the input scans/a.tiff, {} is scans/a.tiff,
+    /// {.} is scans/a, {/} is a.tiff, {//} is scans, and {/.} is a.
     Map(MapOptions),
     /// Run a program for each task of a queue. Start this command on any number of hosts
     ///
     /// Example: bts tasks work hashes -- sha256sum {}
     ///
-    /// The task replaces each {} in the arguments; `map --help` has the other placeholders. No shell sees it, but the program may
-    /// take a task that begins with - for an option. Without a placeholder, the program reads the task from its standard input:
-    /// with a line feed if the task was pushed as a line, and otherwise byte for byte. Its standard output is the result, byte for
-    /// byte.
+    /// The task replaces each {} in the arguments; `map --help` has the other placeholders. No
+    /// shell sees it, but the program may take a task that begins with - for an option. Without a
+    /// placeholder, the program reads the task from its standard input: with a line feed if the
+    /// task was pushed as a line, and otherwise byte for byte. Its standard output is the result,
+    /// byte for byte.
     ///
-    /// An attempt fails if the program's exit code is not 0, if its output exceeds --size-limit, or if its children outlive it by more
-    /// than 3 seconds. The worker passes the
-    /// program's standard error on, and stores it for `bts tasks logs`. Three exit codes of sysexits.h mean more: with 65, the task
-    /// fails without a further attempt. With 69, this worker lacks something, and leaves the task to others without using an
-    /// attempt. With 75, the next attempt is due after the seconds in the last line of the standard output.
+    /// An attempt fails if the program's exit code is not 0, if its output exceeds --size-limit, or
+    /// if its children outlive it by more than 3 seconds. The worker passes the program's standard
+    /// error on, and stores it for `bts tasks logs`. Three exit codes of sysexits.h mean more: with
+    /// 65, the task fails without a further attempt. With 69, this worker lacks something, and
+    /// leaves the task to others without using an attempt. With 75, the next attempt is due after
+    /// the seconds in the last line of the standard output.
     ///
-    /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, the key
-    /// of its submitter in BTS_TASK_SUBMITTER, and the number of the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is a
-    /// number from 0 to --slots minus 1 that no other running program of this worker has, for example to choose a GPU. BTS_TASK_SLOTS has all
-    /// such numbers of a task with --cores, separated by commas.
+    /// A task can run more than once, for example if its worker dies. The program gets the id of
+    /// the task in BTS_TASK_ID, the key of its submitter in BTS_TASK_SUBMITTER, and the number of
+    /// the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is
+    /// a number from 0 to --slots minus 1 that no other running program of this worker has, for
+    /// example to choose a GPU. BTS_TASK_SLOTS has all such numbers of a task with --cores,
+    /// separated by commas.
     ///
-    /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below $TMPDIR, which has only these files.
-    /// So name your own scripts and data by absolute paths. The submitter chooses all files there, which may include a Makefile or a
-    /// Python module. So the worker declines such a task unless its own client or one of --trust has pushed it. A checked task
-    /// with files also needs --sandbox or --wrap, which keep the worker's key from the program.
+    /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below
+    /// $TMPDIR, which has only these files. So name your own scripts and data by absolute paths.
+    /// The submitter chooses all files there, which may include a Makefile or a Python module. So
+    /// the worker declines such a task unless its own client or one of --trust has pushed it. A
+    /// checked task with files also needs --sandbox or --wrap, which keep the worker's key from the
+    /// program.
     ///
-    /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
-    /// return to the queue. From the first signal on, no failure counts against them, nor does the death of the worker. To stop a
-    /// program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If the worker dies, even by SIGKILL,
+    /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time
+    /// or a second signal, they return to the queue. From the first signal on, no failure counts
+    /// against them, nor does the death of the worker. To stop a program, the worker sends SIGTERM
+    /// to it and its children, and SIGKILL 3 seconds later. If the worker dies, even by SIGKILL,
     /// its programs and their children are killed too. This needs /bin/sh.
     ///
-    /// The settings of a task take precedence over --attempts, --backoff and --keep-results. Of two time limits, the shorter one
-    /// applies.
+    /// The settings of a task take precedence over --attempts, --backoff and --keep-results. Of two
+    /// time limits, the shorter one applies.
     Work(WorkOptions),
     /// Add a task for each line of the standard input, and print the ids of the tasks
     ///
-    /// A task has all bytes of its line, except for the line feed. A program that reads the task from its standard input gets the
-    /// line feed too. Empty lines are skipped.
+    /// A task has all bytes of its line, except for the line feed. A program that reads the task
+    /// from its standard input gets the line feed too. Empty lines are skipped.
     ///
-    /// With --attesters, the task is checked: each of these attesters runs it, and it succeeds when enough of them deliver equal bytes.
+    /// With --attesters, the task is checked: each of these attesters runs it, and it succeeds when
+    /// enough of them deliver equal bytes.
     /// Example: echo hello.tar.gz | bts tasks push builds --id hello --attesters paris,oslo,lima,kyoto --agree 3
     Push(PushOptions),
     /// Wait until tasks have finished, and print their outputs
     ///
-    /// The exit code is 1 if a task has failed or its files were not saved, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
-    /// queue. With --json, each line is {"id", "result"} or {"id", "error", "reason"}.
+    /// The exit code is 1 if a task has failed or its files were not saved, 2 if the queue has no
+    /// such task, and 3 after --timeout. The results stay in the queue. With --json, each line is
+    /// {"id", "result"} or {"id", "error", "reason"}.
     ///
-    /// For a checked task, stderr and "verdict" name the attesters that agree, differ, have failed or not answered. A disputed task
-    /// counts as failed. Only the client that has pushed a checked task can wait for it.
+    /// For a checked task, stderr and "verdict" name the attesters that agree, differ, have failed
+    /// or not answered. A disputed task counts as failed. Only the client that has pushed a checked
+    /// task can wait for it.
     Wait(WaitOptions),
     /// Run a program for a task on this machine, as a worker would, to find out why it fails
     ///
     /// Example: bts tasks debug ocr scans/a.tiff -- ./ocr {}
     ///
-    /// A task with files gets a new directory below the current one, which stays. Nothing in the queue changes. The exit code is 1 if
-    /// a worker would let the attempt fail.
+    /// A task with files gets a new directory below the current one, which stays. Nothing in the
+    /// queue changes. The exit code is 1 if a worker would let the attempt fail.
     Debug(DebugOptions),
     /// Print the standard error of a task's program, also while it runs
     ///
-    /// The first 32 KiB and the last 96 KiB of the latest attempt stay as long as the task does. A line in brackets marks each cut.
-    /// A checked task has a log for each attester, which only its submitter can read. `bts tasks ls QUEUE` shows the ids of running tasks.
-    /// With --json, each line is {"worker", "attempt", "omitted", "text"}.
+    /// The first 32 KiB and the last 96 KiB of the latest attempt stay as long as the task does. A
+    /// line in brackets marks each cut. A checked task has a log for each attester, which only its
+    /// submitter can read. `bts tasks ls QUEUE` shows the ids of running tasks. With --json, each
+    /// line is {"worker", "attempt", "omitted", "text"}.
     Logs {
         /// The name of the queue.
         queue: String,
@@ -111,10 +125,11 @@ pub(crate) enum Command {
         #[arg(long, short)]
         follow: bool,
     },
-    /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error", "reason"}
+    /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task",
+    /// "error", "reason"}
     ///
-    /// The results stay in the queue. A task or result that is not UTF-8 is printed as {"bytes": "00ff"}. Failed tasks do not
-    /// change the exit code.
+    /// The results stay in the queue. A task or result that is not UTF-8 is printed as {"bytes":
+    /// "00ff"}. Failed tasks do not change the exit code.
     Results {
         /// The name of the queue.
         queue: String,
@@ -125,21 +140,24 @@ pub(crate) enum Command {
         #[arg(long)]
         checked: bool,
     },
-    /// List the queues and their jobs with their counts, or show one queue with its workers, and its first running and failed tasks
+    /// List the queues and their jobs with their counts, or show one queue with its workers, and
+    /// its first running and failed tasks
     Ls {
         queue: Option<String>,
         /// List all tasks in this state instead
         #[arg(long, requires = "queue", value_parser = one_of::<TaskState>(TaskState::ALL.map(TaskState::name)))]
         state: Option<TaskState>,
     },
-    /// Show the state, attempts, worker, duration and errors of a task, and the answers to a checked one
+    /// Show the state, attempts, worker, duration and errors of a task, and the answers to a
+    /// checked one
     Show { queue: String, id: String },
     /// Save the output, the log and the files of each attester of a checked task, to compare them
     ///
     /// Example: bts tasks answers builds hello answers && diff -r answers/paris answers/kyoto
     ///
-    /// Each attester gets a directory with stdout, stderr and files/. The exit code is 1 if a signed answer cannot be read. With --json,
-    /// each line is {"attester", "stance", "directory", "error"}.
+    /// Each attester gets a directory with stdout, stderr and files/. The exit code is 1 if a
+    /// signed answer cannot be read. With --json, each line is {"attester", "stance", "directory",
+    /// "error"}.
     Answers {
         /// The name of the queue.
         queue: String,
@@ -169,7 +187,8 @@ pub(crate) enum Command {
         queue: String,
         #[arg(required_unless_present = "job", value_name = "ID")]
         ids: Vec<String>,
-        /// Remove all tasks of this job instead, and stop the running ones. CLIENT/NAME names the job of another client
+        /// Remove all tasks of this job instead, and stop the running ones. CLIENT/NAME names the
+        /// job of another client
         #[arg(long, value_name = "NAME", conflicts_with = "ids")]
         job: Option<String>,
     },
@@ -181,12 +200,13 @@ pub(crate) enum Command {
 pub(crate) struct MapOptions {
     /// The name of the queue.
     pub(super) queue: String,
-    /// Keep the tasks and their results under this name. A later run with this name repeats only the inputs that are new, have
-    /// failed, or have other files or another program. `wait --job` collects the results on any host
+    /// Keep the tasks and their results under this name. A later run with this name repeats only
+    /// the inputs that are new, have failed, or have other files or another program. `wait --job`
+    /// collects the results on any host
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
-    /// A file or directory that counts for the job, but does not travel, because the workers have it. The path may be absolute, and the
-    /// input replaces each {}. Repeat the option for several
+    /// A file or directory that counts for the job, but does not travel, because the workers have
+    /// it. The path may be absolute, and the input replaces each {}. Repeat the option for several
     #[arg(long, value_name = "PATH", requires = "job")]
     pub(super) depends: Vec<String>,
     /// Remove the tasks and results of the inputs that this run lacks
@@ -204,7 +224,8 @@ pub(crate) struct MapOptions {
     /// How long the results of the job stay after their latest use [default: 604800, a week]
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
-    /// Number of programs to run here at the same time. With 0, only other workers run them [default: the number of processors]
+    /// Number of programs to run here at the same time. With 0, only other workers run them
+    /// [default: the number of processors]
     #[arg(long, short = 'j', value_name = "NUMBER", requires = "program")]
     pub(super) slots: Option<usize>,
     /// Inputs end with a NUL byte instead of a line feed, as `find -print0` writes them
@@ -233,17 +254,20 @@ pub(crate) struct WaitOptions {
     pub(super) queue: String,
     #[arg(required_unless_present = "job", value_name = "ID")]
     pub(super) ids: Vec<String>,
-    /// Print the outputs of the latest run of this job instead, and save its files, as its `map` does. CLIENT/NAME names the job of another
-    /// client, whose files only --results or --return save
+    /// Print the outputs of the latest run of this job instead, and save its files, as its `map`
+    /// does. CLIENT/NAME names the job of another client, whose files only --results or --return
+    /// save
     #[arg(long, value_name = "NAME", conflicts_with_all = ["ids", "receipt"])]
     pub(super) job: Option<String>,
-    /// Save the attesters' signatures of a checked task in this file, for `bts verify`. Implies --checked
+    /// Save the attesters' signatures of a checked task in this file, for `bts verify`. Implies
+    /// --checked
     #[arg(long, value_name = "FILE")]
     pub(super) receipt: Option<PathBuf>,
     /// Refuse ordinary tasks, whose results any client can forge
     #[arg(long)]
     pub(super) checked: bool,
-    /// Save this file or directory, which the push has asked for. The input replaces each {}. Repeat the option for several
+    /// Save this file or directory, which the push has asked for. The input replaces each {}.
+    /// Repeat the option for several
     #[arg(long = "return", value_name = "PATH", conflicts_with = "results")]
     returned: Vec<String>,
     /// Like --return, but if the task has not created it, remove the one that was saved earlier
@@ -259,10 +283,12 @@ pub(crate) struct DebugOptions {
     pub(super) queue: String,
     /// The id of your task, or the input of one that has failed
     pub(super) id: String,
-    /// Let CLIENT/ID name the tasks of these clients. Their inputs and files can often run code here
+    /// Let CLIENT/ID name the tasks of these clients. Their inputs and files can often run code
+    /// here
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
-    /// The program and its arguments, after `--`, as for `work`. Without it, the command only makes the directory
+    /// The program and its arguments, after `--`, as for `work`. Without it, the command only makes
+    /// the directory
     #[arg(last = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
     #[command(flatten)]
@@ -273,23 +299,28 @@ pub(crate) struct DebugOptions {
 pub(crate) struct WorkOptions {
     /// The name of the queue.
     pub(super) queue: String,
-    /// Number of tasks to run at the same time. A task with --cores counts as several [default: the number of processors]
+    /// Number of tasks to run at the same time. A task with --cores counts as several [default: the
+    /// number of processors]
     #[arg(long, short = 'j', value_name = "NUMBER")]
     pub(super) slots: Option<NonZeroUsize>,
-    /// The memory that the tasks may need together, such as 64G [default: what the host, its container and Slurm allow]
+    /// The memory that the tasks may need together, such as 64G [default: what the host, its
+    /// container and Slurm allow]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(super) memory: Option<u64>,
-    /// Run only the tasks that these clients, or this one, have pushed, and accept their files. Each is a name, a public key or a
-    /// certificate file. To protect dependencies too, give the option to `push`
+    /// Run only the tasks that these clients, or this one, have pushed, and accept their files.
+    /// Each is a name, a public key or a certificate file. To protect dependencies too, give the
+    /// option to `push`
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
-    /// Run the tasks with files of all clients. Each of them can then often run code of its own here
+    /// Run the tasks with files of all clients. Each of them can then often run code of its own
+    /// here
     #[arg(long, conflicts_with = "trust")]
     pub(super) files_from_anybody: bool,
     /// Exit when all tasks of the queue have finished, except for the runs of other attesters
     #[arg(long)]
     pub(super) until_empty: bool,
-    /// Exit when this worker has run no task for this time and none is waiting, even if other workers are still busy
+    /// Exit when this worker has run no task for this time and none is waiting, even if other
+    /// workers are still busy
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub(super) idle_timeout: Option<Duration>,
     /// How long running tasks may continue after Ctrl-C or SIGTERM
@@ -299,10 +330,12 @@ pub(crate) struct WorkOptions {
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) keep: Keep,
-    /// About how many finished tasks without --keep-results this client keeps. The oldest ones are dropped first [default: 100000]
+    /// About how many finished tasks without --keep-results this client keeps. The oldest ones are
+    /// dropped first [default: 100000]
     #[arg(long, value_name = "NUMBER")]
     pub(super) results_max: Option<u64>,
-    /// Time after which other workers get the tasks if this one stops responding, in whole seconds. Tasks may run longer
+    /// Time after which other workers get the tasks if this one stops responding, in whole seconds.
+    /// Tasks may run longer
     #[arg(
         long,
         value_name = "SECONDS",
@@ -321,8 +354,8 @@ pub(crate) struct WorkOptions {
 pub(crate) struct PushOptions {
     /// The name of the queue.
     pub(super) queue: String,
-    /// The id of the task; the input must be one line. While this client has a task with this id, even a finished one, the push
-    /// adds nothing
+    /// The id of the task; the input must be one line. While this client has a task with this id,
+    /// even a finished one, the push adds nothing
     #[arg(long)]
     pub(super) id: Option<String>,
     /// Let the tasks start only after this time
@@ -331,13 +364,15 @@ pub(crate) struct PushOptions {
     /// Workers take tasks by priority, and then roughly the oldest first
     #[arg(long, default_value = "normal", value_parser = one_of::<Priority>(["low", "normal", "high"]))]
     pub(super) priority: Priority,
-    /// Let the tasks wait until this task of the same queue is done, and fail if it fails. Repeat the option for several tasks
+    /// Let the tasks wait until this task of the same queue is done, and fail if it fails. Repeat
+    /// the option for several tasks
     #[arg(long, value_name = "ID")]
     pub(super) after: Vec<String>,
     /// Like --after, for all ids in a file that has one on each line, as `push` prints them
     #[arg(long, value_name = "FILE")]
     pub(super) after_file: Option<PathBuf>,
-    /// Let only these clients, or this one, finish the tasks of --after. All workers then need this option too
+    /// Let only these clients, or this one, finish the tasks of --after. All workers then need this
+    /// option too
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
     /// Tasks end with a NUL byte instead of a line feed, as `find -print0` writes them
@@ -360,34 +395,36 @@ pub(crate) struct PushOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct FileOptions {
-    /// A file or directory that the task brings into its directory on the worker: a relative path, in which the input replaces each {}.
-    /// Repeat the option for several
+    /// A file or directory that the task brings into its directory on the worker: a relative path,
+    /// in which the input replaces each {}. Repeat the option for several
     #[arg(long = "file", value_name = "PATH")]
     sent: Vec<String>,
-    /// A file or directory that the task must create, and that comes back under the same name. Like --file, but with --results it may
-    /// have the wildcards *, ? and [...]: quote them
+    /// A file or directory that the task must create, and that comes back under the same name. Like
+    /// --file, but with --results it may have the wildcards *, ? and [...]: quote them
     #[arg(long = "return", value_name = "PATH")]
     returned: Vec<String>,
-    /// Like --return, but the task need not create it. The one that was saved earlier is then removed
+    /// Like --return, but the task need not create it. The one that was saved earlier is then
+    /// removed
     #[arg(long, value_name = "PATH")]
     return_optional: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Saving {
-    /// Give each task a directory in DIR, with stdout, stderr, status.json, and its returned files in files/. Those of failed tasks
-    /// are in DIR/failed
+    /// Give each task a directory in DIR, with stdout, stderr, status.json, and its returned files
+    /// in files/. Those of failed tasks are in DIR/failed
     #[arg(long, value_name = "DIR")]
     pub(super) results: Option<PathBuf>,
-    /// Also replace outputs that have changed since BTS has saved them, and files that it has not saved, but no such directory. Otherwise
-    /// these stay, and their task counts as failed
+    /// Also replace outputs that have changed since BTS has saved them, and files that it has not
+    /// saved, but no such directory. Otherwise these stay, and their task counts as failed
     #[arg(long)]
     pub(super) overwrite: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Checking {
-    /// Let each of these clients run each task, and compare their results. Each is a name, a public key or a certificate file
+    /// Let each of these clients run each task, and compare their results. Each is a name, a public
+    /// key or a certificate file
     #[arg(long, value_name = "ATTESTERS", value_delimiter = ',')]
     pub(super) attesters: Vec<String>,
     /// How many of the --attesters must deliver equal bytes [default and minimum: a majority]
@@ -423,8 +460,8 @@ pub(crate) struct Limits {
 
 #[derive(Debug, Args)]
 pub(super) struct Keep {
-    /// How long finished tasks stay, whatever room they need. With 0, only failed ones stay [default: a day, or until a worker
-    /// needs their room]
+    /// How long finished tasks stay, whatever room they need. With 0, only failed ones stay
+    /// [default: a day, or until a worker needs their room]
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
     pub(super) keep_results: Option<Duration>,
 }

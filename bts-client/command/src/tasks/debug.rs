@@ -60,8 +60,8 @@ pub(super) async fn run(
     Ok(Exit::found(problem.is_none()))
 }
 
-/// Returns the id of the task that the user means. An input names only a task of this client. It comes before `CLIENT/ID`, because a
-/// path looks the same, and the stranger chooses the id.
+/// Returns the id of the task that the user means. An input names only a task of this client. It
+/// comes before `CLIENT/ID`, because a path looks the same, and the stranger chooses the id.
 async fn id_of(client: &Client, queue: &Queue, options: &DebugOptions) -> Result<String, Failure> {
     let text = &options.id;
     let is_own_id = !text.contains('/');

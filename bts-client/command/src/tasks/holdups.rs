@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use bts_client::Error;
 use bts_client::tasks::{Cause, Holdup};
 
-/// The command asks after this time without progress. It then asks less often, the longer that lasts.
+/// The command asks after this time without progress. It then asks less often, the longer that
+/// lasts.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const PAUSE_DIVISOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -14,7 +15,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Explainer {
     still_since: Instant,
     next_at: Instant,
-    /// Progress delays the next question only until this time, because some workers may be declining all tasks.
+    /// Progress delays the next question only until this time, because some workers may be
+    /// declining all tasks.
     latest_at: Instant,
     /// The causes that the user knows.
     said: Vec<Discriminant<Cause>>,
@@ -44,7 +46,8 @@ impl Explainer {
         self.next_at.saturating_duration_since(Instant::now())
     }
 
-    /// Returns a message for each cause that is new. A failed question has none, because the wait itself reports errors.
+    /// Returns a message for each cause that is new. A failed question has none, because the wait
+    /// itself reports errors.
     pub(super) fn news(&mut self, answer: Result<Vec<Holdup>, Error>) -> Vec<String> {
         let pause = self.still_since.elapsed() / PAUSE_DIVISOR;
         self.next_at = Instant::now() + pause.clamp(QUIET_TIME, PAUSE_MAX);

@@ -13,7 +13,8 @@ use super::field;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// The memory for lines that are read ahead, so that `map` soon knows their number. Each line counts with `LINE_BYTES` more.
+/// The memory for lines that are read ahead, so that `map` soon knows their number. Each line
+/// counts with `LINE_BYTES` more.
 const AHEAD_BYTES: usize = 64 << 20;
 const LINE_BYTES: usize = 64;
 
@@ -24,7 +25,8 @@ pub(super) struct Reading {
     ended: OnceLock<std::io::Result<()>>,
 }
 
-/// Returns the non-empty lines, which end with NUL if `null` is set. After the last one, call [`Reading::check`].
+/// Returns the non-empty lines, which end with NUL if `null` is set. After the last one, call
+/// [`Reading::check`].
 pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, Arc<Reading>) {
     if stdin().is_terminal() {
         output.message("type a task on each line; Ctrl-D ends the input");

@@ -13,7 +13,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::table::table;
 
-/// Number of running tasks, and of failed ones, that the overview of a queue shows. Also the number of queues whose holdups `ls` explains.
+/// Number of running tasks, and of failed ones, that the overview of a queue shows. Also the number
+/// of queues whose holdups `ls` explains.
 const SHOWN: usize = 10;
 
 pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failure> {

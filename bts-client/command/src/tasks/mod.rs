@@ -35,7 +35,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use manage::Intervention;
 
-/// A queue of `bts tasks`. The command writes tasks and results as text, or as bytes if they are not UTF-8.
+/// A queue of `bts tasks`. The command writes tasks and results as text, or as bytes if they are
+/// not UTF-8.
 type Queue = Tasks<Field, Field>;
 
 pub(crate) async fn run(
@@ -139,8 +140,9 @@ fn print_drops(queue: &QueueInfo, output: &Output) {
     }
 }
 
-/// Returns the queue with the command line of a program, unless there is none. A program that is named by a path also counts with
-/// its bytes. Others do not, because `gzip` differs between distributions.
+/// Returns the queue with the command line of a program, unless there is none. A program that is
+/// named by a path also counts with its bytes. Others do not, because `gzip` differs between
+/// distributions.
 fn with_command(queue: Queue, words: &[OsString]) -> Queue {
     let Some(program) = words.first().map(Path::new) else {
         return queue;

@@ -34,7 +34,8 @@ const DECLINE: i32 = 69;
 const RETRY_AFTER: i32 = 75;
 /// A task stores up to this many bytes from the end of its program's standard error.
 const TAIL_BYTES: usize = 4000;
-/// The bytes that are read from a pipe at once. Longer lines of a standard error are passed on in parts.
+/// The bytes that are read from a pipe at once. Longer lines of a standard error are passed on in
+/// parts.
 const CHUNK_BYTES: usize = 16 << 10;
 /// How long the children of a program that has exited may continue to write.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
@@ -80,7 +81,8 @@ impl Runner<Field, Field> for Program {
 }
 
 impl Program {
-    /// Fails if the program is missing or not executable, or if its wrapper is unusable. `words` must not be empty.
+    /// Fails if the program is missing or not executable, or if its wrapper is unusable. `words`
+    /// must not be empty.
     pub(super) async fn new(
         words: &[OsString],
         wrapping: &Wrapping,
@@ -113,8 +115,9 @@ impl Program {
         })
     }
 
-    /// Runs the program for a task with the output of this process. Only a program without a wrapper gets its terminal. Returns why a
-    /// worker would let the attempt fail, apart from its files.
+    /// Runs the program for a task with the output of this process. Only a program without a
+    /// wrapper gets its terminal. Returns why a worker would let the attempt fail, apart from its
+    /// files.
     pub(super) async fn run_here(&self, task: &Fetched) -> io::Result<Option<String>> {
         let bytes = self.bytes_for(&task.input, task.is_line, task.is_checked);
         let bytes = bytes.map_err(io::Error::other)?;
@@ -230,13 +233,15 @@ impl Program {
         Err(outcome_of(status, &output, errors))
     }
 
-    /// The files of a checked task often come from a third party, and a program such as `make` executes them.
+    /// The files of a checked task often come from a third party, and a program such as `make`
+    /// executes them.
     fn check_key_is_safe(&self) -> Result<(), String> {
         let why = "the task is checked, and its files could read the key that signs receipts: start the command with --sandbox or --wrap, or accept that with --expose-key";
         self.may_attest_files.then_some(()).ok_or(why.into())
     }
 
-    /// Refuses the task of another client if it brings a file in place of one that the command line names here, such as a script.
+    /// Refuses the task of another client if it brings a file in place of one that the command line
+    /// names here, such as a script.
     fn check_files(&self, attempt: &Attempt) -> Result<(), String> {
         let is_separator =
             |character: char| character.is_whitespace() || "=;&|<>()'\"`:,".contains(character);
@@ -272,7 +277,8 @@ impl Program {
         Ok(bytes)
     }
 
-    /// Also returns the directory that it has created for a wrapped task without files. Keep it until the program has ended.
+    /// Also returns the directory that it has created for a wrapped task without files. Keep it
+    /// until the program has ended.
     fn command(
         &self,
         task: &[u8],
@@ -364,7 +370,8 @@ impl Program {
         Ok(parts.concat())
     }
 
-    /// Copies whole lines to the worker's standard error, so that the lines of two programs do not mix. Returns the last ones.
+    /// Copies whole lines to the worker's standard error, so that the lines of two programs do not
+    /// mix. Returns the last ones.
     async fn pass_errors_on(
         &self,
         mut pipe: Reader<ChildStderr>,
@@ -412,8 +419,9 @@ struct Pipes {
 }
 
 impl Pipes {
-    /// Waits a moment until all pipes and children have ended, because a filter such as `tee` may outlive the program. Returns whether
-    /// they have. If the task has a `directory`, a descendant without any of the pipes may still write an output there.
+    /// Waits a moment until all pipes and children have ended, because a filter such as `tee` may
+    /// outlive the program. Returns whether they have. If the task has a `directory`, a descendant
+    /// without any of the pipes may still write an output there.
     async fn drain(&self, tree: &mut ProcessTree, directory: Option<&Path>) -> bool {
         self.open.close();
         let ended = async {
@@ -427,8 +435,8 @@ impl Pipes {
     }
 }
 
-/// Reads a pipe of a program. Once the program has exited, reads only the bytes that are in the pipe, because a daemon that the
-/// program has started may keep the pipe open forever.
+/// Reads a pipe of a program. Once the program has exited, reads only the bytes that are in the
+/// pipe, because a daemon that the program has started may keep the pipe open forever.
 struct Reader<P> {
     pipe: Take<P>,
     exited: CancellationToken,
@@ -481,7 +489,8 @@ async fn write(input: Option<ChildStdin>, task: &[u8], pipes: &Pipes) -> io::Res
     }
 }
 
-/// Passes on what a program writes, and returns its length. `to` and `stream` are the same. A terminal gets whole lines, and no commands.
+/// Passes on what a program writes, and returns its length. `to` and `stream` are the same. A
+/// terminal gets whole lines, and no commands.
 async fn copy(
     from: Option<Reader<impl AsyncRead + Readable + Unpin>>,
     mut to: impl AsyncWrite + Unpin,
@@ -508,7 +517,8 @@ async fn copy(
     Ok(length)
 }
 
-/// Removes the whole lines from the bytes of a pipe, or else a part of a line that is long or the last one.
+/// Removes the whole lines from the bytes of a pipe, or else a part of a line that is long or the
+/// last one.
 fn take_lines(bytes: &mut Vec<u8>, has_more: bool) -> Vec<u8> {
     let end = bytes.iter().rposition(|byte| matches!(byte, b'\n' | b'\r'));
     let length = match end {
@@ -532,7 +542,8 @@ fn print_errors(mut lines: Vec<u8>, bar: &ProgressBar) {
     let _ = above(bar, || io::stderr().write_all(&lines));
 }
 
-/// Returns the end of a standard error as text. A mark replaces a first line that may have lost its beginning.
+/// Returns the end of a standard error as text. A mark replaces a first line that may have lost its
+/// beginning.
 fn whole_lines(tail: &[u8]) -> String {
     let text = with_line_feeds(tail);
     let text = text.trim_end();
@@ -584,7 +595,8 @@ fn describe(status: ExitStatus, errors: &str) -> String {
     }
 }
 
-/// Returns a task as its program gets it. Programs in other languages can also push numbers and booleans.
+/// Returns a task as its program gets it. Programs in other languages can also push numbers and
+/// booleans.
 fn bytes_of(task: &Field) -> Vec<u8> {
     match task {
         Field::Text(text) => text.as_str().into(),
@@ -598,7 +610,8 @@ fn needs_line_feed(task: &Field, is_line: bool, is_checked: bool) -> Result<bool
     if !is_checked {
         return Ok(is_line);
     }
-    // A receipt names only the input. The submitter must not get a receipt for another output by pushing it in another way.
+    // A receipt names only the input. The submitter must not get a receipt for another output by
+    // pushing it in another way.
     match task {
         Field::Text(text) if !text.contains('\n') => Ok(true),
         _ if is_line => Err("a checked line must be UTF-8: push other bytes with --null".into()),

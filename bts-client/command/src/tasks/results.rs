@@ -217,7 +217,8 @@ pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result
     }
 }
 
-/// Returns what `wait` and `map` print for a task: its output, or with `--json` an object that begins with `name`.
+/// Returns what `wait` and `map` print for a task: its output, or with `--json` an object that
+/// begins with `name`.
 pub(super) fn printed(
     output: &Output,
     name: (&str, &Field),

@@ -1,4 +1,5 @@
-//! Compiles the filter of system calls that `--sandbox` gives to bubblewrap. It forbids what no namespace hides.
+//! Compiles the filter of system calls that `--sandbox` gives to bubblewrap. It forbids what no
+//! namespace hides.
 
 use std::fs::File;
 use std::io;
@@ -41,7 +42,8 @@ impl Filter {
     }
 }
 
-/// The filter also kills a program for another architecture, such as i386 on x86-64, whose calls have other numbers.
+/// The filter also kills a program for another architecture, such as i386 on x86-64, whose calls
+/// have other numbers.
 #[cfg(target_os = "linux")]
 #[allow(
     clippy::useless_conversion,
@@ -54,13 +56,15 @@ fn compile() -> Result<seccompiler::BpfProgram, seccompiler::BackendError> {
 
     /// Marks the calls of the x32 ABI, which shares its architecture with x86-64.
     const X32: i64 = 1 << 30;
-    // The sandbox ends with its process 1. A task that controlled this process could outlive its attempt.
+    // The sandbox ends with its process 1. A task that controlled this process could outlive its
+    // attempt.
     let on_process_1 = |argument| {
         let condition =
             SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, 1)?;
         SeccompRule::new(vec![condition]).map(|rule| vec![rule])
     };
-    // Each call has its own number, and that of x32. The keyrings of the worker may have passwords or Kerberos tickets.
+    // Each call has its own number, and that of x32. The keyrings of the worker may have passwords
+    // or Kerberos tickets.
     let forbidden = [
         (libc::SYS_add_key, 248, Vec::new()),
         (libc::SYS_request_key, 249, Vec::new()),

@@ -162,8 +162,8 @@ fn checked_rows(
     rows
 }
 
-/// Returns lines like those of `sha256sum`, for the output and the files of an attester. If attesters differ, only for what they
-/// differ in.
+/// Returns lines like those of `sha256sum`, for the output and the files of an attester. If
+/// attesters differ, only for what they differ in.
 pub(crate) fn hashes<'a>(vote: &'a Vote, all: &'a [Vote]) -> Vec<String> {
     let Some(own) = parts_of(vote) else {
         return Vec::new();
@@ -175,7 +175,8 @@ pub(crate) fn hashes<'a>(vote: &'a Vote, all: &'a [Vote]) -> Vec<String> {
             .filter(|name| other.get(name) != own.get(name))
             .collect()
     };
-    // Each other answer has its own share, so that none can crowd out the differences from the rest.
+    // Each other answer has its own share, so that none can crowd out the differences from the
+    // rest.
     let mut shares: Vec<_> = answers.iter().map(differences).collect();
     if shares.iter().all(BTreeSet::is_empty) {
         shares = vec![own.keys().copied().collect()];

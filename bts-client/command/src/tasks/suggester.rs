@@ -1,4 +1,5 @@
-//! Writes the commands that messages suggest, so that they work when the user pastes them into the same shell.
+//! Writes the commands that messages suggest, so that they work when the user pastes them into the
+//! same shell.
 
 use std::borrow::Cow;
 

@@ -16,7 +16,8 @@ const LINE_WIDTH: usize = 200;
 /// The message about a failed task has this many lines of its output.
 const OUTPUT_LINES: usize = 10;
 
-/// Creates a line of progress that disappears when it is dropped. Without a terminal on stderr, nothing is shown.
+/// Creates a line of progress that disappears when it is dropped. Without a terminal on stderr,
+/// nothing is shown.
 pub(crate) fn progress_bar(title: &str, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("our templates are valid");
     let bar = ProgressBar::new(1)
@@ -32,7 +33,8 @@ pub(super) fn task(input: &Field) -> String {
     without_middle(&value::show(input), TASK_WIDTH)
 }
 
-/// Returns the last line of an error or a log, which usually names the cause. Keeps an exit status in the first line.
+/// Returns the last line of an error or a log, which usually names the cause. Keeps an exit status
+/// in the first line.
 pub(super) fn gist(text: &str) -> String {
     let mut lines = text.trim().lines();
     let last = lines.next_back().unwrap_or_default().trim();
@@ -41,7 +43,8 @@ pub(super) fn gist(text: &str) -> String {
     without_middle(format!("{status} {last}").trim(), LINE_WIDTH)
 }
 
-/// Returns the error of a task, and the end of the output that it has left. All lines but the first are indented.
+/// Returns the error of a task, and the end of the output that it has left. All lines but the first
+/// are indented.
 pub(super) fn failure(failed: &Failed) -> String {
     let error = indented(&failed.to_string(), 4);
     let output = match failed.output.as_deref() {
@@ -57,7 +60,8 @@ pub(super) fn failure(failed: &Failed) -> String {
     format!("{error}\n  {}", indented(&lines.join("\n"), 4))
 }
 
-/// Indents all lines but the first, so that a text from a worker cannot pass for a message of this command.
+/// Indents all lines but the first, so that a text from a worker cannot pass for a message of this
+/// command.
 pub(super) fn indented(text: &str, columns: usize) -> String {
     let text = text.trim_end().replace('\t', "    ");
     text.replace('\n', &format!("\n{:columns$}", ""))

@@ -1,4 +1,5 @@
-//! `bts verify` checks the receipt of a checked task, without a cluster. `bts pem` prints the keys with which other tools do so.
+//! `bts verify` checks the receipt of a checked task, without a cluster. `bts pem` prints the keys
+//! with which other tools do so.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -51,7 +52,8 @@ pub(crate) struct Verify {
     output: Option<PathBuf>,
     #[command(flatten)]
     files: FileOptions,
-    /// The type of the task, if a program has pushed it [default: text if it is UTF-8, or else bytes]
+    /// The type of the task, if a program has pushed it [default: text if it is UTF-8, or else
+    /// bytes]
     #[arg(long, value_name = "TYPE")]
     task_type: Option<Type>,
     /// The type of the result [default: text if it is UTF-8, or else bytes]
@@ -259,7 +261,8 @@ fn refusal(error: ReceiptError) -> Failure {
     Failure::new(Exit::NotFound, format!("refused: {error}{advice}"))
 }
 
-/// Returns the value that the option `what` stands for. The receipt must not choose the type, because its sender may be lying.
+/// Returns the value that the option `what` stands for. The receipt must not choose the type,
+/// because its sender may be lying.
 fn typed(what: &str, bytes: Vec<u8>, wanted: Option<Type>) -> Result<Field, Failure> {
     let invalid = || Failure::new(Exit::Usage, format!("--{what} does not fit --{what}-type"));
     match (wanted, String::from_utf8(bytes)) {

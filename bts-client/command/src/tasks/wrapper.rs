@@ -1,7 +1,8 @@
 //! Keeps the key of a worker from the programs of its tasks.
 //!
-//! A *wrapper* is a prefix of the program's command line, which the worker's owner chooses. BTS has no sandbox of its own: `--sandbox`
-//! is a wrapper with bubblewrap. A worker believes no wrapper before a *probe* has run through it, and has failed to read the key.
+//! A *wrapper* is a prefix of the program's command line, which the worker's owner chooses. BTS has
+//! no sandbox of its own: `--sandbox` is a wrapper with bubblewrap. A worker believes no wrapper
+//! before a *probe* has run through it, and has failed to read the key.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -20,7 +21,8 @@ use crate::exit::{Exit, Failure};
 
 /// The directory of the task replaces this text in the words of a wrapper.
 const PLACEHOLDER: &str = "{dir}";
-/// The path of this directory in the sandbox. It is the same for all attempts, so that builds can be reproducible.
+/// The path of this directory in the sandbox. It is the same for all attempts, so that builds can
+/// be reproducible.
 const TASK_DIRECTORY: &str = "/task";
 /// What the sandbox shows of the host. The rest of `/etc` may have keys, also those of BTS.
 const SYSTEM: &str = "/usr /bin /sbin /lib /lib32 /lib64 /libx32 /etc/alternatives /etc/ld.so.cache /etc/ld.so.conf \
@@ -28,20 +30,23 @@ const SYSTEM: &str = "/usr /bin /sbin /lib /lib32 /lib64 /libx32 /etc/alternativ
 /// What programs need besides to use the network.
 const NETWORK: &str = "/etc/hosts /etc/resolv.conf /etc/services /etc/protocols /etc/ssl/certs /etc/pki/tls/certs \
     /etc/pki/ca-trust";
-/// `--die-with-parent` would kill a program that cleans up after SIGTERM, and with `--new-session` no signal to the process group would
-/// arrive. So the terminal is masked instead, in which a program could otherwise type commands.
+/// `--die-with-parent` would kill a program that cleans up after SIGTERM, and with `--new-session`
+/// no signal to the process group would arrive. So the terminal is masked instead, in which a
+/// program could otherwise type commands.
 const ISOLATION: &str = "--unshare-ipc --unshare-pid --unshare-uts --unshare-cgroup-try --cap-drop ALL --seccomp 9 \
     --hostname sandbox --proc /proc --remount-ro /proc --dev /dev --dev-bind /dev/null /dev/tty --tmpfs /tmp --setenv HOME /tmp";
 /// Opens the filter for `--seccomp`.
 const WITH_FILTER: &str = r#"exec "$@" 9<"$0""#;
-/// Even without capabilities, root owns the host's devices. So the programs of a worker that is root get a user id that Debian and
-/// systemd give to nobody. That of the user `nobody` would let its daemons change the files of a task.
+/// Even without capabilities, root owns the host's devices. So the programs of a worker that is
+/// root get a user id that Debian and systemd give to nobody. That of the user `nobody` would let
+/// its daemons change the files of a task.
 const WITHOUT_ROOT: &str = r#"chown -hR 65530:65530 . && chown 65530 /tmp /dev/shm || exit
     for pipe in /proc/$$/fd/[012]; do [ ! -p $pipe ] || chown 65530 $pipe; done
     exec setpriv --reuid 65530 --regid 65530 --clear-groups -- "$@""#;
 const CAPABILITIES_OF_ROOT: &str = "--cap-add CAP_CHOWN --cap-add CAP_SETUID --cap-add CAP_SETGID";
 
-/// Gets the program, and paths of the key. It copies a line from its input to a file, and prints what it has found.
+/// Gets the program, and paths of the key. It copies a line from its input to a file, and prints
+/// what it has found.
 const PROBE: &str = r#"read -r line && echo "$line" >probe || exit
     program=$(command -v "$1") && [ -x "$program" ] || [ "$program" = "$1" -a "${1#*/}" = "$1" ] || echo no-program
     shift
@@ -55,18 +60,20 @@ const PROBE_TIME: Duration = Duration::from_secs(120);
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Keeping the key from the program")]
 pub(super) struct Wrapping {
-    /// Run the program in a sandbox of bubblewrap. It sees the system's directories, itself and the task's directory, but not the key,
-    /// the home directory, the environment or the network
+    /// Run the program in a sandbox of bubblewrap. It sees the system's directories, itself and the
+    /// task's directory, but not the key, the home directory, the environment or the network
     #[arg(long, requires = "program")]
     sandbox: bool,
-    /// Let the sandbox read this file or directory too, such as reference data. Repeat the option for several
+    /// Let the sandbox read this file or directory too, such as reference data. Repeat the option
+    /// for several
     #[arg(long, value_name = "PATH", requires = "sandbox")]
     sandbox_read: Vec<PathBuf>,
     /// Let the sandbox use the network
     #[arg(long, requires = "sandbox")]
     sandbox_network: bool,
-    /// Put these words before the program, to run it in a container. The task's directory replaces {dir}. Use absolute paths, and quote
-    /// as in the shell. Example: 'apptainer exec --containall --bind {dir}:/task --pwd /task /srv/build.sif'
+    /// Put these words before the program, to run it in a container. The task's directory replaces
+    /// {dir}. Use absolute paths, and quote as in the shell. Example: 'apptainer exec --containall
+    /// --bind {dir}:/task --pwd /task /srv/build.sif'
     #[arg(
         long,
         value_name = "WORDS",
@@ -74,7 +81,8 @@ pub(super) struct Wrapping {
         conflicts_with = "sandbox"
     )]
     wrap: Option<String>,
-    /// Run checked tasks with files although their programs can read the key, and could thus sign any receipt
+    /// Run checked tasks with files although their programs can read the key, and could thus sign
+    /// any receipt
     #[arg(long, requires = "program", conflicts_with = "sandbox")]
     pub(super) expose_key: bool,
 }
@@ -93,7 +101,8 @@ pub(super) struct Wrapper {
 }
 
 impl Wrapping {
-    /// Returns the wrapper for the program with this name, if the owner has chosen one. Fails unless it works, and hides the key.
+    /// Returns the wrapper for the program with this name, if the owner has chosen one. Fails
+    /// unless it works, and hides the key.
     pub(super) async fn wrapper(
         &self,
         name: &Path,
@@ -106,7 +115,8 @@ impl Wrapping {
             None => return Ok(None),
         };
         let wrapper = wrapper.map_err(unusable)?;
-        // Whoever has started this process may have left it open files, which no wrapper would hide.
+        // Whoever has started this process may have left it open files, which no wrapper would
+        // hide.
         #[cfg(unix)]
         close_fds::set_fds_cloexec_threadsafe(3, &[]);
         let probed = wrapper.probe(key.filter(|_| !self.expose_key)).await;
@@ -295,7 +305,8 @@ fn is_root() -> bool {
     false
 }
 
-/// Returns the paths by which a program could reach a file of this process. The one through `/proc` passes by each mount that hides it.
+/// Returns the paths by which a program could reach a file of this process. The one through `/proc`
+/// passes by each mount that hides it.
 fn ways_to(file: &Path) -> Vec<OsString> {
     let real = file.canonicalize().unwrap_or(file.into());
     let mut through_worker = OsString::from(format!("/proc/{}/root", std::process::id()));

@@ -29,7 +29,8 @@ pub(crate) async fn run<M: Mode>(
     let (mut tuples, mut exit) = (Vec::new(), Exit::Done);
     while let Some(found) = listed.next().await {
         match found {
-            // Prints large tuples immediately, because keeping them for sorting could fill the memory.
+            // Prints large tuples immediately, because keeping them for sorting could fill the
+            // memory.
             Ok(tuple) if tuple.check().is_err() => list.add(&tuple)?,
             Ok(tuple) => tuples.push(tuple),
             // One malicious writer must not prevent the dump of the other tuples.
@@ -37,7 +38,8 @@ pub(crate) async fn run<M: Mode>(
                 output.message(&error.to_string());
                 exit = Exit::Failed;
             }
-            // Sealed tuples cannot have as many fields as plain ones, so the longest templates are invalid in a sealed space.
+            // Sealed tuples cannot have as many fields as plain ones, so the longest templates are
+            // invalid in a sealed space.
             Err(Error::Malformed(_)) if template.is_none() => {}
             Err(error) => return Err(error.into()),
         }

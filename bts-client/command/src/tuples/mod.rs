@@ -251,7 +251,8 @@ impl Printer<'_> {
     }
 }
 
-/// Returns the query of a read. Matching tuples are as long as the template, so this can check `--field` before anything is taken.
+/// Returns the query of a read. Matching tuples are as long as the template, so this can check
+/// `--field` before anything is taken.
 fn query(read: &Read) -> Result<impl Query<Found = Authored<Tuple>> + use<>, Failure> {
     let arity = read.template.arity();
     if let Some(position) = read.field.filter(|position| *position >= arity) {
@@ -263,7 +264,8 @@ fn query(read: &Read) -> Result<impl Query<Found = Authored<Tuple>> + use<>, Fai
     Ok(read.template.clone().with_author())
 }
 
-/// Returns the function that computes the new tuple from the old one. Fails if a `$N` names a field that the template lacks.
+/// Returns the function that computes the new tuple from the old one. Fails if a `$N` names a field
+/// that the template lacks.
 fn replacement(
     swap: &Swap,
 ) -> Result<impl FnMut(Authored<Tuple>) -> Tuple + Send + use<>, Failure> {

@@ -1,10 +1,11 @@
-//! The demo of `bts up`: a producer pushes tasks such as "square 17" to a queue, and workers answer them slowly.
+//! The demo of `bts up`: a producer pushes tasks such as "square 17" to a queue, and workers answer
+//! them slowly.
 //!
-//! The producer is the only client that removes tasks, and it remembers which ones it has not removed yet. So it can count the
-//! tasks that the cluster loses or duplicates.
+//! The producer is the only client that removes tasks, and it remembers which ones it has not
+//! removed yet. So it can count the tasks that the cluster loses or duplicates.
 //!
-//! A second queue has checked tasks, which all workers run. The user of the console pushes them, because only their submitter sees who
-//! agrees.
+//! A second queue has checked tasks, which all workers run. The user of the console pushes them,
+//! because only their submitter sees who agrees.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -27,7 +28,8 @@ use crate::exit::{Exit, Failure};
 /// The hidden command that runs a worker.
 pub(crate) const WORKER_COMMAND: &str = "demo-worker";
 
-/// The space that commands use without `--space`, so that the page shows the demo beside the user's tuples.
+/// The space that commands use without `--space`, so that the page shows the demo beside the user's
+/// tuples.
 const SPACE: &str = "default";
 const QUEUE: &str = "demo";
 const CHECKED_QUEUE: &str = "checked-demo";
@@ -35,7 +37,8 @@ const CLAIM_TTL: Duration = Duration::from_secs(3);
 const TASKS_PER_WORKER: usize = 2;
 /// The duration of a task, long enough for people to follow it in the console.
 const TASK_MILLIS: std::ops::Range<u64> = 1000..2500;
-/// The number of tasks in the space, and how many finished ones the producer leaves there for the console to show.
+/// The number of tasks in the space, and how many finished ones the producer leaves there for the
+/// console to show.
 const TASKS: usize = 21;
 const DONE_TASKS: usize = 6;
 const CHECKED_TASKS: usize = 4;
@@ -100,7 +103,8 @@ pub(crate) async fn work(space: &Space, options: WorkerOptions) -> Result<Exit, 
 
 impl Producer {
     pub(super) fn start(directory: &Directory) -> Result<Self, Failure> {
-        // Without a deadline, each operation waits while too many replicas are stopped, so its effect is always known.
+        // Without a deadline, each operation waits while too many replicas are stopped, so its
+        // effect is always known.
         let start =
             |name| Ok::<_, Failure>(Client::start(directory.config(name)?.with_timeout(None))?);
         let (producer, user) = (start(PRODUCER)?, start(USER)?);

@@ -1,4 +1,5 @@
-//! The directory of `bts up`, with the private keys, settings and data of all replicas and clients of the cluster.
+//! The directory of `bts up`, with the private keys, settings and data of all replicas and clients
+//! of the cluster.
 
 use std::error::Error;
 use std::fs::{self, File, TryLockError};
@@ -18,8 +19,8 @@ pub(super) const USER: &str = "alice";
 pub(super) const PRODUCER: &str = "producer";
 pub(super) const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 
-/// The file that `bts up` locks. Only directories that `bts up` has created contain this file, so the console's buttons cannot
-/// disturb a real cluster.
+/// The file that `bts up` locks. Only directories that `bts up` has created contain this file, so
+/// the console's buttons cannot disturb a real cluster.
 const LOCK: &str = "up.lock";
 /// The disk space of each replica. A replica sets aside an eighth of it as headroom.
 const STORE_BYTES: u64 = 1 << 30;
@@ -88,7 +89,8 @@ pub(super) fn contains(settings: &Path) -> bool {
     settings.with_file_name(LOCK).exists()
 }
 
-/// Creates the files of a cluster. The lock file comes last, because it marks the directory as complete.
+/// Creates the files of a cluster. The lock file comes last, because it marks the directory as
+/// complete.
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(path)?;
     let clients = [&[USER, PRODUCER][..], &WORKERS].concat();

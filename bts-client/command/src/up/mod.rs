@@ -1,4 +1,5 @@
-//! `bts up`: runs a cluster of four replicas on this machine, with a console whose buttons cause faults.
+//! `bts up`: runs a cluster of four replicas on this machine, with a console whose buttons cause
+//! faults.
 
 pub(crate) mod demo;
 mod directory;
@@ -83,7 +84,8 @@ pub(crate) fn settings_here() -> Option<PathBuf> {
     Some(settings_path(Path::new(DIRECTORY), USER)).filter(|path| directory::contains(path))
 }
 
-/// Runs a replica that lies. Its signatures become evidence against it, so it must belong to a cluster of `bts up`.
+/// Runs a replica that lies. Its signatures become evidence against it, so it must belong to a
+/// cluster of `bts up`.
 pub(crate) fn lie(settings: &Path) -> Result<Exit, Failure> {
     if !directory::contains(settings) {
         return Err(Failure::new(

@@ -34,7 +34,8 @@ pub(super) struct Playground<'a> {
     replicas: Processes,
     /// The replica that lies.
     liar: Option<u32>,
-    /// `None` unless the demo runs. While it runs, `workers` has one element for each name in `WORKERS`.
+    /// `None` unless the demo runs. While it runs, `workers` has one element for each name in
+    /// `WORKERS`.
     producer: Option<Producer>,
     workers: Vec<Worker>,
     worker_lies: bool,

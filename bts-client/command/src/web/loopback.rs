@@ -1,4 +1,5 @@
-//! Ports and tokens for `bts console` and `bts serve`. Other users and web pages can reach loopback, so both require a token.
+//! Ports and tokens for `bts console` and `bts serve`. Other users and web pages can reach
+//! loopback, so both require a token.
 
 use std::net::Ipv4Addr;
 
@@ -7,7 +8,8 @@ use tokio::net::TcpListener;
 
 use crate::exit::{Exit, Failure};
 
-/// Listens on this port, or on a free one. Also returns the URL. `server` names the server in errors.
+/// Listens on this port, or on a free one. Also returns the URL. `server` names the server in
+/// errors.
 pub(crate) async fn listen(
     server: &str,
     port: Option<u16>,

@@ -208,7 +208,8 @@ fn admin_changes_after_a_backup_keep_the_data_of_a_single_replica() -> Outcome {
     Ok(())
 }
 
-/// Replica 0 cannot store its votes, and replica 3 is down. So the pause lasts until the test ends it.
+/// Replica 0 cannot store its votes, and replica 3 is down. So the pause lasts until the test ends
+/// it.
 #[test]
 fn admin_pauses_are_visible_and_new_clients_wait() -> Outcome {
     let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));

@@ -1,5 +1,6 @@
-//! Reads the data that release 0.1.0 has written (`tests/frozen/write`). If these tests fail, a change has broken the promises of
-//! docs/compatibility.md. Once a release has a tag, never write its archive again to make them pass.
+//! Reads the data that release 0.1.0 has written (`tests/frozen/write`). If these tests fail, a
+//! change has broken the promises of docs/compatibility.md. Once a release has a tag, never write
+//! its archive again to make them pass.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! Applies random edits to two jobs in one directory, and repeats their commands after each. `BTS_EDITS` sets their number, and `BTS_SEED`
-//! the seed.
+//! Applies random edits to two jobs in one directory, and repeats their commands after each.
+//! `BTS_EDITS` sets their number, and `BTS_SEED` the seed.
 //!
-//! The first job splits each input into pieces. The second one sends these, and returns what it has seen into directories of results.
+//! The first job splits each input into pieces. The second one sends these, and returns what it has
+//! seen into directories of results.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeMap;
@@ -83,7 +84,8 @@ const EDITS: [Edit; 15] = [
     Attack,
 ];
 
-/// The latest edit of all that the inputs share, that of the files of one input, and whether it is executable.
+/// The latest edit of all that the inputs share, that of the files of one input, and whether it is
+/// executable.
 type Recipe = (usize, usize, bool);
 
 #[derive(Default)]
@@ -162,7 +164,8 @@ impl Jobs {
         tasks
     }
 
-    /// Returns the script that runs each input in a fresh directory, and compares the outputs with those of the jobs.
+    /// Returns the script that runs each input in a fresh directory, and compares the outputs with
+    /// those of the jobs.
     fn comparison(&self) -> String {
         let mut script = String::from(
             "RAN=/dev/null; rm -rf ../local; mkdir ../local; cp -rp [0-9] model split join ../local; cd ../local",
@@ -193,7 +196,8 @@ impl Jobs {
     }
 }
 
-/// Returns the script with which bob makes a result that has any of these names, and of the outputs.
+/// Returns the script with which bob makes a result that has any of these names, and of the
+/// outputs.
 fn forgery(random: &mut StdRng) -> String {
     let mut names: Vec<String> = TARGETS.iter().map(|name| (*name).into()).collect();
     for directory in ["pieces", "notes", "out"] {
@@ -211,7 +215,8 @@ fn forgery(random: &mut StdRng) -> String {
     )
 }
 
-/// Gives all results of alice the output of bob's task, as a worker could that ignores what it is asked to return.
+/// Gives all results of alice the output of bob's task, as a worker could that ignores what it is
+/// asked to return.
 async fn plant_forgery(site: &Site) -> Outcome {
     const OUTPUT: usize = 11;
     let tasks_in = |queue: &str| {

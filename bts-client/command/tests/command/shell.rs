@@ -286,7 +286,8 @@ fn shell_status_shows_unreachable_replicas() {
         "{lines:#?}"
     );
     site.stop(2);
-    // Without replica 2, the others are up to date only after each has compared its entries with both that are left.
+    // Without replica 2, the others are up to date only after each has compared its entries with
+    // both that are left.
     until(|| {
         stdout(&site.bts(&["status"]))
             .matches("  up to date  ")

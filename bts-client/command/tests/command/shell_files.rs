@@ -7,7 +7,8 @@ use bts_replica::Liar;
 use crate::shell_tasks::step;
 use crate::site::Site;
 
-/// `worker NAME QUEUE ...` starts a worker of that client for alice, in a directory of its own. Its tasks run below `tmp`.
+/// `worker NAME QUEUE ...` starts a worker of that client for alice, in a directory of its own. Its
+/// tasks run below `tmp`.
 const WORKER: &str = r#"mkdir tmp; export TMPDIR=$PWD/tmp; site=$(dirname $PWD)
     worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work --trust alice "$@") >> worked 2>> log & w=$!; }
     no_directories() { eventually '[ -z "$(find tmp -mindepth 2)" ]'; }
@@ -18,7 +19,8 @@ fn with_workers(site: &Site, script: &str, printed: &str) {
     step(site, &format!("{WORKER}{script}"), printed);
 }
 
-/// The files are the sources of this project. One replica acknowledges files without storing them, and serves wrong bytes.
+/// The files are the sources of this project. One replica acknowledges files without storing them,
+/// and serves wrong bytes.
 #[test]
 fn shell_job_converts_many_files_despite_a_liar_and_two_kills() {
     let mut site = Site::create(durable(4, &["alice", "bob", "ann"], &["ann"]));

@@ -1,4 +1,5 @@
-//! Long jobs in shell scripts: submitters that go away, results that fill a quota, exit codes and slots.
+//! Long jobs in shell scripts: submitters that go away, results that fill a quota, exit codes and
+//! slots.
 #![cfg(target_os = "linux")]
 
 use crate::shell_tasks::step;

@@ -1,4 +1,5 @@
-//! What `bts tasks` leaves on the submitter's disk: directories of results, returned directories and patterns, and failures.
+//! What `bts tasks` leaves on the submitter's disk: directories of results, returned directories
+//! and patterns, and failures.
 #![cfg(target_os = "linux")]
 
 use crate::shell_tasks::step;

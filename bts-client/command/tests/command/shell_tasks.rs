@@ -1,9 +1,11 @@
-//! `bts tasks` in shell scripts. The steps of a test share a cluster, and each has a queue of its own.
+//! `bts tasks` in shell scripts. The steps of a test share a cluster, and each has a queue of its
+//! own.
 #![cfg(target_os = "linux")]
 
 use crate::site::{Site, expect};
 
-/// Functions for the steps. `start` runs `bts tasks` in the background, with its process id in `$w` and its stderr in `log`.
+/// Functions for the steps. `start` runs `bts tasks` in the background, with its process id in `$w`
+/// and its stderr in `log`.
 const FUNCTIONS: &str = r#"
     set -e; cd "$(mktemp -d ./XXXXXX)"
     trap 'jobs -p > jobs; kill -9 $(cat jobs) 2> /dev/null || :' EXIT
@@ -206,7 +208,8 @@ fn shell_worker_ends_a_program_with_all_its_children() {
         );
         step(&site, &script, "1\n");
     }
-    // The worker writes the task after it has told the watchdog. The first program ends while the second one runs.
+    // The worker writes the task after it has told the watchdog. The first program ends while the
+    // second one runs.
     let script = r#"printf 'short\nlong\n' | push killed
         start work killed -j 2 -- sh -c 'case $(cat) in
             short) until [ -s pids ]; do sleep 0.05; done;;
@@ -218,7 +221,8 @@ fn shell_worker_ends_a_program_with_all_its_children() {
 #[test]
 fn shell_program_never_outlives_bts() {
     let site = Site::start();
-    // The program has an orphan in another process group, and a child in another session without environment variables.
+    // The program has an orphan in another process group, and a child in another session without
+    // environment variables.
     let program = r#"sh -c '(timeout 100 sleep 100 & echo $! > pids)
         env -i setsid sleep 100 & echo $$ $! >> pids; kill -9 $PPID; wait'"#;
     step(&site, "echo x | push work", "");

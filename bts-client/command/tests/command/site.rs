@@ -50,8 +50,8 @@ impl Site {
         site
     }
 
-    /// Starts replicas as processes, for the clients `alice`, `bob` and `eve`, and the operator `ann`. `policy` is added to the
-    /// cluster file, and `limits` to the settings of each replica.
+    /// Starts replicas as processes, for the clients `alice`, `bob` and `eve`, and the operator
+    /// `ann`. `policy` is added to the cluster file, and `limits` to the settings of each replica.
     pub(crate) fn with_processes(replicas: u32, policy: &str, limits: &str) -> Self {
         let mut site = Self::create(durable(replicas, &["alice", "bob", "eve", "ann"], &["ann"]));
         let cluster = site.file("cluster.toml");
@@ -65,7 +65,8 @@ impl Site {
         site
     }
 
-    /// Writes the files of a client or replica that the cluster does not list, and returns its join code.
+    /// Writes the files of a client or replica that the cluster does not list, and returns its join
+    /// code.
     pub(crate) fn add_member(&self, name: &str, role: JoinRole) -> JoinCode {
         add_member(self.path(), name, role).expect("the directory is ours")
     }
@@ -110,7 +111,8 @@ impl Site {
         self.command(arguments).output().expect("bts runs")
     }
 
-    /// Runs a script, in which the name of a client runs `bts` as this client. `bts` itself runs as `alice`.
+    /// Runs a script, in which the name of a client runs `bts` as this client. `bts` itself runs as
+    /// `alice`.
     pub(crate) fn shell(&self, script: &str) -> Output {
         let define = r#"for it in alice bob eve ann ben; do eval "$it() { bts --config '$PWD/$it.toml' \"\$@\"; }"; done"#;
         Command::new("sh")
@@ -123,7 +125,8 @@ impl Site {
             .expect("there is a shell")
     }
 
-    /// Checks the exit code of a script, and that its output contains a text. Returns the output, with that of stderr.
+    /// Checks the exit code of a script, and that its output contains a text. Returns the output,
+    /// with that of stderr.
     #[track_caller]
     pub(crate) fn expect(&self, script: &str, code: i32, text: &str) -> String {
         self.expect_within(Duration::ZERO, script, code, text)

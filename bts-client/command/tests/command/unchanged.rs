@@ -1,4 +1,5 @@
-//! Arbitrary values and bytes pass through the library and the command unchanged, and keep their true authors.
+//! Arbitrary values and bytes pass through the library and the command unchanged, and keep their
+//! true authors.
 
 use std::fmt::Debug;
 use std::io::{Seek, Write};
@@ -17,7 +18,8 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::Value;
 
-/// The parts share one cluster, and send their values in batches, because starting processes takes most of the time.
+/// The parts share one cluster, and send their values in batches, because starting processes takes
+/// most of the time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_arrives_unchanged() -> Outcome {
     let site = Site::start();

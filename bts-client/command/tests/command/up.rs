@@ -107,7 +107,8 @@ fn up_console_needs_its_token_and_has_buttons_only_for_its_own_cluster() {
     });
 }
 
-/// A counter that always shows 0 would prove nothing. So a client steals a task, and copies a result.
+/// A counter that always shows 0 would prove nothing. So a client steals a task, and copies a
+/// result.
 #[test]
 fn up_counter_notices_lost_and_duplicated_tasks() {
     let home = tempfile::tempdir().expect("a directory");

@@ -10,7 +10,8 @@ fn start() -> Outcome<Site> {
     Ok(site)
 }
 
-/// Checks that a command fails with this code and text, and changes no file in the directory `mine`.
+/// Checks that a command fails with this code and text, and changes no file in the directory
+/// `mine`.
 #[track_caller]
 fn refuses(site: &Site, command: &str, code: i32, text: &str) {
     let list = "find mine -type f -exec cksum {} + | sort";

@@ -34,14 +34,15 @@ use crate::value::{from_field, untyped};
 
 /// The least time that [`Handle::wait`] gives the replicas to answer.
 const READ_TIME: Duration = Duration::from_secs(1);
-/// After this time, a wait asks whether any worker is large enough. The client warns at most once in the second time.
+/// After this time, a wait asks whether any worker is large enough. The client warns at most once
+/// in the second time.
 const SIZE_CHECK_AFTER: Duration = Duration::from_secs(2);
 const SIZE_WARNING_MS: u64 = 60_000;
 
 /// A task in a queue. Dropping the handle does not affect the task.
 ///
-/// The handle that a push returns belongs to one task. If another push has taken over the id, or a client has
-/// changed what its submitter has signed, the task counts as gone.
+/// The handle that a push returns belongs to one task. If another push has taken over the id, or a
+/// client has changed what its submitter has signed, the task counts as gone.
 #[derive(Debug)]
 pub struct Handle<R> {
     queue: Queue,
@@ -79,19 +80,22 @@ impl<R> Handle<R> {
         }
     }
 
-    /// Sets the timeout of this handle, like [`Tasks::with_timeout`](crate::tasks::Tasks::with_timeout).
+    /// Sets the timeout of this handle, like
+    /// [`Tasks::with_timeout`](crate::tasks::Tasks::with_timeout).
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.queue.space = self.queue.space.with_timeout(timeout);
         self
     }
 
-    /// Returns the id, with which any process of this client key can get [another handle](crate::tasks::Tasks::task).
+    /// Returns the id, with which any process of this client key can get [another
+    /// handle](crate::tasks::Tasks::task).
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Returns whether the push that returned this handle added the task. Otherwise a task with this id existed already.
+    /// Returns whether the push that returned this handle added the task. Otherwise a task with
+    /// this id existed already.
     pub fn is_new(&self) -> bool {
         self.pushed.is_some()
     }
@@ -100,11 +104,13 @@ impl<R> Handle<R> {
     ///
     /// # Errors
     ///
-    /// - [`Error::TaskFailed`] if the task has failed or was cancelled, or if its files are not saved. A handle saves only the files that
-    ///   its [queue](crate::tasks::Tasks::with_files) or its [push](crate::tasks::Push::returning) names.
+    /// - [`Error::TaskFailed`] if the task has failed or was cancelled, or if its files are not
+    ///   saved. A handle saves only the files that its [queue](crate::tasks::Tasks::with_files) or
+    ///   its [push](crate::tasks::Push::returning) names.
     /// - [`Error::TaskGone`] if the task was removed, or its result was dropped.
-    /// - [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. The task stays in the queue.
-    ///   Without that timeout, the call also waits through outages.
+    /// - [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has
+    ///   set. The task stays in the queue. Without that timeout, the call also waits through
+    ///   outages.
     /// - [`Error::BadValue`] if the result is not an `R`.
     /// - [`Error::NotSubmitter`] for the checked task of another client.
     /// - The errors of a [read](crate::Error#reads).
@@ -121,7 +127,8 @@ impl<R> Handle<R> {
         result.map_err(|failed| Error::TaskFailed { id, failed })
     }
 
-    /// Works like [`wait`](Self::wait), but also returns the verdict of a checked task, and a failed task is no error.
+    /// Works like [`wait`](Self::wait), but also returns the verdict of a checked task, and a
+    /// failed task is no error.
     ///
     /// # Errors
     ///
@@ -151,13 +158,13 @@ impl<R> Handle<R> {
         self.remove_if(TaskState::is_finished).await
     }
 
-    /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A worker stops a running task when it
-    /// next renews its claim.
+    /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A
+    /// worker stops a running task when it next renews its claim.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), or with [`Error::NotSubmitter`] for the checked task of another client. A missing
-    /// task is no error.
+    /// Fails like a [write](crate::Error#writes), or with [`Error::NotSubmitter`] for the checked
+    /// task of another client. A missing task is no error.
     ///
     /// # Cancel safety
     ///
@@ -297,7 +304,8 @@ impl<R> Handle<R> {
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::TaskGone`] if the queue has no such task.
+    /// Fails like a [read](crate::Error#reads), or with [`Error::TaskGone`] if the queue has no
+    /// such task.
     ///
     /// # Cancel safety
     ///
@@ -314,7 +322,8 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns why the task does not run. The list is empty if it runs or has finished, or if it only waits for a free slot.
+    /// Returns why the task does not run. The list is empty if it runs or has finished, or if it
+    /// only waits for a free slot.
     ///
     /// # Errors
     ///
@@ -331,13 +340,14 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what the latest attempt has [logged](crate::tasks::Attempt::log): up to 32 KiB from its beginning, and 96 KiB from its end.
-    /// With `follow`, the stream continues until the task has finished, a few seconds behind it.
+    /// Returns what the latest attempt has [logged](crate::tasks::Attempt::log): up to 32 KiB from
+    /// its beginning, and 96 KiB from its end. With `follow`, the stream continues until the task
+    /// has finished, a few seconds behind it.
     ///
     /// # Errors
     ///
-    /// Fails like [`info`](Self::info), or with [`Error::NotSubmitter`] for the checked task of another client. The stream fails like
-    /// a [read](crate::Error#reads).
+    /// Fails like [`info`](Self::info), or with [`Error::NotSubmitter`] for the checked task of
+    /// another client. The stream fails like a [read](crate::Error#reads).
     ///
     /// # Cancel safety
     ///
@@ -357,13 +367,15 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns the input of the task, so that you can run it by hand. If the task has [files](crate::tasks::Tasks::with_files), this creates a
-    /// directory below `parent` as a worker would, and leaves it to you.
+    /// Returns the input of the task, so that you can run it by hand. If the task has
+    /// [files](crate::tasks::Tasks::with_files), this creates a directory below `parent` as a
+    /// worker would, and leaves it to you.
     ///
     /// # Errors
     ///
-    /// Fails like [`info`](Self::info), or with [`Error::File`] if the files cannot be written. Fails with [`Error::Invalid`] for a
-    /// batch of `map`, and for the task of a client that this handle does not [trust](crate::tasks::Tasks::trust).
+    /// Fails like [`info`](Self::info), or with [`Error::File`] if the files cannot be written.
+    /// Fails with [`Error::Invalid`] for a batch of `map`, and for the task of a client that this
+    /// handle does not [trust](crate::tasks::Tasks::trust).
     ///
     /// # Cancel safety
     ///
@@ -377,14 +389,16 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Saves some of the files that the last attempt of a failed task has [left](crate::tasks::Attempt::keep_output), such as its logs. Each
-    /// name is that of an [output](crate::tasks::Files#outputs), as for a [push](crate::tasks::Push::returning). Returns the names that it has saved.
-    /// There are none unless the task has failed, and none if it is checked.
+    /// Saves some of the files that the last attempt of a failed task has
+    /// [left](crate::tasks::Attempt::keep_output), such as its logs. Each name is that of an
+    /// [output](crate::tasks::Files#outputs), as for a [push](crate::tasks::Push::returning).
+    /// Returns the names that it has saved. There are none unless the task has failed, and none if
+    /// it is checked.
     ///
     /// # Errors
     ///
-    /// Fails like [`info`](Self::info), with [`Error::Invalid`] if a name is not allowed or overlaps another one, or with
-    /// [`Error::TaskFailed`] if the files cannot be saved.
+    /// Fails like [`info`](Self::info), with [`Error::Invalid`] if a name is not allowed or
+    /// overlaps another one, or with [`Error::TaskFailed`] if the files cannot be saved.
     ///
     /// # Cancel safety
     ///
@@ -407,12 +421,13 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Cancels the task, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its claim.
+    /// Cancels the task, unless it has finished. Returns whether it did. A worker stops a running
+    /// task when it next renews its claim.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), with [`Error::TaskGone`] if the queue has no such task, or with
-    /// [`Error::NotSubmitter`] for the checked task of another client.
+    /// Fails like a [write](crate::Error#writes), with [`Error::TaskGone`] if the queue has no such
+    /// task, or with [`Error::NotSubmitter`] for the checked task of another client.
     ///
     /// # Cancel safety
     ///
@@ -427,8 +442,9 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns the task to the queue with all its attempts, if it has failed or was cancelled. Returns whether it did. All attesters run
-    /// a checked task again, with a new deadline. The delay and the dependencies of the push still apply.
+    /// Returns the task to the queue with all its attempts, if it has failed or was cancelled.
+    /// Returns whether it did. All attesters run a checked task again, with a new deadline. The
+    /// delay and the dependencies of the push still apply.
     ///
     /// # Errors
     ///
@@ -446,12 +462,13 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Returns what one attester has delivered for a [checked](crate::tasks::Tasks::checked) task, so that you can compare differing results.
+    /// Returns what one attester has delivered for a [checked](crate::tasks::Tasks::checked) task,
+    /// so that you can compare differing results.
     ///
     /// # Errors
     ///
-    /// Fails like [`info`](Self::info), with [`Error::Invalid`] if there is no such answer, or with [`Error::NotSubmitter`] for the
-    /// checked task of another client.
+    /// Fails like [`info`](Self::info), with [`Error::Invalid`] if there is no such answer, or with
+    /// [`Error::NotSubmitter`] for the checked task of another client.
     ///
     /// # Cancel safety
     ///
@@ -470,13 +487,14 @@ impl<R> Handle<R> {
         .await
     }
 
-    /// Saves the output, the log and the files of each attester of a [checked](crate::tasks::Tasks::checked) task in a directory of its own
-    /// below `directory`, which must be new or empty. Tools such as `diff -r` can then compare them.
+    /// Saves the output, the log and the files of each attester of a
+    /// [checked](crate::tasks::Tasks::checked) task in a directory of its own below `directory`,
+    /// which must be new or empty. Tools such as `diff -r` can then compare them.
     ///
     /// # Errors
     ///
-    /// Fails like [`output_of`](Self::output_of), or with [`Error::File`] if the directory cannot be used. An answer that cannot be
-    /// read is no error: see [`SavedAnswer::error`].
+    /// Fails like [`output_of`](Self::output_of), or with [`Error::File`] if the directory cannot
+    /// be used. An answer that cannot be read is no error: see [`SavedAnswer::error`].
     ///
     /// # Cancel safety
     ///

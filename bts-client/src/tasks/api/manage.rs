@@ -26,7 +26,8 @@ use crate::tasks::work::ClaimScope;
 const CHECKED_AT_ONCE: usize = 8;
 
 impl<T, R> Tasks<T, R> {
-    /// Returns the numbers of this queue's tasks and workers, like [`Space::queues`](crate::Space::queues).
+    /// Returns the numbers of this queue's tasks and workers, like
+    /// [`Space::queues`](crate::Space::queues).
     ///
     /// # Errors
     ///
@@ -42,7 +43,8 @@ impl<T, R> Tasks<T, R> {
         Ok(info)
     }
 
-    /// Returns why tasks of this queue do not run, with one example of each cause. Tasks that only wait for a free slot have none.
+    /// Returns why tasks of this queue do not run, with one example of each cause. Tasks that only
+    /// wait for a free slot have none.
     ///
     /// # Errors
     ///
@@ -55,8 +57,9 @@ impl<T, R> Tasks<T, R> {
         calls::run(holdup::of_scope(&self.queue, &ClaimScope::All)).await
     }
 
-    /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no workers, and a queue with a similar
-    /// name has them. Returns `None` if the replicas do not answer.
+    /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no
+    /// workers, and a queue with a similar name has them. Returns `None` if the replicas do not
+    /// answer.
     ///
     /// # Cancel safety
     ///
@@ -65,8 +68,9 @@ impl<T, R> Tasks<T, R> {
         counts::hint(&self.queue).await
     }
 
-    /// Lists the tasks in a state: waiting and scheduled ones in the order in which they will run, and finished ones from the
-    /// oldest. [Checked](Self::checked) tasks come last. The client reads a few hundred at a time, while the program reads the stream.
+    /// Lists the tasks in a state: waiting and scheduled ones in the order in which they will run,
+    /// and finished ones from the oldest. [Checked](Self::checked) tasks come last. The client
+    /// reads a few hundred at a time, while the program reads the stream.
     ///
     /// # Errors
     ///
@@ -84,8 +88,8 @@ impl<T, R> Tasks<T, R> {
         )
     }
 
-    /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not. Unlike [`list`](Self::list),
-    /// this reads no ordinary task.
+    /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have
+    /// not. Unlike [`list`](Self::list), this reads no ordinary task.
     ///
     /// # Errors
     ///
@@ -98,7 +102,8 @@ impl<T, R> Tasks<T, R> {
         self.described(first(Phase::Finished).chain(first(Phase::Open)).boxed())
     }
 
-    /// [Retries](crate::tasks::Handle::retry) all failed tasks, but no cancelled ones. Returns their number.
+    /// [Retries](crate::tasks::Handle::retry) all failed tasks, but no cancelled ones. Returns
+    /// their number.
     ///
     /// # Errors
     ///
@@ -124,12 +129,14 @@ impl<T, R> Tasks<T, R> {
         .await
     }
 
-    /// Removes all tasks that this client may take, whatever their state, and returns their number. Workers stop the running ones.
-    /// The runs that this client executes for the checked tasks of others count as tasks.
+    /// Removes all tasks that this client may take, whatever their state, and returns their number.
+    /// Workers stop the running ones. The runs that this client executes for the checked tasks of
+    /// others count as tasks.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes). Some tasks may be removed by then. Repeat the call to remove the others.
+    /// Fails like a [write](crate::Error#writes). Some tasks may be removed by then. Repeat the
+    /// call to remove the others.
     ///
     /// # Cancel safety
     ///
@@ -153,12 +160,14 @@ impl<T, R> Tasks<T, R> {
         .await
     }
 
-    /// Removes the tasks of a [job](Self::map_job), whatever their state, and returns their number. Workers stop the running ones.
-    /// These are the tasks of this client key, or with `CLIENT/NAME` those of that client.
+    /// Removes the tasks of a [job](Self::map_job), whatever their state, and returns their number.
+    /// Workers stop the running ones. These are the tasks of this client key, or with `CLIENT/NAME`
+    /// those of that client.
     ///
     /// # Errors
     ///
-    /// Fails like [`clear`](Self::clear), or with [`Error::Invalid`] if `CLIENT` is neither the name nor the public key of a client.
+    /// Fails like [`clear`](Self::clear), or with [`Error::Invalid`] if `CLIENT` is neither the
+    /// name nor the public key of a client.
     ///
     /// # Cancel safety
     ///
@@ -184,7 +193,8 @@ impl<T, R> Tasks<T, R> {
     }
 }
 
-/// Removes the ordinary tasks of a group that qualify, and such checked tasks of this client. Returns their number.
+/// Removes the ordinary tasks of a group that qualify, and such checked tasks of this client.
+/// Returns their number.
 pub(crate) async fn remove_group(
     queue: &Queue,
     group: &Group,
@@ -198,7 +208,8 @@ pub(crate) async fn remove_group(
     Ok(ordinary + checked)
 }
 
-/// Lists checked tasks with their answers. First brings those of this client up to date, so that they match as they should.
+/// Lists checked tasks with their answers. First brings those of this client up to date, so that
+/// they match as they should.
 pub(crate) fn list_checked(
     queue: &Queue,
     template: Template,
@@ -234,7 +245,8 @@ async fn retry_all(queue: &Queue, tasks: Vec<Found>) -> Result<u64, Error> {
         .await
 }
 
-/// Orders failed tasks so that each comes in a later wave than its dependencies. Otherwise it could fail again at once.
+/// Orders failed tasks so that each comes in a later wave than its dependencies. Otherwise it could
+/// fail again at once.
 async fn in_waves(queue: &Queue, failed: Vec<Stored>) -> Result<Vec<Vec<Found>>, Error> {
     let mut left = Vec::new();
     for stored in failed {

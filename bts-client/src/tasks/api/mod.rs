@@ -1,4 +1,5 @@
-//! The handles of a queue and of its tasks. `settings` defines the first, and `push`, `results` and `manage` add its operations.
+//! The handles of a queue and of its tasks. `settings` defines the first, and `push`, `results` and
+//! `manage` add its operations.
 
 pub(super) mod handle;
 pub(super) mod manage;

@@ -34,7 +34,8 @@ pub struct Push {
     returned: Vec<(String, Need)>,
 }
 
-/// A task for [`Push::after`]. An [id](Tasks::task) names the task that has it at the time of the push. A [`Handle`] names its own task.
+/// A task for [`Push::after`]. An [id](Tasks::task) names the task that has it at the time of the
+/// push. A [`Handle`] names its own task.
 #[derive(Clone, Debug)]
 pub struct Dependency {
     id: String,
@@ -60,12 +61,14 @@ impl<R> From<&Handle<R>> for Dependency {
 }
 
 impl Push {
-    /// Chooses the id of the task. While this client key has a task with this id, even a finished one, a push adds nothing. This
-    /// also holds for pushes on several hosts at once. Such a push takes five round trips instead of one. It fails if the
-    /// tasks are [checked](Tasks::checked), and differ in their input, attesters or threshold. With [`Tasks::trust`], it fails
-    /// unless the older task has the same input and a trusted signature.
+    /// Chooses the id of the task. While this client key has a task with this id, even a finished
+    /// one, a push adds nothing. This also holds for pushes on several hosts at once. Such a push
+    /// takes five round trips instead of one. It fails if the tasks are [checked](Tasks::checked),
+    /// and differ in their input, attesters or threshold. With [`Tasks::trust`], it fails unless
+    /// the older task has the same input and a trusted signature.
     ///
-    /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and `._-:@+=,`.
+    /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and
+    /// `._-:@+=,`.
     #[must_use]
     pub fn id(self, id: impl Into<String>) -> Self {
         let id = Some(id.into());
@@ -84,9 +87,10 @@ impl Push {
         Self { delay, ..self }
     }
 
-    /// Lets the task wait until these tasks of the same queue are done. The push fails with [`Error::TaskGone`] if the queue lacks
-    /// one of them. The task fails if one of them fails, is cancelled, or is removed before it is done. One that is done may be removed.
-    /// A waiting task needs no worker, and causes no traffic.
+    /// Lets the task wait until these tasks of the same queue are done. The push fails with
+    /// [`Error::TaskGone`] if the queue lacks one of them. The task fails if one of them fails, is
+    /// cancelled, or is removed before it is done. One that is done may be removed. A waiting task
+    /// needs no worker, and causes no traffic.
     ///
     /// Name the tasks by their ids, or by references to their handles.
     #[must_use]
@@ -95,8 +99,9 @@ impl Push {
         self
     }
 
-    /// Sends this file or directory with the task, besides the [files](Tasks::with_files) of the queue. The name is a relative path
-    /// without `..`, in which no character has a special meaning. So tasks of any type can have files.
+    /// Sends this file or directory with the task, besides the [files](Tasks::with_files) of the
+    /// queue. The name is a relative path without `..`, in which no character has a special
+    /// meaning. So tasks of any type can have files.
     ///
     /// ```
     /// use bts_client::tasks::{Attempt, Files, Push};
@@ -124,8 +129,8 @@ impl Push {
         self
     }
 
-    /// Lets the task return this file or directory as an [output](Files#outputs), which the handle of this push saves. The name is as
-    /// for [`sending`](Self::sending).
+    /// Lets the task return this file or directory as an [output](Files#outputs), which the handle
+    /// of this push saves. The name is as for [`sending`](Self::sending).
     #[must_use]
     pub fn returning(mut self, name: impl Into<String>) -> Self {
         self.returned.push((name.into(), Need::Required));
@@ -146,11 +151,14 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # Errors
     ///
     /// - [`Error::Invalid`] if the name of the queue is invalid, or if the task cannot be stored.
-    /// - [`Error::File`] if one of the task's [files](Self::with_files) is missing or too large, and [`Error::Invalid`] if an output
-    ///   overlaps another name. The call checks this for all its tasks before it pushes any.
-    /// - [`Error::LeaseLost`] if this handle is [ephemeral](Self::ephemeral), and its tasks have expired.
-    /// - The errors of a [write](crate::Error#writes). After one with a [possible effect](crate::Error::effect), the task may be in
-    ///   the queue. A push with an [id](Push::id) is safe to repeat.
+    /// - [`Error::File`] if one of the task's [files](Self::with_files) is missing or too large,
+    ///   and [`Error::Invalid`] if an output overlaps another name. The call checks this for all
+    ///   its tasks before it pushes any.
+    /// - [`Error::LeaseLost`] if this handle is [ephemeral](Self::ephemeral), and its tasks have
+    ///   expired.
+    /// - The errors of a [write](crate::Error#writes). After one with a [possible
+    ///   effect](crate::Error::effect), the task may be in the queue. A push with an [id](Push::id)
+    ///   is safe to repeat.
     ///
     /// # Cancel safety
     ///
@@ -163,10 +171,11 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// # Errors
     ///
-    /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a [dependency](Push::after). Fails with
-    /// [`Error::Invalid`] if the id is malformed, if there are more than 40,000 dependencies, or if a checked task has or is a
-    /// dependency. A [checked](Self::checked) or [trusting](Self::trust) handle fails with [`Error::IdInUse`] if a different task
-    /// has the [id](Push::id).
+    /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a
+    /// [dependency](Push::after). Fails with [`Error::Invalid`] if the id is malformed, if there
+    /// are more than 40,000 dependencies, or if a checked task has or is a dependency. A
+    /// [checked](Self::checked) or [trusting](Self::trust) handle fails with [`Error::IdInUse`] if
+    /// a different task has the [id](Push::id).
     ///
     /// # Cancel safety
     ///
@@ -192,7 +201,8 @@ impl<T: Serialize, R> Tasks<T, R> {
         self.push_all_with(tasks, Push::default())
     }
 
-    /// Adds many tasks like [`push_all`](Self::push_all), all with the same options. With an id, there must be at most one task.
+    /// Adds many tasks like [`push_all`](Self::push_all), all with the same options. With an id,
+    /// there must be at most one task.
     ///
     /// # Errors
     ///
@@ -226,7 +236,8 @@ impl<T: Serialize, R> Tasks<T, R> {
         }
     }
 
-    /// Also checks the name of the queue. Call this outside the future, which may otherwise not count as `Send`.
+    /// Also checks the name of the queue. Call this outside the future, which may otherwise not
+    /// count as `Send`.
     pub(crate) fn to_fields(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
@@ -242,10 +253,11 @@ impl<T: Serialize, R> Tasks<T, R> {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Returns a handle whose tasks belong to this process. They disappear, whatever their state, when the last clone of the handle
-    /// is dropped, or when the process has been dead, asleep or cut off for 75 minutes.
-    /// [`with_lease_ttl`](crate::Space::with_lease_ttl) shortens this time. Until then their results stay, so
-    /// [remove](Handle::remove) those that you have used. [`results`](Self::results) omits them.
+    /// Returns a handle whose tasks belong to this process. They disappear, whatever their state,
+    /// when the last clone of the handle is dropped, or when the process has been dead, asleep or
+    /// cut off for 75 minutes. [`with_lease_ttl`](crate::Space::with_lease_ttl) shortens this time.
+    /// Until then their results stay, so [remove](Handle::remove) those that you have used.
+    /// [`results`](Self::results) omits them.
     ///
     /// # Errors
     ///
@@ -273,7 +285,8 @@ impl<T, R> Tasks<T, R> {
         self.queue.new_task(input, self.terms.clone())
     }
 
-    /// Adds a task, unless this client key has one with its id. Fails if that one cannot stand for it.
+    /// Adds a task, unless this client key has one with its id. Fails if that one cannot stand for
+    /// it.
     async fn push_unique(&self, task: &Task) -> Result<Handle<R>, Error> {
         let queue = &self.queue;
         let id = task.id.clone();
@@ -390,8 +403,9 @@ impl<T, R> Tasks<T, R> {
         ordinary::await_all(&self.queue, found, tasks > 1).await
     }
 
-    /// Returns the handle of the ordinary task that has kept `new` from using its id. If this handle verifies results, the two tasks
-    /// must be alike, because any client can keep an old task with its result.
+    /// Returns the handle of the ordinary task that has kept `new` from using its id. If this
+    /// handle verifies results, the two tasks must be alike, because any client can keep an old
+    /// task with its result.
     async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
         if self.queue.trusted.is_some()
             && let Comparison::Different(why) = ordinary::compare(&self.queue, &older, new).await?

@@ -30,7 +30,8 @@ use crate::tasks::store::junk::Skipped;
 use crate::tuple::Field;
 use crate::value::from_field;
 
-/// [`Tasks::follow`] looks at checked tasks at most this often, and spends about this part of its time on that.
+/// [`Tasks::follow`] looks at checked tasks at most this often, and spends about this part of its
+/// time on that.
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
 const SETTLING_DIVISOR: u32 = 10;
 
@@ -52,7 +53,8 @@ pub struct Finished<T, R> {
     pub task: T,
     /// The result, or why there is none.
     pub result: Result<R, Failed>,
-    /// Who agrees, if this client has pushed the task as a [checked](Tasks::checked) one. Otherwise the result is unchecked.
+    /// Who agrees, if this client has pushed the task as a [checked](Tasks::checked) one. Otherwise
+    /// the result is unchecked.
     pub verdict: Option<Verdict>,
 }
 
@@ -61,14 +63,16 @@ where
     T: DeserializeOwned + Send + 'static,
     R: DeserializeOwned + Send + 'static,
 {
-    /// Returns the finished tasks, roughly in the order in which they finished. They stay in the queue. A result that cannot be read
-    /// counts as a failure. The checked tasks of other clients are omitted. [`QueueInfo::dropped`](crate::tasks::QueueInfo::dropped) says
-    /// whether workers have dropped any.
+    /// Returns the finished tasks, roughly in the order in which they finished. They stay in the
+    /// queue. A result that cannot be read counts as a failure. The checked tasks of other clients
+    /// are omitted. [`QueueInfo::dropped`](crate::tasks::QueueInfo::dropped) says whether workers
+    /// have dropped any.
     ///
     /// # Errors
     ///
-    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::BadValue`], which means that the input of a
-    /// task of this client key cannot be read. The stream skips such a task of another client, with a warning.
+    /// The stream fails like a [read](crate::Error#reads). It continues after [`Error::BadValue`],
+    /// which means that the input of a task of this client key cannot be read. The stream skips
+    /// such a task of another client, with a warning.
     pub fn results(&self) -> ResultStream<Finished<T, R>> {
         let queue = &self.queue;
         let mut all = list_checked(queue, finished_checked(queue))
@@ -83,13 +87,14 @@ where
         read_all(queue.clone(), all)
     }
 
-    /// Returns the finished tasks like [`results`](Self::results), and then all that finish later. The stream skips only results
-    /// that are dropped or removed while it lags behind. A task that is retried appears again.
+    /// Returns the finished tasks like [`results`](Self::results), and then all that finish later.
+    /// The stream skips only results that are dropped or removed while it lags behind. A task that
+    /// is retried appears again.
     ///
     /// # Errors
     ///
-    /// The call and the stream fail like [`results`](Self::results). Both wait through outages, unless
-    /// [`with_timeout`](crate::Space::with_timeout) has set a timeout.
+    /// The call and the stream fail like [`results`](Self::results). Both wait through outages,
+    /// unless [`with_timeout`](crate::Space::with_timeout) has set a timeout.
     ///
     /// # Cancel safety
     ///

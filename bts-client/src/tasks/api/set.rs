@@ -9,10 +9,12 @@ use futures_util::{FutureExt, StreamExt};
 use super::handle::Handle;
 use crate::calls;
 
-/// Tasks of any queues, which come out in the order in which they finish. The replicas report each end, so this does not poll.
+/// Tasks of any queues, which come out in the order in which they finish. The replicas report each
+/// end, so this does not poll.
 ///
-/// Each task in the set is a blocked operation, of which a client key may have about 5,000. For more, use
-/// [`map_unordered`](crate::tasks::Tasks::map_unordered) or [`follow`](crate::tasks::Tasks::follow).
+/// Each task in the set is a blocked operation, of which a client key may have about 5,000. For
+/// more, use [`map_unordered`](crate::tasks::Tasks::map_unordered) or
+/// [`follow`](crate::tasks::Tasks::follow).
 ///
 /// ```
 /// use bts_client::tasks::TaskSet;
@@ -52,8 +54,9 @@ impl<R: 'static, L: Send + 'static> TaskSet<R, L> {
         self.waits.push(waiting.boxed());
     }
 
-    /// Waits until a task has finished, and takes it out of the set. Returns `None` if the set is empty. [`Handle::wait`] then reads its
-    /// result, and saves its files. A task also comes out if waiting for it fails, for example because it is gone.
+    /// Waits until a task has finished, and takes it out of the set. Returns `None` if the set is
+    /// empty. [`Handle::wait`] then reads its result, and saves its files. A task also comes out if
+    /// waiting for it fails, for example because it is gone.
     ///
     /// # Cancel safety
     ///

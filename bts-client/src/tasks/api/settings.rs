@@ -20,12 +20,15 @@ use crate::tasks::store::files::Files;
 use crate::tasks::store::{Command, Queue};
 use crate::tasks::work::{self, Worker};
 
-/// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](crate::tasks).
+/// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the
+/// [module](crate::tasks).
 ///
-/// A reader gets the [value](crate::guide::values) that serde_json would give it, or an error. Tasks and results may have any size up to
-/// the [size limit](Space::with_size_limit) of the workers and readers.
+/// A reader gets the [value](crate::guide::values) that serde_json would give it, or an error.
+/// Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the
+/// workers and readers.
 ///
-/// A task carries the settings of the handle that pushed it. Those of the worker's handle apply where the task has none.
+/// A task carries the settings of the handle that pushed it. Those of the worker's handle apply
+/// where the task has none.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
     pub(crate) queue: Queue,
@@ -41,7 +44,8 @@ pub struct Tasks<T, R> {
 }
 
 impl Space {
-    /// Returns a queue of tasks of type `T` with results of type `R`. You need not create it. See [`tasks`](crate::tasks).
+    /// Returns a queue of tasks of type `T` with results of type `R`. You need not create it. See
+    /// [`tasks`](crate::tasks).
     pub fn tasks<T, R>(&self, name: &str) -> Tasks<T, R> {
         Tasks {
             queue: Queue::new(self, name),
@@ -56,44 +60,49 @@ impl Space {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Sets how often a task may fail before it fails permanently. The default is 3. Lost claims do not count.
+    /// Sets how often a task may fail before it fails permanently. The default is 3. Lost claims do
+    /// not count.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.terms.limits.attempts = Some(attempts);
         self
     }
 
-    /// Sets the delay after the first failed attempt. The default is 3 seconds. The delay doubles with each further failure, up to
-    /// an hour, and each delay is up to half longer at random.
+    /// Sets the delay after the first failed attempt. The default is 3 seconds. The delay doubles
+    /// with each further failure, up to an hour, and each delay is up to half longer at random.
     #[must_use]
     pub fn backoff(mut self, delay: Duration) -> Self {
         self.terms.limits.backoff_ms = Some(millis(delay));
         self
     }
 
-    /// Sets how long an attempt may take before it fails. By default, there is no limit. If both the task and its worker have a
-    /// limit, the shorter one applies.
+    /// Sets how long an attempt may take before it fails. By default, there is no limit. If both
+    /// the task and its worker have a limit, the shorter one applies.
     #[must_use]
     pub fn time_limit(mut self, limit: Duration) -> Self {
         self.terms.limits.time_limit_ms = Some(millis(limit));
         self
     }
 
-    /// Sets how long finished tasks stay. No worker drops them earlier: if they fill the room that it has for their submitter, it
-    /// leaves this submitter's other tasks waiting. With zero, a task that succeeds disappears at once.
+    /// Sets how long finished tasks stay. No worker drops them earlier: if they fill the room that
+    /// it has for their submitter, it leaves this submitter's other tasks waiting. With zero, a
+    /// task that succeeds disappears at once.
     ///
-    /// By default, and for failures with zero, tasks stay for 24 hours, or until there are [too many](Worker::results_max).
+    /// By default, and for failures with zero, tasks stay for 24 hours, or until there are [too
+    /// many](Worker::results_max).
     #[must_use]
     pub fn keep_results(mut self, time: Duration) -> Self {
         self.terms.limits.keep_ms = Some(millis(time));
         self
     }
 
-    /// Sets how many [slots](Worker::slots) of its worker each task occupies. The default and the minimum is 1.
+    /// Sets how many [slots](Worker::slots) of its worker each task occupies. The default and the
+    /// minimum is 1.
     ///
-    /// A worker claims the oldest task that fits into all its slots and [memory](Self::memory). If they are not free, it starts nothing
-    /// else until they are, unless another worker has room. So large tasks do not starve. A task that is too large for all workers
-    /// waits for a larger one, and has a [holdup](crate::tasks::Cause::TooLarge).
+    /// A worker claims the oldest task that fits into all its slots and [memory](Self::memory). If
+    /// they are not free, it starts nothing else until they are, unless another worker has room. So
+    /// large tasks do not starve. A task that is too large for all workers waits for a larger one,
+    /// and has a [holdup](crate::tasks::Cause::TooLarge).
     #[must_use]
     pub fn cores(self, cores: usize) -> Self {
         let cores = cores.max(1);
@@ -101,16 +110,18 @@ impl<T, R> Tasks<T, R> {
         self.needing(Resources { cores, ..needs })
     }
 
-    /// Sets how many bytes of its worker's [memory](Worker::memory) each task occupies, like [`cores`](Self::cores). The default is 0.
-    /// Workers count this memory, but do not stop a task that uses more.
+    /// Sets how many bytes of its worker's [memory](Worker::memory) each task occupies, like
+    /// [`cores`](Self::cores). The default is 0. Workers count this memory, but do not stop a task
+    /// that uses more.
     #[must_use]
     pub fn memory(self, memory: u64) -> Self {
         let needs = self.terms.needs();
         self.needing(Resources { memory, ..needs })
     }
 
-    /// Marks new tasks as lines without their line feeds. `bts tasks work` adds the line feed when it writes such a task to the
-    /// standard input of its program. Other workers get the task unchanged.
+    /// Marks new tasks as lines without their line feeds. `bts tasks work` adds the line feed when
+    /// it writes such a task to the standard input of its program. Other workers get the task
+    /// unchanged.
     #[must_use]
     pub fn lines(mut self) -> Self {
         self.terms.is_line = true;
@@ -118,13 +129,16 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh
-    /// [directory](crate::tasks::Attempt::directory) with the files, and whoever reads a result through this handle saves the returned
-    /// ones. The files go when their tasks go. A [push](crate::tasks::Push::sending) can add files of its own.
+    /// [directory](crate::tasks::Attempt::directory) with the files, and whoever reads a result
+    /// through this handle saves the returned ones. The files go when their tasks go. A
+    /// [push](crate::tasks::Push::sending) can add files of its own.
     ///
-    /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trust), unless it accepts
-    /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can
-    /// reach nothing outside the task's directory. The files of one task must fit into the quota together, and into a
-    /// [size limit](Space::with_size_limit) if you set one. [`map`](Self::map) makes no batches.
+    /// A worker runs such tasks only for its own client key and for those that it
+    /// [trusts](Self::trust), unless it accepts [files from anybody](Worker::files_from_anybody).
+    /// It can write only the files that this handle names, and a submitter can reach nothing
+    /// outside the task's directory. The files of one task must fit into the quota together, and
+    /// into a [size limit](Space::with_size_limit) if you set one. [`map`](Self::map) makes no
+    /// batches.
     ///
     /// ```
     /// use bts_client::tasks::{Attempt, Files};
@@ -152,11 +166,13 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Names the code that the workers of this handle run, for example by a command line or a version. Other clients see only a short
-    /// hash. This detects mistakes, but a malicious worker can lie.
+    /// Names the code that the workers of this handle run, for example by a command line or a
+    /// version. Other clients see only a short hash. This detects mistakes, but a malicious worker
+    /// can lie.
     ///
-    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers with another one, or with none,
-    /// decline its tasks. Other maps, and checked jobs, only [report](crate::tasks::Map::unexpected_worker) such a worker.
+    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers
+    /// with another one, or with none, decline its tasks. Other maps, and checked jobs, only
+    /// [report](crate::tasks::Map::unexpected_worker) such a worker.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
         let program = self.command.and_then(|known| known.program());
@@ -164,8 +180,9 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Lets the bytes of this file count as a part of the [command](Self::command). This call reads the file, and so blocks. Each run of
-    /// a job looks at it again, and so does a worker before and after each task of a job.
+    /// Lets the bytes of this file count as a part of the [command](Self::command). This call reads
+    /// the file, and so blocks. Each run of a job looks at it again, and so does a worker before
+    /// and after each task of a job.
     #[must_use]
     pub fn program(mut self, file: impl Into<PathBuf>) -> Self {
         let text = self.command.map(|known| known.text.clone());
@@ -180,25 +197,28 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Sets how long [ephemeral](Self::ephemeral) tasks outlive their process, like [`Space::with_lease_ttl`].
+    /// Sets how long [ephemeral](Self::ephemeral) tasks outlive their process, like
+    /// [`Space::with_lease_ttl`].
     #[must_use]
     pub fn with_lease_ttl(mut self, ttl: Duration) -> Self {
         self.queue.space = self.queue.space.with_lease_ttl(ttl);
         self
     }
 
-    /// Returns a handle that accepts only tasks and results that these clients or its own client key have signed. All handles sign
-    /// their tasks, but only such a handle signs its results. So workers can choose whom they serve, but a submitter who calls this
-    /// needs workers that call it too.
+    /// Returns a handle that accepts only tasks and results that these clients or its own client
+    /// key have signed. All handles sign their tasks, but only such a handle signs its results. So
+    /// workers can choose whom they serve, but a submitter who calls this needs workers that call
+    /// it too.
     ///
-    /// Its workers decline all other tasks. A result counts as a failure unless both it and its task have such a signature, and
-    /// [`results`](Self::results) omits foreign tasks. A signature holds only for one push, and only while the cluster admits
-    /// its signer.
-    /// The dependencies of this handle's tasks count as done only with a result that this handle would accept.
+    /// Its workers decline all other tasks. A result counts as a failure unless both it and its
+    /// task have such a signature, and [`results`](Self::results) omits foreign tasks. A signature
+    /// holds only for one push, and only while the cluster admits its signer. The dependencies of
+    /// this handle's tasks count as done only with a result that this handle would accept.
     ///
-    /// Other clients of the space can still read, delay, cancel and remove a task, forge its errors, and let it run again. An
-    /// [ephemeral](Self::ephemeral) task cannot run again once its heartbeat has been gone for a few seconds. Because its submitter
-    /// waits for it, such a task fails when all workers of the queue have declined it.
+    /// Other clients of the space can still read, delay, cancel and remove a task, forge its
+    /// errors, and let it run again. An [ephemeral](Self::ephemeral) task cannot run again once its
+    /// heartbeat has been gone for a few seconds. Because its submitter waits for it, such a task
+    /// fails when all workers of the queue have declined it.
     #[must_use]
     pub fn trust(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
         self.queue.trusted = Some(clients.into_iter().chain([self.queue.me()]).collect());
@@ -206,14 +226,16 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Returns a handle whose tasks, also those of [`map`](Self::map), run once for each of several attesters. An *attester* is a client
-    /// key, which may run any number of ordinary workers. A task succeeds when enough attesters deliver equal results. It fails as
-    /// *disputed* when that has become impossible, or at its deadline.
+    /// Returns a handle whose tasks, also those of [`map`](Self::map), run once for each of several
+    /// attesters. An *attester* is a client key, which may run any number of ordinary workers. A
+    /// task succeeds when enough attesters deliver equal results. It fails as *disputed* when that
+    /// has become impossible, or at its deadline.
     ///
-    /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer attesters collude than must agree.
-    /// Only this client key can read results, and learn from the [`Verdict`](crate::tasks::Verdict) who agrees. So a task ends only when a
-    /// client with this key looks at it or at its queue. Workers should [name](Self::trust) whom they serve, or a cheat can get
-    /// their result by pushing the same input.
+    /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer
+    /// attesters collude than must agree. Only this client key can read results, and learn from the
+    /// [`Verdict`](crate::tasks::Verdict) who agrees. So a task ends only when a client with this
+    /// key looks at it or at its queue. Workers should [name](Self::trust) whom they serve, or a
+    /// cheat can get their result by pushing the same input.
     ///
     /// ```
     /// use bts_client::tasks::Check;
@@ -239,7 +261,8 @@ impl<T, R> Tasks<T, R> {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] unless there are 1 to 32 distinct attesters, of which at least a majority and at most all must agree.
+    /// [`Error::Invalid`] unless there are 1 to 32 distinct attesters, of which at least a majority
+    /// and at most all must agree.
     #[cfg(feature = "checked")]
     pub fn checked(mut self, check: Check) -> Result<Self, Error> {
         check.threshold().map_err(Error::invalid("check"))?;
@@ -247,8 +270,9 @@ impl<T, R> Tasks<T, R> {
         Ok(self.only_checked())
     }
 
-    /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and [`follow`](Self::follow) ignore ordinary tasks,
-    /// whose results any client can forge. A [checked](Self::checked) handle does so too.
+    /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and
+    /// [`follow`](Self::follow) ignore ordinary tasks, whose results any client can forge. A
+    /// [checked](Self::checked) handle does so too.
     #[must_use]
     pub fn only_checked(mut self) -> Self {
         self.is_only_checked = true;
@@ -262,8 +286,9 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns a handle for the task with this id, without checking that it exists.
     ///
-    /// An id belongs to its submitter. So `ID` names a task of this client key, and `CLIENT/ID` one of the client with this name or
-    /// public key. Listings show ids in the same way. No push accepts an id with `/`: check a foreign text before you pass it here.
+    /// An id belongs to its submitter. So `ID` names a task of this client key, and `CLIENT/ID` one
+    /// of the client with this name or public key. Listings show ids in the same way. No push
+    /// accepts an id with `/`: check a foreign text before you pass it here.
     pub fn task(&self, id: impl Into<String>) -> Handle<R> {
         let target = if self.is_only_checked {
             Target::AnyChecked
@@ -280,7 +305,8 @@ impl<T, R> Tasks<T, R> {
 
     pub(crate) fn worker_in(&self, scope: work::ClaimScope) -> Worker<T, R> {
         let mut queue = self.queue.without_timeout();
-        // Another client may have begun an ordinary job, whose submitter and inputs the worker compares instead.
+        // Another client may have begun an ordinary job, whose submitter and inputs the worker
+        // compares instead.
         let trusts_only_itself = match scope {
             work::ClaimScope::All => false,
             work::ClaimScope::Heartbeat(_) => true,

@@ -1,7 +1,7 @@
 //! How an attester answers, and how the submitter reads the answer (docs/wire.md).
 //!
-//! A run that is done has two ciphertexts: the output, and a short one with its fingerprint and the signature for the receipt. So the
-//! submitter reads only one of the outputs.
+//! A run that is done has two ciphertexts: the output, and a short one with its fingerprint and the
+//! signature for the receipt. So the submitter reads only one of the outputs.
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
@@ -29,7 +29,8 @@ const ERROR_BYTES: usize = 280;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Answer {
     pub(super) reply: Reply,
-    /// Whether it was delivered after the deadline, by the clock of its attester. It then decides nothing.
+    /// Whether it was delivered after the deadline, by the clock of its attester. It then decides
+    /// nothing.
     pub(super) is_late: bool,
 }
 
@@ -58,7 +59,8 @@ pub(super) enum Secret {
 }
 
 impl Secret {
-    /// Encrypts bytes for the submitter, who has created the entry. They are useless in another entry or for another purpose.
+    /// Encrypts bytes for the submitter, who has created the entry. They are useless in another
+    /// entry or for another purpose.
     pub(super) fn encrypt(self, entry: &VersionId, plain: &[u8]) -> Option<Vec<u8>> {
         encrypt_for(entry.origin(), &self.info(entry), plain)
     }
@@ -73,7 +75,8 @@ impl Secret {
 }
 
 impl Answer {
-    /// Returns the answer in the run of one attester of this client's task, unless the run is unfinished.
+    /// Returns the answer in the run of one attester of this client's task, unless the run is
+    /// unfinished.
     pub(super) async fn read(
         queue: &Queue,
         entry: &Entry,
@@ -204,7 +207,8 @@ pub(super) async fn read_output(
     open(stored).ok_or_else(|| Unusable::Defect("it is not what its attester has signed".into()))
 }
 
-/// Without the feature, no task is this client's own, and workers decline all runs. So nothing is encrypted or decrypted.
+/// Without the feature, no task is this client's own, and workers decline all runs. So nothing is
+/// encrypted or decrypted.
 #[cfg(not(feature = "checked"))]
 mod encryption {
     use bts_core::ids::PublicKey;

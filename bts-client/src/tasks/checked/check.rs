@@ -27,15 +27,16 @@ impl Check {
         }
     }
 
-    /// Sets how many attesters must deliver equal results. The default and the minimum is a majority.
+    /// Sets how many attesters must deliver equal results. The default and the minimum is a
+    /// majority.
     #[must_use]
     pub fn agree(self, attesters: impl Into<Option<usize>>) -> Self {
         let agree = attesters.into();
         Self { agree, ..self }
     }
 
-    /// Sets the time after which a task without agreement is disputed. It begins with the push, or after the delay. The default is
-    /// a week.
+    /// Sets the time after which a task without agreement is disputed. It begins with the push, or
+    /// after the delay. The default is a week.
     #[must_use]
     pub fn deadline(self, deadline: impl Into<Option<Duration>>) -> Self {
         let deadline = deadline.into().unwrap_or(DEADLINE);
@@ -59,7 +60,8 @@ impl Check {
     }
 }
 
-/// Returns how many of these attesters must agree. With less than a majority, two different results could both succeed.
+/// Returns how many of these attesters must agree. With less than a majority, two different results
+/// could both succeed.
 pub(super) fn threshold(attesters: &[PublicKey], agree: Option<usize>) -> Result<usize, String> {
     let all = attesters.len();
     let least = all / 2 + 1;

@@ -17,7 +17,8 @@ use crate::tasks::record::{Group, check_queue};
 use crate::tasks::store::{Decided, Queue, Signed, hash_of_access, junk, verify_access};
 use crate::tuple::Field;
 
-/// The positions by which checked tasks are counted: the queue, the state, the group and the agreement.
+/// The positions by which checked tasks are counted: the queue, the state, the group and the
+/// agreement.
 pub(crate) const COUNTED_BY: [u8; 4] = [
     Position::Queue as u8,
     Position::State as u8,
@@ -34,7 +35,8 @@ pub(crate) struct Entry {
     pub(crate) task: Checked,
 }
 
-/// Returns the template for the checked tasks that have these fields. Their positions must not exceed [`Position::Phase`].
+/// Returns the template for the checked tasks that have these fields. Their positions must not
+/// exceed [`Position::Phase`].
 pub(crate) fn template(fields: impl IntoIterator<Item = (Position, Field)>) -> Template {
     let mut patterns = vec![Pattern::Any; FIELDS];
     for (position, field) in [(Position::Kind, CHECKED.into())].into_iter().chain(fields) {
@@ -131,7 +133,8 @@ fn decided_by(queue: &Queue, task: &Checked) -> Decided {
 }
 
 impl Entry {
-    /// Works like [`Queue::verify`]. The submitter must also be the author, because no other client changes a checked task.
+    /// Works like [`Queue::verify`]. The submitter must also be the author, because no other client
+    /// changes a checked task.
     pub(crate) fn verify(queue: &Queue, found: &FoundVersion) -> Result<Self, Junk> {
         let task = Checked::parse(&found.tuple)?;
         let roster = codec::encode(&task.roster);
@@ -152,7 +155,8 @@ impl Entry {
         *self.version.origin()
     }
 
-    /// Returns whether this client may read the answers and decide the task. That needs the feature.
+    /// Returns whether this client may read the answers and decide the task. That needs the
+    /// feature.
     pub(crate) fn is_own(&self, queue: &Queue) -> bool {
         cfg!(feature = "checked") && self.submitter() == queue.me()
     }
@@ -176,7 +180,8 @@ impl Entry {
         next.content(&queue.name, &self.access, now_ms())
     }
 
-    /// Replaces or removes a version that this client has submitted. Returns false if the version was gone.
+    /// Replaces or removes a version that this client has submitted. Returns false if the version
+    /// was gone.
     pub(crate) async fn replace(
         &mut self,
         queue: &Queue,

@@ -1,7 +1,8 @@
 //! The lists of files that the statements of attesters name.
 //!
-//! A list can be too long for a tuple. So an answer has only its hash, and the attester stores the list as a further encrypted file.
-//! The submitter reads each distinct list once, and needs no output to check a signature.
+//! A list can be too long for a tuple. So an answer has only its hash, and the attester stores the
+//! list as a further encrypted file. The submitter reads each distinct list once, and needs no
+//! output to check a signature.
 
 use std::collections::BTreeMap;
 

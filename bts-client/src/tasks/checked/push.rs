@@ -1,4 +1,5 @@
-//! Adds a checked task with its runs. It competes for its id only with the checked tasks of its submitter.
+//! Adds a checked task with its runs. It competes for its id only with the checked tasks of its
+//! submitter.
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
@@ -19,7 +20,8 @@ use crate::tasks::record::{Parent, Status, Task, Terms};
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::Scanned;
 
-/// Adds a task as a checked one, unless this client has one with its id. Fails if that one has another input or another check.
+/// Adds a task as a checked one, unless this client has one with its id. Fails if that one has
+/// another input or another check.
 pub(crate) async fn push(
     queue: &Queue,
     check: &Check,
@@ -66,7 +68,8 @@ pub(crate) async fn retry(queue: &Queue, ended: &mut Entry) -> Result<bool, Erro
     ended.replace(queue, Some(next)).await
 }
 
-/// Writes the runs of a new round, and returns the task with them. The runs begin when it has replaced the version `current`.
+/// Writes the runs of a new round, and returns the task with them. The runs begin when it has
+/// replaced the version `current`.
 async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked, Error> {
     let mut task = current.task.clone();
     let run_id = Queue::new_id();

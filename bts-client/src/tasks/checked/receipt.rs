@@ -1,7 +1,9 @@
-//! Receipts: an in-toto Statement v1 in a DSSE envelope, with an Ed25519 signature of each agreeing attester (docs/wire.md).
+//! Receipts: an in-toto Statement v1 in a DSSE envelope, with an Ed25519 signature of each agreeing
+//! attester (docs/wire.md).
 //!
-//! The signed bytes begin with `DSSEv1`. Everything else that a client key signs begins with `BTS`, with the spaces of a TLS
-//! handshake, or with the first byte of a certificate request. So no signature can pass for another kind.
+//! The signed bytes begin with `DSSEv1`. Everything else that a client key signs begins with `BTS`,
+//! with the spaces of a TLS handshake, or with the first byte of a certificate request. So no
+//! signature can pass for another kind.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,8 +32,9 @@ const PREDICATE_TYPE: &str = "urn:bts:checked-task:1";
 /// The name of the subject that is the output itself. No file of a task can have it.
 const OUTPUT: &str = "/dev/stdout";
 
-/// The signatures by which attesters vouch for the result of a [checked](crate::tasks::Tasks::checked) task. Anybody who knows their
-/// public keys can verify it, without a cluster. It does not prove that each attester has computed the result itself.
+/// The signatures by which attesters vouch for the result of a
+/// [checked](crate::tasks::Tasks::checked) task. Anybody who knows their public keys can verify it,
+/// without a cluster. It does not prove that each attester has computed the result itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Receipt {
@@ -64,15 +67,17 @@ pub struct Verified {
     pub id: String,
     /// The public key of the submitter, in hexadecimal.
     pub submitter: String,
-    /// The files of the task that the call has not compared, each with its SHA-256 hash in hexadecimal.
+    /// The files of the task that the call has not compared, each with its SHA-256 hash in
+    /// hexadecimal.
     pub unchecked_inputs: BTreeMap<String, String>,
     /// The same for the returned files.
     pub unchecked_outputs: BTreeMap<String, String>,
     output: (Kind, DigestSet),
 }
 
-/// Where a receipt must come from. Attesters may serve several queues with different programs, and several submitters. `None` allows
-/// anything. The cluster and the submitter are given in hexadecimal.
+/// Where a receipt must come from. Attesters may serve several queues with different programs, and
+/// several submitters. `None` allows anything. The cluster and the submitter are given in
+/// hexadecimal.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -107,14 +112,16 @@ pub enum ReceiptError {
     /// The signatures are valid, but too few.
     #[error("only {signed} of the attesters have signed the receipt, but {agree} must agree")]
     TooFew { signed: usize, agree: usize },
-    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task or the output, with SHA-256 hashes.
+    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task or the
+    /// output, with SHA-256 hashes.
     #[error("the receipt is for another {what}: it has {signed:?}, but you gave {given:?}")]
     Mismatch {
         what: &'static str,
         signed: String,
         given: String,
     },
-    /// A file has other bytes than in the receipt, or only one side has it. `what` is "input file" or "returned file".
+    /// A file has other bytes than in the receipt, or only one side has it. `what` is "input file"
+    /// or "returned file".
     #[error(
         "the receipt is for another {what} {name:?}: it has {}, but you gave {}",
         signed.as_deref().unwrap_or("no such file"),
@@ -126,12 +133,14 @@ pub enum ReceiptError {
         signed: Option<String>,
         given: Option<String>,
     },
-    /// The caller names a directory or a wildcard, but the submitter has asked the attesters only for some of its files.
+    /// The caller names a directory or a wildcard, but the submitter has asked the attesters only
+    /// for some of its files.
     #[error(
         "the attesters were not asked for all of {pattern:?}, so files may be missing: name the files one by one"
     )]
     Partial { pattern: String },
-    /// The "task" or the "output" has the right bytes, but another type. The number 7 and the text "7" may have different results.
+    /// The "task" or the "output" has the right bytes, but another type. The number 7 and the text
+    /// "7" may have different results.
     #[error("the receipt is for another {what}: its type is {signed}, but you gave {given}")]
     OtherType {
         what: &'static str,
@@ -213,7 +222,8 @@ impl Receipt {
     ///
     /// # Errors
     ///
-    /// [`ReceiptError::Malformed`] if the bytes are not a receipt, or exceed [`BYTES_MAX`](Self::BYTES_MAX).
+    /// [`ReceiptError::Malformed`] if the bytes are not a receipt, or exceed
+    /// [`BYTES_MAX`](Self::BYTES_MAX).
     pub fn from_json(json: &[u8]) -> Result<Self, ReceiptError> {
         if json.len() <= Self::BYTES_MAX {
             serde_json::from_slice(json).map_err(malformed)
@@ -227,14 +237,16 @@ impl Receipt {
         serde_json::to_string_pretty(self).expect("it has no maps") + "\n"
     }
 
-    /// Checks that at least `agree` of these attesters, by default a majority, vouch that this task has this output. Every signature
-    /// must be valid, and come from another one of the attesters. The types count too: `7` is not `"7"`. Also
-    /// [check the queue](Verified::within), which says what the attesters have done with the task.
+    /// Checks that at least `agree` of these attesters, by default a majority, vouch that this task
+    /// has this output. Every signature must be valid, and come from another one of the attesters.
+    /// The types count too: `7` is not `"7"`. Also [check the queue](Verified::within), which says
+    /// what the attesters have done with the task.
     ///
     /// # Errors
     ///
-    /// [`ReceiptError::InvalidCheck`] if the arguments are unusable: there must be 1 to 32 distinct attesters, and `agree` must be at
-    /// least a majority and at most all of them. Every other error means that the receipt does not prove this output.
+    /// [`ReceiptError::InvalidCheck`] if the arguments are unusable: there must be 1 to 32 distinct
+    /// attesters, and `agree` must be at least a majority and at most all of them. Every other
+    /// error means that the receipt does not prove this output.
     pub fn verify(
         &self,
         attesters: &[PublicKey],
@@ -245,13 +257,14 @@ impl Receipt {
         self.verify_with_files(attesters, agree, (task, output), &Files::default())
     }
 
-    /// Works like [`verify`](Self::verify), for a task with files. They must be exactly those that the task has brought and
-    /// returned, with the same names and bytes. Blocks while it reads them.
+    /// Works like [`verify`](Self::verify), for a task with files. They must be exactly those that
+    /// the task has brought and returned, with the same names and bytes. Blocks while it reads
+    /// them.
     ///
     /// # Errors
     ///
-    /// Fails like [`verify`](Self::verify). A file that cannot be read causes [`ReceiptError::InvalidCheck`], and other names or bytes
-    /// cause [`ReceiptError::OtherFile`].
+    /// Fails like [`verify`](Self::verify). A file that cannot be read causes
+    /// [`ReceiptError::InvalidCheck`], and other names or bytes cause [`ReceiptError::OtherFile`].
     pub fn verify_with_files(
         &self,
         attesters: &[PublicKey],
@@ -265,13 +278,15 @@ impl Receipt {
         verified.with_output(output)
     }
 
-    /// Works like [`verify_with_files`](Self::verify_with_files), but needs only some of the returned files, and no output. If `files`
-    /// names any input file, it must name all, because a further one could change the result. [`Verified`] lists what this call has not
-    /// compared. Blocks while it reads the files.
+    /// Works like [`verify_with_files`](Self::verify_with_files), but needs only some of the
+    /// returned files, and no output. If `files` names any input file, it must name all, because a
+    /// further one could change the result. [`Verified`] lists what this call has not compared.
+    /// Blocks while it reads the files.
     ///
     /// # Errors
     ///
-    /// Fails like [`verify_with_files`](Self::verify_with_files), or with [`ReceiptError::InvalidCheck`] if `files` returns nothing.
+    /// Fails like [`verify_with_files`](Self::verify_with_files), or with
+    /// [`ReceiptError::InvalidCheck`] if `files` returns nothing.
     pub fn verify_returned(
         &self,
         attesters: &[PublicKey],
@@ -394,7 +409,8 @@ impl Verified {
     ///
     /// # Errors
     ///
-    /// [`ReceiptError::Mismatch`] or [`ReceiptError::OtherType`] if the attesters have signed another output.
+    /// [`ReceiptError::Mismatch`] or [`ReceiptError::OtherType`] if the attesters have signed
+    /// another output.
     pub fn with_output(self, output: &(impl Serialize + ?Sized)) -> Result<Self, ReceiptError> {
         let (kind, digest) = &self.output;
         check_value(Side::Output, output, *kind, digest)?;
@@ -466,7 +482,8 @@ impl Statement {
         }
     }
 
-    /// Returns the statement that a task of this client key has this output, unless a list of files is unknown.
+    /// Returns the statement that a task of this client key has this output, unless a list of files
+    /// is unknown.
     pub(super) fn of_own(
         queue: &Queue,
         task: &Checked,
@@ -515,7 +532,8 @@ impl DigestSet {
     }
 }
 
-/// Returns the names of files with their hashes in hexadecimal. That of an empty directory ends with `/`.
+/// Returns the names of files with their hashes in hexadecimal. That of an empty directory ends
+/// with `/`.
 pub(super) fn shown(files: &FileList) -> BTreeMap<String, String> {
     let (files, directories) = resources(files);
     listed(files, directories)
@@ -548,7 +566,8 @@ fn listed(files: Vec<Resource>, directories: Vec<String>) -> BTreeMap<String, St
     files.chain(directories).collect()
 }
 
-/// Fails unless a value has the type and the hash that the attesters have signed. Returns it as it is stored.
+/// Fails unless a value has the type and the hash that the attesters have signed. Returns it as it
+/// is stored.
 fn check_value(
     side: Side,
     value: &(impl Serialize + ?Sized),
@@ -570,7 +589,8 @@ fn check_value(
         });
     }
     let is_same = match typed_side(&stored, kind) {
-        // A reader in another language gets an output in this form. But a worker may tell the two forms of a task apart.
+        // A reader in another language gets an output in this form. But a worker may tell the two
+        // forms of a task apart.
         Some(typed) => side == Side::Output || !typed.needs_its_type(),
         None => given.kind == kind,
     };
@@ -584,7 +604,8 @@ fn check_value(
     Ok(stored)
 }
 
-/// If a stored value and the same bytes with the `signed` type are a typed value and its untyped form, returns the typed one.
+/// If a stored value and the same bytes with the `signed` type are a typed value and its untyped
+/// form, returns the typed one.
 fn typed_side(stored: &Field, signed: Kind) -> Option<Value<'_>> {
     match (Value::parse(stored), signed) {
         (typed @ (Value::String(_) | Value::Json(_)), Kind::Text)

@@ -1,4 +1,5 @@
-//! The record of a checked task, and its tuple. The first fields are those of an [ordinary task](Position).
+//! The record of a checked task, and its tuple. The first fields are those of an [ordinary
+//! task](Position).
 
 use std::collections::BTreeSet;
 

@@ -27,7 +27,8 @@ use crate::tasks::record::{Fingerprint, TaskState, log};
 use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, junk, recheck_after};
 use crate::tuple::Field;
 
-/// If a run is still running at the deadline, its answer may be on its way. The submitter waits this long for it.
+/// If a run is still running at the deadline, its answer may be on its way. The submitter waits
+/// this long for it.
 const DELIVERY_MS: u64 = 10_000;
 
 /// A checked task with its answers. The lists have one element for each attester.
@@ -44,7 +45,8 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Reads the runs of a task. Its submitter also records what is new. Returns `None` if the task is gone.
+    /// Reads the runs of a task. Its submitter also records what is new. Returns `None` if the task
+    /// is gone.
     pub(crate) async fn settle(queue: &Queue, mut entry: Entry) -> Result<Option<Self>, Error> {
         loop {
             // An answer that is delivered after this time may be missed.
@@ -96,7 +98,8 @@ impl Tally {
         Ok(None)
     }
 
-    /// Returns the output on which the attesters have agreed, from the first one that has stored it properly, and saves its files.
+    /// Returns the output on which the attesters have agreed, from the first one that has stored it
+    /// properly, and saves its files.
     pub(crate) async fn agreed_output(
         &self,
         queue: &Queue,
@@ -298,7 +301,8 @@ pub(super) fn leader<'a>(
     )
 }
 
-/// Settles the [open](entry::only_open) tasks of this client key in a queue. One count shows which of them have news. Returns whether any had.
+/// Settles the [open](entry::only_open) tasks of this client key in a queue. One count shows which
+/// of them have news. Returns whether any had.
 pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
     let open = entry::only_open(entry::own(queue, []));
     if queue.entries().find(open.clone(), false).await?.is_none() {

@@ -14,7 +14,8 @@ use super::tally::{Tally, leader};
 use crate::tasks::record::TaskState;
 use crate::tasks::store::Queue;
 
-/// The answers to a [checked](crate::tasks::Tasks::checked) task so far. Its text names the attesters by their stances.
+/// The answers to a [checked](crate::tasks::Tasks::checked) task so far. Its text names the
+/// attesters by their stances.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Verdict {
@@ -22,12 +23,13 @@ pub struct Verdict {
     pub agree: usize,
     /// When the task is disputed unless they have agreed, in Unix seconds.
     pub deadline: u64,
-    /// Whether the task has ended without agreement. Its state is then [`Failed`](TaskState::Failed).
+    /// Whether the task has ended without agreement. Its state is then
+    /// [`Failed`](TaskState::Failed).
     pub is_disputed: bool,
     /// One for each attester.
     pub votes: Vec<Vote>,
-    /// The signatures of all attesters that agree, if the task has succeeded and this client is its submitter. A listing
-    /// has none for a task with files.
+    /// The signatures of all attesters that agree, if the task has succeeded and this client is its
+    /// submitter. A listing has none for a task with files.
     pub receipt: Option<Receipt>,
 }
 
@@ -42,13 +44,16 @@ pub struct Vote {
     pub name: String,
     /// How its answer relates to the others.
     pub stance: Stance,
-    /// The state of its run, if it is working or silent. `None` then means that the attester has removed its run.
+    /// The state of its run, if it is working or silent. `None` then means that the attester has
+    /// removed its run.
     pub state: Option<TaskState>,
     /// The SHA-256 hash of its result, in hexadecimal. Only the submitter sees it.
     pub sha256: Option<String>,
-    /// The same for each file that it has returned, except in listings. An empty directory ends with `/`, and has zeros.
+    /// The same for each file that it has returned, except in listings. An empty directory ends
+    /// with `/`, and has zeros.
     pub files: BTreeMap<String, String>,
-    /// Why it has failed. If it has not answered, why its latest attempt has failed, or why a worker has declined the task.
+    /// Why it has failed. If it has not answered, why its latest attempt has failed, or why a
+    /// worker has declined the task.
     pub error: Option<String>,
 }
 
@@ -57,11 +62,13 @@ pub struct Vote {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Stance {
-    /// It has delivered the result. If there is none, more attesters have delivered its bytes than any others.
+    /// It has delivered the result. If there is none, more attesters have delivered its bytes than
+    /// any others.
     Agreed,
     /// It has delivered something else.
     Differed,
-    /// It has delivered something, but the task has not ended, nobody else has, or this client is not the submitter.
+    /// It has delivered something, but the task has not ended, nobody else has, or this client is
+    /// not the submitter.
     Answered,
     /// It has used up its attempts, or its answer is invalid.
     Failed,

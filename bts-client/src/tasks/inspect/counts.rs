@@ -20,9 +20,11 @@ use crate::tuple::Field;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateCounts([u64; TaskState::ALL.len()]);
 
-/// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers of correct replicas.
+/// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers
+/// of correct replicas.
 ///
-/// The replicas count without checking signatures. So the numbers include well-formed imitations, which no listing shows.
+/// The replicas count without checking signatures. So the numbers include well-formed imitations,
+/// which no listing shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueInfo {
@@ -34,10 +36,11 @@ pub struct QueueInfo {
     pub tasks: StateCounts,
     /// The tasks of each of its [jobs](crate::tasks::Tasks::map_job).
     pub jobs: BTreeMap<String, StateCounts>,
-    /// About how many finished tasks its workers have [dropped](crate::tasks::Worker::results_max) before their time. The number is
-    /// forgotten a day after the last drop.
+    /// About how many finished tasks its workers have [dropped](crate::tasks::Worker::results_max)
+    /// before their time. The number is forgotten a day after the last drop.
     pub dropped: u64,
-    /// The [checked](crate::tasks::Tasks::checked) tasks in which an attester has differed, as far as their submitters have seen.
+    /// The [checked](crate::tasks::Tasks::checked) tasks in which an attester has differed, as far
+    /// as their submitters have seen.
     pub differed: u64,
 }
 
@@ -71,13 +74,14 @@ impl QueueInfo {
 }
 
 impl Space {
-    /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on the number of tasks, except for the
-    /// undecided [checked](crate::tasks::Tasks::checked) tasks of this client, whose new answers it records.
+    /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on
+    /// the number of tasks, except for the undecided [checked](crate::tasks::Tasks::checked) tasks
+    /// of this client, whose new answers it records.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or like a [write](crate::Error#writes) while it records answers. The call is safe to
-    /// repeat.
+    /// Fails like a [read](crate::Error#reads), or like a [write](crate::Error#writes) while it
+    /// records answers. The call is safe to repeat.
     ///
     /// # Cancel safety
     ///
@@ -86,7 +90,8 @@ impl Space {
         calls::run(settled_queues(self, None)).await
     }
 
-    /// Returns the workers of all queues, sorted by queue and name. A worker that was killed stays for the TTL of its claims.
+    /// Returns the workers of all queues, sorted by queue and name. A worker that was killed stays
+    /// for the TTL of its claims.
     ///
     /// # Errors
     ///
@@ -215,7 +220,8 @@ fn parse_group(fields: &[Field]) -> Option<(&str, TaskState, Option<&str>)> {
     Some((queue, TaskState::named(state)?, job))
 }
 
-/// Returns all queues, or the one with this name, after this client's checked tasks have been brought up to date.
+/// Returns all queues, or the one with this name, after this client's checked tasks have been
+/// brought up to date.
 pub(crate) async fn settled_queues(
     space: &Space,
     only: Option<&str>,
@@ -257,7 +263,8 @@ pub(crate) async fn hint(queue: &Queue) -> Option<String> {
     )
 }
 
-/// Returns the error for a task that is not in the queue. `note` is the hint unless there is a better one.
+/// Returns the error for a task that is not in the queue. `note` is the hint unless there is a
+/// better one.
 pub(crate) async fn gone(queue: &Queue, id: &str, note: Option<String>) -> Error {
     let census = Census::take(&queue.space, OnOverflow::Fail)
         .await

@@ -32,7 +32,8 @@ pub(crate) enum Found {
 /// The task that an id stands for.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Target {
-    /// The task of the submitter that the id names. A checked one comes first, because any client can forge the result of another.
+    /// The task of the submitter that the id names. A checked one comes first, because any client
+    /// can forge the result of another.
     Any,
     /// Ordinary tasks are ignored.
     AnyChecked,
@@ -208,7 +209,8 @@ impl Found {
         Ok(Some(Ended { result, verdict }))
     }
 
-    /// Changes the task if its state qualifies. Returns whether it did, or `None` if the task is gone.
+    /// Changes the task if its state qualifies. Returns whether it did, or `None` if the task is
+    /// gone.
     pub(crate) async fn change(
         self,
         queue: &Queue,
@@ -251,7 +253,8 @@ impl Found {
         Ok(Some(false))
     }
 
-    /// Returns a worker that has finished this task, or one of its runs, with another command than this one.
+    /// Returns a worker that has finished this task, or one of its runs, with another command than
+    /// this one.
     pub(crate) async fn worker_with_other_command(
         &self,
         queue: &Queue,
@@ -283,7 +286,8 @@ pub(crate) async fn ended_ordinary(
     Ok(result.map(|result| Ended { result, verdict }))
 }
 
-/// Turns a result that cannot be read into a failure. Any client can write such a result, and it must not hide the others.
+/// Turns a result that cannot be read into a failure. Any client can write such a result, and it
+/// must not hide the others.
 pub(crate) fn or_failed(
     read: Result<Option<Ended<Field>>, Error>,
 ) -> Result<Option<Ended<Field>>, Error> {

@@ -23,7 +23,8 @@ const EXAMINED: usize = 64;
 /// Number of dependencies that a reader follows from a blocked task.
 const CHAIN_MAX: usize = 8;
 
-/// Why a task does not run. It displays as one sentence for people. Workers and submitters have written what it says, unverified.
+/// Why a task does not run. It displays as one sentence for people. Workers and submitters have
+/// written what it says, unverified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holdup {

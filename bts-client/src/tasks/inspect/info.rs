@@ -21,11 +21,13 @@ use crate::text::json::field_value;
 use crate::tuple::Field;
 use crate::value::untyped;
 
-/// What is known about a task. Its submitter and its workers have written this, with the times of their own clocks.
+/// What is known about a task. Its submitter and its workers have written this, with the times of
+/// their own clocks.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct TaskInfo {
-    /// The [id](crate::tasks::Tasks::task) of the task. That of another submitter begins with `CLIENT/`.
+    /// The [id](crate::tasks::Tasks::task) of the task. That of another submitter begins with
+    /// `CLIENT/`.
     pub id: String,
     /// The state of the task.
     pub state: TaskState,
@@ -51,8 +53,8 @@ pub struct TaskInfo {
     pub lost_claims: u32,
     /// The name that the latest worker gave itself: `CLIENT@HOST:PID/NUMBER`.
     pub worker: Option<String>,
-    /// The client that holds the claim of a running task, or delivered the result of a done one. Nobody can forge this. It is unknown
-    /// while another client has written the latest version.
+    /// The client that holds the claim of a running task, or delivered the result of a done one.
+    /// Nobody can forge this. It is unknown while another client has written the latest version.
     pub author: Option<PublicKey>,
     /// When the task was pushed or last retried.
     pub pushed: SystemTime,
@@ -62,7 +64,8 @@ pub struct TaskInfo {
     pub duration: Option<Duration>,
     /// The errors of the last ten attempts, the latest last.
     pub errors: Vec<String>,
-    /// What the latest attempt has [reported](crate::tasks::Attempt::report), or why a worker has declined the task.
+    /// What the latest attempt has [reported](crate::tasks::Attempt::report), or why a worker has
+    /// declined the task.
     pub report: String,
     /// The dependencies of a blocked task that are not known to be done, unless it has dozens.
     pub after: Vec<String>,
@@ -71,8 +74,8 @@ pub struct TaskInfo {
 }
 
 impl TaskInfo {
-    /// Returns a JSON object with the names of these fields, but `task` for the input, and without the files. Times are seconds,
-    /// and dates are Unix time. `client` describes a client.
+    /// Returns a JSON object with the names of these fields, but `task` for the input, and without
+    /// the files. Times are seconds, and dates are Unix time. `client` describes a client.
     pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
         let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
         json!({

@@ -17,7 +17,8 @@ use crate::tuple::Field;
 #[cfg(feature = "admin")]
 use crate::tuple::Tuple;
 
-/// Returns whether queues use the tuples that have this first field and this number of fields. A program that shows a space can hide them.
+/// Returns whether queues use the tuples that have this first field and this number of fields. A
+/// program that shows a space can hide them.
 pub fn is_internal(first: &Field, fields: usize) -> bool {
     let Field::Text(kind) = first else {
         return false;
@@ -35,7 +36,8 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
     }
 }
 
-/// Returns the queue and the id in a tuple that looks like a task or one of its runs. Nothing is verified.
+/// Returns the queue and the id in a tuple that looks like a task or one of its runs. Nothing is
+/// verified.
 #[cfg(feature = "admin")]
 pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
     let text = |position: tuple::Position| match task.fields().get(position as usize)? {
@@ -51,8 +53,8 @@ pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
     names.filter(|_| is_task)
 }
 
-/// Returns the files that the parcels name, in a tuple that looks like a task or one of its runs. Nothing is verified. This omits
-/// the outputs of a job, which its submitter may have released.
+/// Returns the files that the parcels name, in a tuple that looks like a task or one of its runs.
+/// Nothing is verified. This omits the outputs of a job, which its submitter may have released.
 #[cfg(feature = "admin")]
 pub(crate) fn files_of(task: &Tuple) -> Vec<crate::large::reference::Reference> {
     use crate::tasks::record::Form;
@@ -70,7 +72,8 @@ pub(crate) fn files_of(task: &Tuple) -> Vec<crate::large::reference::Reference> 
     files
 }
 
-/// Returns whether queues wait with this template. Those of workers match tasks and runs, so they name no first field.
+/// Returns whether queues wait with this template. Those of workers match tasks and runs, so they
+/// name no first field.
 pub fn is_internal_template(template: &Template) -> bool {
     let patterns = template.patterns();
     let version = Pattern::Exact(tuple::VERSION.into());
@@ -84,8 +87,9 @@ pub fn is_internal_template(template: &Template) -> bool {
 }
 
 impl Space {
-    /// Returns templates that together match the tuples with this number of fields, but no tasks. Also returns the number of tuples
-    /// that they leave out. The time does not depend on the number of tasks. A few matches may still be [internal](is_internal).
+    /// Returns templates that together match the tuples with this number of fields, but no tasks.
+    /// Also returns the number of tuples that they leave out. The time does not depend on the
+    /// number of tasks. A few matches may still be [internal](is_internal).
     ///
     /// # Errors
     ///
@@ -106,7 +110,8 @@ impl Space {
                 checked::FIELDS => checked::entry::template([]),
                 _ => return Ok((vec![all], 0)),
             };
-            // Without tasks, the replicas need not count the user's tuples, whose first fields may all differ.
+            // Without tasks, the replicas need not count the user's tuples, whose first fields may
+            // all differ.
             if entries.find(tasks, false).await?.is_none() {
                 return Ok((vec![all], 0));
             }

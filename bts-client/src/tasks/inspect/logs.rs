@@ -21,7 +21,8 @@ use crate::watch::{Watch, WatchOptions};
 
 /// A follower reads the pages at most this often.
 const READ_PAUSE: Duration = Duration::from_millis(300);
-/// A reader looks at the pages of about this many attempts of each worker. A new attempt removes those of the earlier ones.
+/// A reader looks at the pages of about this many attempts of each worker. A new attempt removes
+/// those of the earlier ones.
 const ATTEMPTS_MAX: usize = 16;
 
 /// Some bytes that a task has [logged](crate::tasks::Attempt::log).
@@ -143,7 +144,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Any client can write a page. So this lists those of each attester or trusted worker separately, and limits each writer.
+    /// Any client can write a page. So this lists those of each attester or trusted worker
+    /// separately, and limits each writer.
     async fn pages(&mut self) -> Result<Vec<(PublicKey, Page)>, Error> {
         let authors = match (&self.runs, &self.queue.trusted) {
             (Some(runs), _) => runs

@@ -51,7 +51,8 @@ pub(super) struct Driver {
     pub(super) news: Arc<News>,
     /// The feed of an unordered map, until it is dropped.
     pub(super) intake: Option<Intake>,
-    /// One future for each effect and each question that has no answer yet. It returns `None` if the submitter needs none.
+    /// One future for each effect and each question that has no answer yet. It returns `None` if
+    /// the submitter needs none.
     requests: FuturesUnordered<Request>,
     /// What ephemeral tasks need until their removal.
     held: BTreeMap<TaskNumber, Retained>,
@@ -194,7 +195,8 @@ impl Driver {
         }
     }
 
-    /// Yields the number of slots that serve this scope, again and again. With [`RoomPolicy::Made`], also yields whether its tasks wait for room.
+    /// Yields the number of slots that serve this scope, again and again. With
+    /// [`RoomPolicy::Made`], also yields whether its tasks wait for room.
     pub(super) fn observe_workers(&self, scope: ClaimScope, room: RoomPolicy) -> Observations {
         let shared = Arc::new((self.tasks.queue.clone(), scope, Arc::clone(&self.news)));
         let look = move |(pause, mut same_since)| {

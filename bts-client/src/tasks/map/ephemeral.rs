@@ -1,4 +1,5 @@
-//! A map whose tasks end with its process. It keeps only as many tasks in the queue as the workers need.
+//! A map whose tasks end with its process. It keeps only as many tasks in the queue as the workers
+//! need.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -29,12 +30,13 @@ use crate::{calls, host};
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Serialize, R> Tasks<T, R> {
-    /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
-    /// need them. Its tasks are [ephemeral](Self::ephemeral), and each is removed once `map` has its result. An input fails before it
-    /// runs if one of its [files](Self::with_files) is missing, or if its names overlap those of an earlier input.
+    /// Runs a task for each input, and returns the results in the order of the inputs. It reads
+    /// inputs only as fast as the workers need them. Its tasks are [ephemeral](Self::ephemeral),
+    /// and each is removed once `map` has its result. An input fails before it runs if one of its
+    /// [files](Self::with_files) is missing, or if its names overlap those of an earlier input.
     ///
-    /// Once the call has returned, outages only delay the results, and so does a sleep of this process of up to an hour. For longer
-    /// ones, use a [job](Self::map_job).
+    /// Once the call has returned, outages only delay the results, and so does a sleep of this
+    /// process of up to an hour. For longer ones, use a [job](Self::map_job).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -52,8 +54,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// # Errors
     ///
-    /// Fails like [`ephemeral`](Self::ephemeral), or with [`Error::Invalid`] if the name of the queue is invalid. No task has been
-    /// pushed then. [`Map`] reports all later errors.
+    /// Fails like [`ephemeral`](Self::ephemeral), or with [`Error::Invalid`] if the name of the
+    /// queue is invalid. No task has been pushed then. [`Map`] reports all later errors.
     ///
     /// # Cancel safety
     ///
@@ -96,8 +98,9 @@ impl<T: Serialize, R> Tasks<T, R> {
         Map::start(&self.queue, ClaimScope::Heartbeat(token), news, drive)
     }
 
-    /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome as soon as it has it.
-    /// [`Map::index`] names its input. Use this to build an executor, or a server that runs a task for each request.
+    /// Begins a [`map`](Self::map) that gets its inputs from a [`Feed`], and returns each outcome
+    /// as soon as it has it. [`Map::index`] names its input. Use this to build an executor, or a
+    /// server that runs a task for each request.
     ///
     /// The call does not wait for the cluster.
     ///
@@ -182,7 +185,8 @@ async fn drive(mut driver: Driver, token: u64, inputs: Inputs, port: Port) -> Re
     ended.map(drop)
 }
 
-/// Yields the batches that their workers have cut. Each renewal of such a batch is an event, so a missed one does no harm.
+/// Yields the batches that their workers have cut. Each renewal of such a batch is an event, so a
+/// missed one does no harm.
 fn cuts(queue: Queue, token: u64) -> Observations {
     let group = (Position::Group, group_field(Some(&Group::Heartbeat(token))));
     let template = queue.work([(Position::Stage, Stage::Overrun.into()), group]);
@@ -205,7 +209,8 @@ fn cuts(queue: Queue, token: u64) -> Observations {
     watch.try_flatten().boxed()
 }
 
-/// Removes the tasks. The replicas would do so too once the heartbeat is gone, but only after the timers of the tasks.
+/// Removes the tasks. The replicas would do so too once the heartbeat is gone, but only after the
+/// timers of the tasks.
 async fn clean_up(driver: Driver, token: u64) {
     let has_tasks = driver.submitter.has_tasks();
     let tasks = driver.into_tasks();

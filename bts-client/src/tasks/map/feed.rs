@@ -17,11 +17,12 @@ use crate::tasks::record::parts::PARTS_MAX;
 use crate::tuple::Field;
 use crate::value::to_field;
 
-/// Adds inputs to a [`map_unordered`](Tasks::map_unordered), and takes them back. Cheap to clone. The inputs end when the last clone is
-/// dropped.
+/// Adds inputs to a [`map_unordered`](Tasks::map_unordered), and takes them back. Cheap to clone.
+/// The inputs end when the last clone is dropped.
 ///
-/// An input is named by its *index*: the number of inputs before it. Each input gets exactly one outcome in the [`Map`](super::Map), also
-/// one that is invalid or withdrawn. If the map ends, further inputs are ignored.
+/// An input is named by its *index*: the number of inputs before it. Each input gets exactly one
+/// outcome in the [`Map`](super::Map), also one that is invalid or withdrawn. If the map ends,
+/// further inputs are ignored.
 #[derive(Debug)]
 pub struct Feed<T> {
     /// The number of inputs so far. Its lock keeps their commands in order.
@@ -64,8 +65,8 @@ impl<T> Feed<T> {
         (feed, Intake { commands, demand })
     }
 
-    /// Waits until the map needs further inputs, or has ended. [`send`](Self::send) never waits, so call this before each input, or each
-    /// few hundred, to limit the memory.
+    /// Waits until the map needs further inputs, or has ended. [`send`](Self::send) never waits, so
+    /// call this before each input, or each few hundred, to limit the memory.
     ///
     /// # Cancel safety
     ///
@@ -84,10 +85,12 @@ impl<T> Feed<T> {
         self.add(field.map(Input::from), batching)
     }
 
-    /// Adds an input that is bytes: these parts, one after the other. Returns its index. A batch has each different part once. A part of
-    /// at least 16 KiB is stored once for all inputs of the map that contain it, and workers cache it.
+    /// Adds an input that is bytes: these parts, one after the other. Returns its index. A batch
+    /// has each different part once. A part of at least 16 KiB is stored once for all inputs of the
+    /// map that contain it, and workers cache it.
     ///
-    /// The input fails as [invalid](FailureReason::Invalid) if the tasks are [checked](Tasks::checked), or have [files](Tasks::with_files).
+    /// The input fails as [invalid](FailureReason::Invalid) if the tasks are
+    /// [checked](Tasks::checked), or have [files](Tasks::with_files).
     pub fn send_parts(&self, mut parts: Vec<Part>, batching: Batching) -> u64 {
         if self.is_checked || self.has_files {
             let reason = "a task that is checked or has files cannot consist of parts";
@@ -105,11 +108,13 @@ impl<T> Feed<T> {
         self.add(Ok(input), batching)
     }
 
-    /// Takes back an input, unless a worker has its task. That begins at once, also if you drop the future.
+    /// Takes back an input, unless a worker has its task. That begins at once, also if you drop the
+    /// future.
     ///
-    /// The future returns true if the input will not begin any more. Its outcome is then [`FailureReason::Cancelled`]. It returns false
-    /// if the input has ended, if a worker has its task, or if the map has ended. If that task is a batch that ends before the
-    /// input has begun, the input is cancelled nevertheless.
+    /// The future returns true if the input will not begin any more. Its outcome is then
+    /// [`FailureReason::Cancelled`]. It returns false if the input has ended, if a worker has its
+    /// task, or if the map has ended. If that task is a batch that ends before the input has begun,
+    /// the input is cancelled nevertheless.
     ///
     /// # Cancel safety
     ///

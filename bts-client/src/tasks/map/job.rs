@@ -1,10 +1,12 @@
 //! Jobs: maps whose tasks stay without their submitter.
 //!
-//! A job is its tasks, and the [list](crate::tasks::store::job_list) of those that its latest run has used. The id of each task is the
-//! name of the job with the hash of its [recipe](super::plan), so no crash and no second submitter can add it twice.
+//! A job is its tasks, and the [list](crate::tasks::store::job_list) of those that its latest run
+//! has used. The id of each task is the name of the job with the hash of its [recipe](super::plan),
+//! so no crash and no second submitter can add it twice.
 //!
-//! A job belongs to the client key that has begun it. The tasks of other keys neither count nor occupy an id. So no client can
-//! answer for a job, or block it, by using its name first. Another client can collect and run the tasks of a job, but adds none.
+//! A job belongs to the client key that has begun it. The tasks of other keys neither count nor
+//! occupy an id. So no client can answer for a job, or block it, by using its name first. Another
+//! client can collect and run the tasks of a job, but adds none.
 
 use std::borrow::Borrow;
 use std::marker::PhantomData;
@@ -36,7 +38,8 @@ use crate::value::untyped;
 const COUNTING_DIVISOR: u32 = 10;
 const PROGRAM_CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// A run of a job that is planned, and has changed nothing yet. Drop it for a dry run. See [`Tasks::plan_job`].
+/// A run of a job that is planned, and has changed nothing yet. Drop it for a dry run. See
+/// [`Tasks::plan_job`].
 #[derive(Debug)]
 #[must_use = "a job runs only when it is started"]
 pub struct Job<R> {
@@ -60,20 +63,24 @@ enum Role {
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
-    /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without this process. Once this
-    /// call has returned, you may close the map or the laptop.
+    /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without
+    /// this process. Once this call has returned, you may close the map or the laptop.
     ///
-    /// Repeat the call on any host with this client key. It reuses a result if its input, its [command](Self::command) and the
-    /// [files](Self::with_files) that it sends or [declares](crate::tasks::Files::depending_on) are unchanged, and if its outputs are here
-    /// or can be fetched. The job sees nothing else, such as other files or the environment. The order of the inputs does not matter.
-    /// [`Map::plan`] has the numbers, and the call logs the [notes](Job::notes) as warnings.
+    /// Repeat the call on any host with this client key. It reuses a result if its input, its
+    /// [command](Self::command) and the [files](Self::with_files) that it sends or
+    /// [declares](crate::tasks::Files::depending_on) are unchanged, and if its outputs are here or
+    /// can be fetched. The job sees nothing else, such as other files or the environment. The order
+    /// of the inputs does not matter. [`Map::plan`] has the numbers, and the call logs the
+    /// [notes](Job::notes) as warnings.
     ///
-    /// Each result stays for a week after the latest run that has used it, or [as long as you say](Self::keep_results), or until a newer
-    /// one has replaced it, or until you [remove the job](Self::remove_job). A run leaves the tasks of other inputs alone. If workers
-    /// lack room, it releases the files that it has saved, and if that is not enough, the results that it has collected.
-    /// Each input is a task of its own. This suits inputs that take seconds or more.
+    /// Each result stays for a week after the latest run that has used it, or [as long as you
+    /// say](Self::keep_results), or until a newer one has replaced it, or until you [remove the
+    /// job](Self::remove_job). A run leaves the tasks of other inputs alone. If workers lack room,
+    /// it releases the files that it has saved, and if that is not enough, the results that it has
+    /// collected. Each input is a task of its own. This suits inputs that take seconds or more.
     ///
-    /// The name `CLIENT/NAME` uses the job of another client. This pushes nothing, so a missing input counts as failed.
+    /// The name `CLIENT/NAME` uses the job of another client. This pushes nothing, so a missing
+    /// input counts as failed.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -94,7 +101,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// # Errors
     ///
-    /// Fails like [`plan_job`](Self::plan_job) before it changes anything, and like [`Job::start`] afterwards.
+    /// Fails like [`plan_job`](Self::plan_job) before it changes anything, and like [`Job::start`]
+    /// afterwards.
     ///
     /// # Cancel safety
     ///
@@ -114,12 +122,13 @@ impl<T: Serialize, R> Tasks<T, R> {
         }
     }
 
-    /// Does the first half of [`map_job`](Self::map_job): finds out which inputs have to run. Changes nothing.
+    /// Does the first half of [`map_job`](Self::map_job): finds out which inputs have to run.
+    /// Changes nothing.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), with [`Error::File`] if a file for one of the inputs is missing or too large, or with
-    /// [`Error::Invalid`] in these cases:
+    /// Fails like a [read](crate::Error#reads), with [`Error::File`] if a file for one of the
+    /// inputs is missing or too large, or with [`Error::Invalid`] in these cases:
     ///
     /// - An [output](crate::tasks::Files#outputs) overlaps another name.
     /// - The name is not a valid [id](crate::tasks::Push::id), or an input cannot be stored.
@@ -159,17 +168,19 @@ impl<T: Serialize, R> Tasks<T, R> {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Finds the latest run of a [job](Self::map_job) by its name alone, or by `CLIENT/NAME`. [Starting](Job::start) it waits for
-    /// the results, and pushes nothing. Unless this handle names [files](Self::with_files), that saves those for which a run of
-    /// this client key has asked.
+    /// Finds the latest run of a [job](Self::map_job) by its name alone, or by `CLIENT/NAME`.
+    /// [Starting](Job::start) it waits for the results, and pushes nothing. Unless this handle
+    /// names [files](Self::with_files), that saves those for which a run of this client key has
+    /// asked.
     ///
-    /// A run that has only repeated a part of the previous one does not count. If the job has inputs that its latest run lacks, the map
-    /// ends with [`Error::Invalid`] after the last result.
+    /// A run that has only repeated a part of the previous one does not count. If the job has
+    /// inputs that its latest run lacks, the map ends with [`Error::Invalid`] after the last
+    /// result.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads). Fails with [`Error::Invalid`] if there is no such job, or if its latest run was
-    /// interrupted before it had pushed all its inputs.
+    /// Fails like a [read](crate::Error#reads). Fails with [`Error::Invalid`] if there is no such
+    /// job, or if its latest run was interrupted before it had pushed all its inputs.
     ///
     /// # Cancel safety
     ///
@@ -197,8 +208,8 @@ impl<R> Job<R> {
         self.planned.summary
     }
 
-    /// Returns what a user must know about this run besides its [plan](Self::plan), above all the changes that it cannot notice. Each
-    /// note is a sentence for people.
+    /// Returns what a user must know about this run besides its [plan](Self::plan), above all the
+    /// changes that it cannot notice. Each note is a sentence for people.
     pub fn notes(&self) -> Vec<String> {
         let plan = self.plan();
         let mut notes = Vec::new();
@@ -232,8 +243,8 @@ impl<R> Job<R> {
         notes
     }
 
-    /// Lets this run remove the tasks and results of the inputs that it lacks. Their outputs stay. This has no effect on a job that is
-    /// only collected, or that belongs to another client.
+    /// Lets this run remove the tasks and results of the inputs that it lacks. Their outputs stay.
+    /// This has no effect on a job that is only collected, or that belongs to another client.
     pub fn prune(mut self) -> Self {
         if self.role == Role::Submitter {
             self.planned.prune();
@@ -241,7 +252,8 @@ impl<R> Job<R> {
         self
     }
 
-    /// Returns the inputs without their types, in the order of the results. If a collected job has lost a task, its id stands here.
+    /// Returns the inputs without their types, in the order of the results. If a collected job has
+    /// lost a task, its id stands here.
     pub fn inputs(&self) -> impl ExactSizeIterator<Item = Field> {
         self.inputs.iter().map(|input| untyped(input).into_owned())
     }
@@ -250,8 +262,9 @@ impl<R> Job<R> {
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), but waits through outages. After an error, some tasks may be in the queue: repeat
-    /// the whole run. The map ends with [`Error::Invalid`] if the [program](Tasks::program) changes meanwhile.
+    /// Fails like a [write](crate::Error#writes), but waits through outages. After an error, some
+    /// tasks may be in the queue: repeat the whole run. The map ends with [`Error::Invalid`] if the
+    /// [program](Tasks::program) changes meanwhile.
     ///
     /// # Cancel safety
     ///
@@ -328,7 +341,8 @@ impl<R> Job<R> {
         )
     }
 
-    /// A reader that names some of the returned files does not save all that a release would remove.
+    /// A reader that names some of the returned files does not save all that a release would
+    /// remove.
     fn room(&self) -> RoomPolicy {
         let files = &self.survey.tasks.queue.files;
         let saves_all = !files.returns_any() || files.results_directory().is_some();
@@ -414,7 +428,8 @@ impl<R> Job<R> {
     }
 }
 
-/// Waits until a program no longer has the hash with which a run has begun. Workers would then decline its tasks forever.
+/// Waits until a program no longer has the hash with which a run has begun. Workers would then
+/// decline its tasks forever.
 async fn until_changed(queue: Queue, command: Option<(Arc<Command>, u32)>) -> Error {
     let Some((command, hash)) = command.filter(|(command, _)| command.program().is_some()) else {
         return std::future::pending().await;
@@ -443,7 +458,8 @@ async fn renew(queue: &Queue, results: Vec<Queued>) -> Result<(), Error> {
     results.try_for_each_concurrent(CONCURRENT, renew).await
 }
 
-/// Counts the tasks that have finished out of turn. The job also has up to this many successes that are no results of this run.
+/// Counts the tasks that have finished out of turn. The job also has up to this many successes that
+/// are no results of this run.
 async fn keep_counting(
     queue: Queue,
     name: String,

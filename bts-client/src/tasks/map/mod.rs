@@ -1,6 +1,7 @@
 //! `map`, `map_unordered` and jobs: they run a task for each input, and return the results.
 //!
-//! All are settings of one *submitter*, which makes all decisions without I/O. Each module imports only those in the rows above it.
+//! All are settings of one *submitter*, which makes all decisions without I/O. Each module imports
+//! only those in the rows above it.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,10 +1,13 @@
 //! Decides which tasks of earlier runs a job can use, without I/O.
 //!
-//! A task stands for its *recipe*: its input, its program, the files that it brings or declares, and the names of those that it returns.
-//! Its position, its limits and its needs are no part of that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
-//! has grown, a corrected script and a crash need no rules of their own. This is the rule of make, with hashes instead of times.
+//! A task stands for its *recipe*: its input, its program, the files that it brings or declares,
+//! and the names of those that it returns. Its position, its limits and its needs are no part of
+//! that. A run reuses the tasks that have today's recipes, and pushes the others. So a list that
+//! has grown, a corrected script and a crash need no rules of their own. This is the rule of make,
+//! with hashes instead of times.
 //!
-//! Mokhov, Mitchell and Peyton Jones call such records constructive traces ("Build systems à la carte", 2018).
+//! Mokhov, Mitchell and Peyton Jones call such records constructive traces ("Build systems à la
+//! carte", 2018).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,8 +29,8 @@ pub enum Reuse {
     Nothing,
 }
 
-/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in one of the fields up to
-/// `skipped`. It displays as a sentence for people.
+/// What a run of a [job](crate::tasks::Tasks::map_job) does with its inputs. Each input counts in
+/// one of the fields up to `skipped`. It displays as a sentence for people.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct JobPlan {
@@ -47,12 +50,13 @@ pub struct JobPlan {
     pub failed: u64,
     /// They run again because of [`Reuse::Nothing`].
     pub forced: u64,
-    /// They have no result, and do not run: they were cancelled or disputed, or only another client can push them.
+    /// They have no result, and do not run: they were cancelled or disputed, or only another client
+    /// can push them.
     pub skipped: u64,
     /// The inputs that the job has and this run lacks. Their tasks stay as they are.
     pub unused: u64,
-    /// The tasks that the run removes when it starts: those without a result that are out of date, and those that it
-    /// [prunes](super::Job::prune).
+    /// The tasks that the run removes when it starts: those without a result that are out of date,
+    /// and those that it [prunes](super::Job::prune).
     pub removed: u64,
     /// The older results that it removes once their inputs have succeeded again.
     pub replaced: u64,
@@ -96,7 +100,8 @@ pub(super) struct Course {
     /// The task that an earlier run has pushed.
     pub(super) task: Option<Queued>,
     pub(super) past: Past,
-    /// The recipe of the task to push if there is none, or if its result is lost. It lacks the declared files.
+    /// The recipe of the task to push if there is none, or if its result is lost. It lacks the
+    /// declared files.
     pub(super) recipe: Option<Recipe>,
     /// The successes that go once the input has succeeded.
     pub(super) replaces: Vec<Queued>,
@@ -116,7 +121,8 @@ pub(super) struct Planned {
     pub(super) renewals: Vec<Queued>,
     /// The number of successes of the inputs that are no results of this run.
     pub(super) other_successes: u64,
-    /// The number of tasks with declared files that a collector takes without a [confirmation](crate::tasks::record::Declared).
+    /// The number of tasks with declared files that a collector takes without a
+    /// [confirmation](crate::tasks::record::Declared).
     pub(super) unconfirmed: u64,
     pub(super) summary: JobPlan,
     /// See [`JobRun::command`].
@@ -179,7 +185,8 @@ pub(super) fn collect(ids: &[String], older: Vec<Older>) -> Planned {
     planned
 }
 
-/// Returns the ids that the list of a job has after a run with these. A trial with some of the earlier tasks changes nothing.
+/// Returns the ids that the list of a job has after a run with these. A trial with some of the
+/// earlier tasks changes nothing.
 pub(super) fn list_after<'a>(run: Vec<&'a str>, earlier: Vec<&'a str>) -> Vec<&'a str> {
     let known: BTreeSet<_> = earlier.iter().collect();
     let is_trial = run.len() < earlier.len() && run.iter().all(|id| known.contains(id));
@@ -195,7 +202,8 @@ impl JobRun {
         self.has_command_of(task) && task.has_same_files
     }
 
-    /// Returns the index of the task that stands for an input. Its tasks are sorted from the oldest.
+    /// Returns the index of the task that stands for an input. Its tasks are sorted from the
+    /// oldest.
     fn choose(self, older: &[Older]) -> Option<usize> {
         let is_done = |task: &Older| task.state == TaskState::Done;
         let fitting = older.iter().rposition(|task| self.fits(task));
@@ -269,7 +277,8 @@ impl Planned {
         }
     }
 
-    /// Notes the tasks of an input that this run does not use. Returns the successes among them, if it may remove these.
+    /// Notes the tasks of an input that this run does not use. Returns the successes among them, if
+    /// it may remove these.
     fn set_aside(&mut self, run: JobRun, tasks: Vec<Older>) -> Vec<Queued> {
         let mut successes = Vec::new();
         for task in tasks {
@@ -375,7 +384,8 @@ mod tests {
         }
     }
 
-    /// Describes each course by its task, or by `+` and its round, and by the results that it replaces.
+    /// Describes each course by its task, or by `+` and its round, and by the results that it
+    /// replaces.
     fn courses(planned: &Planned) -> Vec<String> {
         let describe = |course: &Course| {
             let first = match (&course.task, &course.recipe) {

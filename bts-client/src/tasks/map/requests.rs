@@ -36,7 +36,8 @@ use crate::tuple::Field;
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
 pub(super) const ID_HASH_BYTES: usize = 8;
 
-/// Returns why the outputs for this destination could not be saved, as far as that is known before its task runs.
+/// Returns why the outputs for this destination could not be saved, as far as that is known before
+/// its task runs.
 pub(super) async fn obstacle(
     queue: &Queue,
     destination: Destination,
@@ -77,7 +78,8 @@ async fn check_outputs(queue: &Queue, destination: Destination) -> Result<Option
     queue.on_disk(check).await
 }
 
-/// Adds a task, with these parts as its input if there are any. Also returns what an ephemeral task needs until its removal.
+/// Adds a task, with these parts as its input if there are any. Also returns what an ephemeral task
+/// needs until its removal.
 pub(super) async fn push(
     tasks: &Tasks<Field, Field>,
     mut task: Task,
@@ -126,7 +128,8 @@ pub(super) fn failure_of_push(error: Error) -> Result<Failed, Error> {
     }
 }
 
-/// Waits for the end of a task, and saves the files for this input. Also returns its last version, unless it is gone.
+/// Waits for the end of a task, and saves the files for this input. Also returns its last version,
+/// unless it is gone.
 pub(super) async fn collect(
     tasks: &Tasks<Field, Field>,
     target: &Target,
@@ -190,7 +193,8 @@ pub(super) async fn collect(
     Ok((report, Some(finished)))
 }
 
-/// [Confirms](crate::tasks::record::Declared) a new result, unless its declared files were touched. Returns false then.
+/// [Confirms](crate::tasks::record::Declared) a new result, unless its declared files were touched.
+/// Returns false then.
 async fn confirm(queue: &Queue, success: &Found, destination: &Destination) -> Result<bool, Error> {
     let (input, now) = (destination.input.clone(), Instant::now());
     let declared = queue.on_disk(move |files| Ok(files.hash_of_declared(&input, now)));
@@ -250,7 +254,8 @@ pub(super) async fn shortage(
     }))
 }
 
-/// Removes what these workers store for some results of a job, and says so. Returns the number of results that had any.
+/// Removes what these workers store for some results of a job, and says so. Returns the number of
+/// results that had any.
 pub(super) async fn release(
     tasks: &Tasks<Field, Field>,
     workers: BTreeSet<PublicKey>,
@@ -301,7 +306,8 @@ pub(super) async fn remove(
         Removal::IfFailed => state == TaskState::Failed,
     };
     match found.change(queue, qualifies, Intervention::Remove).await {
-        // A task that is not removed here ends with its heartbeat, or in the next run. Another client may have protected it.
+        // A task that is not removed here ends with its heartbeat, or in the next run. Another
+        // client may have protected it.
         Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(()),
         Err(error) => Err(error),
     }

@@ -40,12 +40,13 @@ const SLOTS_MAX: usize = 4096;
 /// The slots are counted at most this often.
 const COUNT_EVERY: Duration = Duration::from_secs(2);
 
-/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the order of the inputs, unless the map is
-/// [unordered](crate::tasks::Tasks::map_unordered). Dropping it removes the tasks in the background, unless they belong to a job.
+/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the
+/// order of the inputs, unless the map is [unordered](crate::tasks::Tasks::map_unordered). Dropping
+/// it removes the tasks in the background, unless they belong to a job.
 ///
-/// The stream continues after [`Error::InputFailed`]. An input that cannot be stored, or whose result is no `R`, counts as failed too.
-/// The stream ends after any other error. The map runs in the runtime that has started it, and ends with [`Error::NoRuntime`] if
-/// this runtime ends first.
+/// The stream continues after [`Error::InputFailed`]. An input that cannot be stored, or whose
+/// result is no `R`, counts as failed too. The stream ends after any other error. The map runs in
+/// the runtime that has started it, and ends with [`Error::NoRuntime`] if this runtime ends first.
 #[derive(Debug)]
 #[must_use = "dropping a map ends it"]
 pub struct Map<R> {
@@ -101,8 +102,8 @@ pub(super) struct Stop {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Returns a *local* worker, which runs only the inputs of this map or job, and leaves the other tasks of the queue untouched. Other
-    /// workers still get these inputs too.
+    /// Returns a *local* worker, which runs only the inputs of this map or job, and leaves the
+    /// other tasks of the queue untouched. Other workers still get these inputs too.
     pub fn worker_for(&self, map: &Map<R>) -> Worker<T, R> {
         self.worker_in(map.scope.clone())
     }
@@ -152,8 +153,8 @@ impl<R: DeserializeOwned> Map<R> {
     ///
     /// # Errors
     ///
-    /// [`Error::InputFailed`] if this input has no result. The map then continues. Any other error ends the map, and some of its tasks
-    /// may have run.
+    /// [`Error::InputFailed`] if this input has no result. The map then continues. Any other error
+    /// ends the map, and some of its tasks may have run.
     ///
     /// # Cancel safety
     ///
@@ -162,11 +163,13 @@ impl<R: DeserializeOwned> Map<R> {
         StreamExt::next(self).await
     }
 
-    /// Works like [`next`](Self::next), but tells a failed input from a failure of the whole map, which is the outer error.
+    /// Works like [`next`](Self::next), but tells a failed input from a failure of the whole map,
+    /// which is the outer error.
     ///
     /// # Errors
     ///
-    /// The outer error ends the map, and some of its tasks may have run. After an inner error, the map continues.
+    /// The outer error ends the map, and some of its tasks may have run. After an inner error, the
+    /// map continues.
     ///
     /// # Cancel safety
     ///
@@ -175,25 +178,27 @@ impl<R: DeserializeOwned> Map<R> {
         poll_fn(|context| self.poll_outcome(context)).await
     }
 
-    /// Returns the outcome of the next input, if it has arrived. Use this to read ahead after [`next_outcome`](Self::next_outcome): only
-    /// that tells whether the map has ended or failed.
+    /// Returns the outcome of the next input, if it has arrived. Use this to read ahead after
+    /// [`next_outcome`](Self::next_outcome): only that tells whether the map has ended or failed.
     pub fn arrived_outcome(&mut self) -> Option<Result<R, Failed>> {
         let output = self.outputs.try_recv().ok()?;
         Some(self.convert(output))
     }
 
-    /// Returns the index of the input whose outcome was returned last: the number of inputs before it. It is 0 before the first outcome.
+    /// Returns the index of the input whose outcome was returned last: the number of inputs before
+    /// it. It is 0 before the first outcome.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Returns who agrees on the result that was returned last, if the tasks are [checked](crate::tasks::Tasks::checked).
+    /// Returns who agrees on the result that was returned last, if the tasks are
+    /// [checked](crate::tasks::Tasks::checked).
     pub fn verdict(&self) -> Option<&Verdict> {
         self.verdict.as_ref()
     }
 
-    /// Returns the id of the task whose outcome was returned last, if it belongs to a job. Its [handle](crate::tasks::Tasks::task)
-    /// has its log.
+    /// Returns the id of the task whose outcome was returned last, if it belongs to a job. Its
+    /// [handle](crate::tasks::Tasks::task) has its log.
     pub fn task_id(&self) -> Option<&str> {
         self.task_id.as_deref()
     }
@@ -208,8 +213,9 @@ impl<R: DeserializeOwned> Map<R> {
         *lock(&self.news.progress)
     }
 
-    /// Returns why tasks of this map do not run, like [`Tasks::holdups`](crate::tasks::Tasks::holdups). Ask when the
-    /// [progress](Self::progress) has stood still for a few seconds. The future does not borrow the map.
+    /// Returns why tasks of this map do not run, like
+    /// [`Tasks::holdups`](crate::tasks::Tasks::holdups). Ask when the [progress](Self::progress)
+    /// has stood still for a few seconds. The future does not borrow the map.
     ///
     /// # Errors
     ///
@@ -224,7 +230,8 @@ impl<R: DeserializeOwned> Map<R> {
         async move { calls::run(holdup::of_scope(&queue, &scope)).await }
     }
 
-    /// Returns the name of the first worker that has finished an input with another [command](crate::tasks::Tasks::command).
+    /// Returns the name of the first worker that has finished an input with another
+    /// [command](crate::tasks::Tasks::command).
     pub fn unexpected_worker(&self) -> Option<&str> {
         self.news.unexpected_worker.get().map(String::as_str)
     }
@@ -285,7 +292,8 @@ impl<R: DeserializeOwned> Stream for Map<R> {
 }
 
 impl Stop {
-    /// Runs some work of a map until the client closes. Returns `None` if the program stops the map first.
+    /// Runs some work of a map until the client closes. Returns `None` if the program stops the map
+    /// first.
     pub(super) async fn or<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
@@ -307,7 +315,8 @@ impl News {
         progress.failed = progress.failed.max(failed);
     }
 
-    /// Reads the outcome of a finished task, and notes a worker that has another command. Returns `None` if the task is gone.
+    /// Reads the outcome of a finished task, and notes a worker that has another command. Returns
+    /// `None` if the task is gone.
     pub(super) async fn read(
         &self,
         queue: &Queue,
@@ -323,8 +332,8 @@ impl News {
         or_failed(directories::ended(queue, finished, directory).await)
     }
 
-    /// Counts the slots of the workers that serve a map. Also returns when to count again, which is later the longer the number has
-    /// been the same.
+    /// Counts the slots of the workers that serve a map. Also returns when to count again, which is
+    /// later the longer the number has been the same.
     pub(super) fn count_slots(
         &self,
         serving: &[WorkerInfo],

@@ -29,7 +29,8 @@ use crate::tuple::Field;
 
 /// How long the results of a job stay, unless the submitter says otherwise.
 const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A run renews a result only after this part of its time, so that a quick repetition writes nothing.
+/// A run renews a result only after this part of its time, so that a quick repetition writes
+/// nothing.
 const RENEWAL_DIVISOR: u64 = 100;
 /// Number of tasks whose inputs are read at the same time.
 const READ_AT_ONCE: usize = 8;
@@ -81,7 +82,8 @@ impl Survey {
         self.submitter == self.tasks.queue.me()
     }
 
-    /// Fails if the names of two inputs overlap. Returns the inputs that name existing files which the job does not compare.
+    /// Fails if the names of two inputs overlap. Returns the inputs that name existing files which
+    /// the job does not compare.
     pub(super) async fn check_names(&self, values: &[Field]) -> Result<Vec<String>, Error> {
         let values = values.to_vec();
         let check = move |files: &Files| {
@@ -166,7 +168,8 @@ impl Survey {
         }
     }
 
-    /// Adds the declared files to the recipes. Fails if a file is missing or too large for an input that has to be pushed.
+    /// Adds the declared files to the recipes. Fails if a file is missing or too large for an input
+    /// that has to be pushed.
     async fn complete_recipes(
         &self,
         courses: &mut [Course],
@@ -201,7 +204,8 @@ impl Survey {
             .await
     }
 
-    /// Compares the files of a task with those that its input has on this host. A file that cannot be read counts as changed.
+    /// Compares the files of a task with those that its input has on this host. A file that cannot
+    /// be read counts as changed.
     async fn has_same_files(&self, task: &EarlierTask, value: &Field) -> Result<bool, Error> {
         let queue = &self.tasks.queue.without_timeout();
         let comparing = async {
@@ -281,8 +285,8 @@ impl Survey {
         Ok((inputs, planned))
     }
 
-    /// Returns [`Recipe::input`](crate::tasks::record::Recipe::input) for each input. Equal inputs may be wanted twice, as in random
-    /// trials, so they are numbered.
+    /// Returns [`Recipe::input`](crate::tasks::record::Recipe::input) for each input. Equal inputs
+    /// may be wanted twice, as in random trials, so they are numbered.
     fn keys_of(&self, inputs: &[Field]) -> Vec<String> {
         let check = self.tasks.check.as_ref().map(|check| check.quorum());
         let mut occurrences = BTreeMap::<_, u64>::new();
@@ -313,7 +317,8 @@ impl Survey {
         Ok(by_entry.into_values().collect())
     }
 
-    /// A task escapes a listing if a worker claims it meanwhile. So this looks for the missing ones by their ids.
+    /// A task escapes a listing if a worker claims it meanwhile. So this looks for the missing ones
+    /// by their ids.
     async fn add_unlisted(
         &self,
         listed: &mut Vec<EarlierTask>,

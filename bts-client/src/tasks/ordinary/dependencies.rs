@@ -98,7 +98,8 @@ async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, Error> {
         return Ok(Marked::Done);
     }
     let awaited = queue.write_latch(&stored).await?;
-    // The client that ends the task must see the latch. So a step or a read must find the task unfinished after this write.
+    // The client that ends the task must see the latch. So a step or a read must find the task
+    // unfinished after this write.
     let mut is_fresh = false;
     loop {
         match queue.apply(&mut stored, &Event::Await).await? {

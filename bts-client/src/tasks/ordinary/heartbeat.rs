@@ -1,7 +1,7 @@
 //! Heartbeats: entries that a process renews, and with which its tasks end.
 //!
-//! A heartbeat excludes nobody, so it is no [`Lease`](crate::Lease): it need not be given up by the holder's clock. It is lost only when a
-//! read shows that it is gone.
+//! A heartbeat excludes nobody, so it is no [`Lease`](crate::Lease): it need not be given up by the
+//! holder's clock. It is lost only when a read shows that it is gone.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ const TTL: Duration = Duration::from_secs(75 * 60);
 const RENEWALS: u32 = 8;
 /// Timers stop while the computer is suspended, so the renewal reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_secs(10);
-/// Replicas that restart shorten a long TTL by the time since its content was written. A heartbeat is dated this far ahead, so that
-/// an outage of up to this length ends no task.
+/// Replicas that restart shorten a long TTL by the time since its content was written. A heartbeat
+/// is dated this far ahead, so that an outage of up to this length ends no task.
 const OUTAGE_MAX_MS: u64 = 24 * 3_600_000;
 
 /// Dropping a heartbeat removes its entry in the background.

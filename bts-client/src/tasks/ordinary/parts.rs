@@ -20,12 +20,14 @@ use crate::tuple::Field;
 
 /// Shorter parts stay in the task.
 const SHARED_BYTES_MIN: usize = 16 * 1024;
-/// The new parts and the files of unfinished tasks may use this part of the quota for files, so that room is left for results.
+/// The new parts and the files of unfinished tasks may use this part of the quota for files, so
+/// that room is left for results.
 const QUOTA_DIVISOR: u64 = 4;
 /// Number of parts of one task that the client writes at the same time.
 const CONCURRENT: usize = 4;
 
-/// Bytes that several inputs may contain. Cheap to clone. See [`Feed::send_parts`](crate::tasks::Feed::send_parts).
+/// Bytes that several inputs may contain. Cheap to clone. See
+/// [`Feed::send_parts`](crate::tasks::Feed::send_parts).
 #[derive(Clone, Debug)]
 pub struct Part {
     bytes: Arc<Vec<u8>>,
@@ -34,7 +36,8 @@ pub struct Part {
 
 pub(crate) type PartHash = [u8; 32];
 
-/// The reference and the file of a large part, once it is stored. The file stays until this is dropped, or its heartbeat ends.
+/// The reference and the file of a large part, once it is stored. The file stays until this is
+/// dropped, or its heartbeat ends.
 #[derive(Debug, Default)]
 struct StoredPart(OnceCell<(Field, Attached)>);
 
@@ -116,7 +119,8 @@ impl Parts {
         })
     }
 
-    /// Waits for room, stores the new parts, and returns the field for their task. `heartbeat` is the entry of the heartbeat.
+    /// Waits for room, stores the new parts, and returns the field for their task. `heartbeat` is
+    /// the entry of the heartbeat.
     pub(crate) async fn store(
         &self,
         Layout { parts, inputs }: Layout<Part>,

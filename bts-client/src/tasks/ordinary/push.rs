@@ -26,8 +26,8 @@ pub(crate) async fn write(
     write_as(queue, task, files, Task::content).await
 }
 
-/// Works like [`write`], but outlasts long pauses. An ephemeral task stays until its submitter removes it, so a read shows whether
-/// the write has happened.
+/// Works like [`write`], but outlasts long pauses. An ephemeral task stays until its submitter
+/// removes it, so a read shows whether the write has happened.
 pub(crate) async fn write_ephemeral(
     queue: &Queue,
     task: &Task,
@@ -62,7 +62,8 @@ pub(crate) enum Comparison {
     Different(String),
 }
 
-/// Compares a stored task with one that this client wanted to push, and has not [packed](Queue::pack).
+/// Compares a stored task with one that this client wanted to push, and has not
+/// [packed](Queue::pack).
 pub(crate) async fn compare(
     queue: &Queue,
     stored: &Stored,

@@ -11,7 +11,8 @@ use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
 use crate::tuple::Field;
 
-/// Waits until the task of this entry has finished, and thus reached this phase. Returns `None` if the task is gone.
+/// Waits until the task of this entry has finished, and thus reached this phase. Returns `None` if
+/// the task is gone.
 pub(crate) async fn until_ended(
     queue: &Queue,
     entry: &VersionId,
@@ -34,7 +35,8 @@ pub(crate) async fn until_ended(
     }
 }
 
-/// Returns the result of a finished task, or `None` if it was discarded, or dropped before the client had read its file.
+/// Returns the result of a finished task, or `None` if it was discarded, or dropped before the
+/// client had read its file.
 pub(crate) async fn result_of(
     queue: &Queue,
     entry: &VersionId,
@@ -123,7 +125,8 @@ pub(crate) async fn save_remains(
     Ok(present.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Applies an event to a task if its state qualifies. Returns whether it did, or `None` if the task is gone.
+/// Applies an event to a task if its state qualifies. Returns whether it did, or `None` if the task
+/// is gone.
 pub(crate) async fn change(
     queue: &Queue,
     mut stored: Stored,

@@ -1,10 +1,11 @@
 //! Adds an entry unless its client key has another one with its id.
 //!
-//! A process writes a *proposal*, which workers ignore. Each process of the key may turn a proposal into a task, after three steps: it lists
-//! the proposals with this id, removes all others, and finds that no task has the id. Of two proposals, one existed before the listing
-//! for the other began. Either this listing shows it, and it is gone after the second step, or it was gone before the listing ended.
-//! If it had become a task, the third step finds that task. All processes favour the same proposal, so they do not obstruct each
-//! other.
+//! A process writes a *proposal*, which workers ignore. Each process of the key may turn a proposal
+//! into a task, after three steps: it lists the proposals with this id, removes all others, and
+//! finds that no task has the id. Of two proposals, one existed before the listing for the other
+//! began. Either this listing shows it, and it is gone after the second step, or it was gone before
+//! the listing ended. If it had become a task, the third step finds that task. All processes favour
+//! the same proposal, so they do not obstruct each other.
 
 use std::future::ready;
 
@@ -62,7 +63,8 @@ pub(crate) async fn push_once<C: Candidate>(
     }
 }
 
-/// Accepts or removes proposals until none is left. Returns whether this client has accepted its own.
+/// Accepts or removes proposals until none is left. Returns whether this client has accepted its
+/// own.
 async fn settle(entries: &Entries, new: &impl Candidate, own: &VersionId) -> Result<bool, Error> {
     let mut favoured = own.clone();
     loop {

@@ -1,4 +1,5 @@
-//! Packs the inputs or the outcomes of a batch into one field. Each item is a kind, a length of 8 bytes or fewer, and its bytes.
+//! Packs the inputs or the outcomes of a batch into one field. Each item is a kind, a length of 8
+//! bytes or fewer, and its bytes.
 
 use bts_core::codec;
 

@@ -8,8 +8,8 @@ use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
 use crate::value::Value;
 
-/// The type of an input or output, and the hash of its bytes. Numbers and booleans count as their text.
-/// Values with equal fingerprints are equal for each reader.
+/// The type of an input or output, and the hash of its bytes. Numbers and booleans count as their
+/// text. Values with equal fingerprints are equal for each reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Fingerprint {
     pub(crate) kind: Kind,

@@ -1,5 +1,6 @@
-//! The stored forms of 0.1.0, with the rare statuses and fields that the archive in `tests/frozen` lacks. Their names in JSON and
-//! their numbers follow from the Rust types, so a mere renaming or reordering would break the promises of docs/compatibility.md.
+//! The stored forms of 0.1.0, with the rare statuses and fields that the archive in `tests/frozen`
+//! lacks. Their names in JSON and their numbers follow from the Rust types, so a mere renaming or
+//! reordering would break the promises of docs/compatibility.md.
 
 use bts_core::codec;
 use serde::Serialize;
@@ -10,7 +11,8 @@ use super::tuple::json;
 use super::*;
 use crate::tuple::Field;
 
-/// Checks that a text is read, and written again in the same way. Signatures cover the text of the terms.
+/// Checks that a text is read, and written again in the same way. Signatures cover the text of the
+/// terms.
 fn assert_kept<T: Serialize + DeserializeOwned>(text: &str) {
     let creator = json(&[7; 32]);
     let version =

@@ -1,4 +1,5 @@
-//! The log of an attempt. It is cut into pages, of which the first and the last ones stay. Each page is a tuple.
+//! The log of an attempt. It is cut into pages, of which the first and the last ones stay. Each
+//! page is a tuple.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ pub(crate) struct Page {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Returns the name of the log of the task in this entry. No submitter can choose it, and thus write into the log of another one.
+/// Returns the name of the log of the task in this entry. No submitter can choose it, and thus
+/// write into the log of another one.
 pub(crate) fn name_of(entry: &VersionId) -> String {
     format!("{}/{}.{}", entry.origin(), entry.session(), entry.seq())
 }
@@ -45,7 +47,8 @@ pub(crate) fn template(name: &str) -> Template {
     Template::new(patterns)
 }
 
-/// Returns which of [`PAGES_MAX`] entries stores a page. A page of the tail replaces the one that is cut for it.
+/// Returns which of [`PAGES_MAX`] entries stores a page. A page of the tail replaces the one that
+/// is cut for it.
 pub(crate) fn entry_of(number: u64) -> usize {
     let in_tail = |page| HEAD_PAGES + page % TAIL_PAGES;
     number.checked_sub(HEAD_PAGES).map_or(number, in_tail) as usize
@@ -100,8 +103,9 @@ impl Page {
     }
 }
 
-/// Returns what follows the first `read` bytes of a log in these pages, each time with the number of bytes that are missing before
-/// it. Advances `read`. Unless the log `is_complete`, a missing page that has not been cut may still arrive.
+/// Returns what follows the first `read` bytes of a log in these pages, each time with the number
+/// of bytes that are missing before it. Advances `read`. Unless the log `is_complete`, a missing
+/// page that has not been cut may still arrive.
 pub(crate) fn read_on(
     pages: &BTreeMap<u64, Vec<u8>>,
     read: &mut u64,

@@ -1,6 +1,7 @@
 //! The names of the files of a task, and the patterns that select those to return.
 //!
-//! Submitters and workers do not trust each other's names. So the only way to get a [`FileName`] is to pass its check.
+//! Submitters and workers do not trust each other's names. So the only way to get a [`FileName`] is
+//! to pass its check.
 
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
@@ -22,7 +23,8 @@ const MATCHING: glob::MatchOptions = glob::MatchOptions {
 #[serde(try_from = "String")]
 pub(crate) struct FileName(String);
 
-/// A [`FileName`] with the wildcards of the shell. It *covers* the files that match it, and all below the directories that do.
+/// A [`FileName`] with the wildcards of the shell. It *covers* the files that match it, and all
+/// below the directories that do.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct FilePattern {
@@ -155,7 +157,8 @@ impl FilePattern {
         &self.parts
     }
 
-    /// Returns the parts before the first wildcard. The user has chosen these, and the worker chooses the rest.
+    /// Returns the parts before the first wildcard. The user has chosen these, and the worker
+    /// chooses the rest.
     pub(crate) fn base(&self) -> PathBuf {
         self.parts.iter().map_while(PatternPart::literal).collect()
     }

@@ -1,4 +1,5 @@
-//! A value together with the list of its files: the input or the output of a task with [files](Form::Files).
+//! A value together with the list of its files: the input or the output of a task with
+//! [files](Form::Files).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ use crate::tuple::Field;
 
 /// Maximum number of files that a task brings, and that it returns.
 pub(crate) const FILES_MAX: usize = 1000;
-/// An empty directory travels as a file with this hash, which no bytes have. So recipes and receipts cover it too.
+/// An empty directory travels as a file with this hash, which no bytes have. So recipes and
+/// receipts cover it too.
 pub(crate) const EMPTY_DIRECTORY: [u8; 32] = [0; 32];
 
 #[derive(Clone, Debug, PartialEq)]

@@ -1,4 +1,5 @@
-//! Inputs that consist of parts. A task has each of their different parts once, and for each input the list of its parts.
+//! Inputs that consist of parts. A task has each of their different parts once, and for each input
+//! the list of its parts.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -38,7 +39,8 @@ impl<P: Clone + Eq + Hash> Layout<P> {
 }
 
 impl Layout<Field> {
-    /// Returns a batch whose first item is a batch of the lists, with indexes in little-endian order. The parts follow.
+    /// Returns a batch whose first item is a batch of the lists, with indexes in little-endian
+    /// order. The parts follow.
     pub(crate) fn pack(self) -> Field {
         let bytes_of = |list: Vec<u16>| list.into_iter().flat_map(u16::to_le_bytes).collect();
         let lists = self.inputs.into_iter().map(bytes_of);

@@ -1,4 +1,5 @@
-//! The placeholders in the names of files and in the arguments of programs. They are those of GNU parallel.
+//! The placeholders in the names of files and in the arguments of programs. They are those of GNU
+//! parallel.
 
 /// Each placeholder, with the function that takes its part of an input.
 const PLACEHOLDERS: [(&str, Extractor); 5] = [

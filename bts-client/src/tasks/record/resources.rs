@@ -9,7 +9,8 @@ use crate::tuple::Field;
 /// A class keeps this many significant bits of the memory.
 const CLASS_BITS: u32 = 3;
 
-/// What a task [needs](crate::tasks::Tasks::cores), or what a worker has. It displays as a phrase for people.
+/// What a task [needs](crate::tasks::Tasks::cores), or what a worker has. It displays as a phrase
+/// for people.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Resources {
@@ -37,8 +38,8 @@ impl Resources {
         }
     }
 
-    /// Returns the value of [`Position::Class`](super::tuple::Position::Class). Templates have no ranges, so similar needs share a
-    /// *class*, by which replicas count and find tasks.
+    /// Returns the value of [`Position::Class`](super::tuple::Position::Class). Templates have no
+    /// ranges, so similar needs share a *class*, by which replicas count and find tasks.
     pub(crate) fn class(self) -> Field {
         if self == Self::ONE_CORE {
             return false.into();
@@ -46,7 +47,8 @@ impl Resources {
         format!("{} {}", self.cores, self.memory & !spread(self.memory)).into()
     }
 
-    /// Returns the least and the greatest needs of a class. Junk counts as small, so that workers claim and remove it.
+    /// Returns the least and the greatest needs of a class. Junk counts as small, so that workers
+    /// claim and remove it.
     pub(crate) fn bounds_of(class: &Field) -> [Self; 2] {
         let parse = |text: &str| {
             let (cores, memory) = text.split_once(' ')?;

@@ -17,20 +17,24 @@ const BACKOFF_MAX_MS: u64 = 3_600_000;
 /// How long a declined task stays behind all others. The time doubles with each further decline.
 const DECLINED_MS: u64 = 10_000;
 const DECLINED_MAX_MS: u64 = 600_000;
-/// After this many lost claims, a task runs alone in its worker, because it or a neighbour may be what kills workers.
+/// After this many lost claims, a task runs alone in its worker, because it or a neighbour may be
+/// what kills workers.
 pub(crate) const LOST_BEFORE_ALONE: u32 = 3;
-/// After this many lost claims, a task fails. A batch fails before it would run alone, and its inputs then run one by one.
+/// After this many lost claims, a task fails. A batch fails before it would run alone, and its
+/// inputs then run one by one.
 pub(super) const LOST_MAX: u32 = 6;
 /// Number of errors that a task keeps, and of workers that it remembers as having declined it.
 pub(super) const ERRORS_MAX: usize = 10;
 pub(super) const DECLINERS_MAX: usize = 16;
-/// Lengths as JSON: of the latest error, of each earlier one, and of the report of a running and of an ended attempt.
+/// Lengths as JSON: of the latest error, of each earlier one, and of the report of a running and of
+/// an ended attempt.
 pub(crate) const ERROR_BYTES: usize = 8_000;
 pub(super) const EARLIER_ERROR_BYTES: usize = 300;
 const RUNNING_REPORT_BYTES: usize = 100;
 pub(super) const REPORT_BYTES: usize = 2_000;
 
-/// Something that a client does to a task. The expiry of a timer is no event, because the replicas apply it.
+/// Something that a client does to a task. The expiry of a timer is no event, because the replicas
+/// apply it.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     Claim(Claimant),
@@ -61,7 +65,8 @@ pub(crate) enum Event {
     Reuse,
     /// Another task begins to wait for this one.
     Await,
-    /// A worker begins to tell the dependants, because the client that has ended the task has not done so.
+    /// A worker begins to tell the dependants, because the client that has ended the task has not
+    /// done so.
     Announce,
     Announced,
     Remove,
@@ -85,7 +90,8 @@ pub(crate) struct Renewal {
     pub(crate) cut: Option<u32>,
 }
 
-/// What the holder of a claim does with its task. This decides whether the loss of the claim counts against the task.
+/// What the holder of a claim does with its task. This decides whether the loss of the claim counts
+/// against the task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Activity {
     /// The task has not started.
@@ -240,7 +246,8 @@ impl Task {
     fn succeed(&mut self, success: &Success, now: u64) -> Status {
         self.end_attempt(&success.report, success.limits, now);
         self.history.signature = success.signature.clone();
-        // The size of batches follows from this time. With the round trips of the claim, no input would be short on a distant cluster.
+        // The size of batches follows from this time. With the round trips of the claim, no input
+        // would be short on a distant cluster.
         if let Some(took_ms) = success.took_ms {
             self.history.started = Some(now.saturating_sub(took_ms));
         }
@@ -275,7 +282,8 @@ impl Task {
         self.schedule(Some(now.saturating_add(delay_ms)), now)
     }
 
-    /// The task waits behind all others for a while, so that it does not keep this worker from the tasks that it can run.
+    /// The task waits behind all others for a while, so that it does not keep this worker from the
+    /// tasks that it can run.
     fn decline(&mut self, reason: &str, now: u64) -> Status {
         let history = &mut self.history;
         let time_ms = doubled(DECLINED_MS, history.declines, DECLINED_MAX_MS);

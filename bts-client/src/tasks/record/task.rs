@@ -1,5 +1,5 @@
-//! The record of a task: the terms that its submitter has signed, its status, and its history. Times are Unix milliseconds, by the
-//! clock of the client that has written them.
+//! The record of a task: the terms that its submitter has signed, its status, and its history.
+//! Times are Unix milliseconds, by the clock of the client that has written them.
 
 use std::fmt;
 
@@ -25,12 +25,14 @@ pub(crate) struct Task {
     pub(crate) queue: String,
     pub(crate) id: String,
     pub(crate) input: Field,
-    /// The result of a task that is [done](Status::Done), what a failed one has [left](Failure::output), or else `false`.
+    /// The result of a task that is [done](Status::Done), what a failed one has
+    /// [left](Failure::output), or else `false`.
     pub(crate) output: Field,
     /// The encoded list of the tasks that it waits for, or `false`.
     pub(crate) dependencies: Field,
     pub(crate) terms: Terms,
-    /// The submitter's signature of the entry, the queue, the id, the input, the dependencies and the terms.
+    /// The submitter's signature of the entry, the queue, the id, the input, the dependencies and
+    /// the terms.
     pub(crate) signature: String,
     pub(crate) status: Status,
     pub(crate) history: History,
@@ -38,8 +40,8 @@ pub(crate) struct Task {
 
 /// What the submitter has decided. No step changes it.
 ///
-/// A further field, also an optional one, needs a new [version](super::tuple::VERSION) of the record. An older reader would drop
-/// it, find the signature wrong, and remove the task as junk.
+/// A further field, also an optional one, needs a new [version](super::tuple::VERSION) of the
+/// record. An older reader would drop it, find the signature wrong, and remove the task as junk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Terms {
@@ -65,7 +67,8 @@ pub(crate) struct Terms {
     pub(crate) recipe: Option<Recipe>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) form: Form,
-    /// The id of the first input, if the task belongs to a `map`. The inputs of a batch have consecutive positions.
+    /// The id of the first input, if the task belongs to a `map`. The inputs of a batch have
+    /// consecutive positions.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) first_input: Option<InputId>,
     /// Whether each input is a line without its line feed.
@@ -86,16 +89,17 @@ pub(crate) struct Recipe {
     pub(crate) command: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) declared: Option<Declared>,
-    /// How often a user has forced the input to run again. The new task needs an id beside that of the success.
+    /// How often a user has forced the input to run again. The new task needs an id beside that of
+    /// the success.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) round: u32,
 }
 
 /// Two hashes of the files that count for an input, but do not travel.
 ///
-/// A task reads these files some time after its push, and they may change, and change back. So its result counts only if their stamps
-/// are still the same after its end. A run that has seen this *confirms* the result by [reusing](History::reused) it. From then on, only
-/// the contents matter.
+/// A task reads these files some time after its push, and they may change, and change back. So its
+/// result counts only if their stamps are still the same after its end. A run that has seen this
+/// *confirms* the result by [reusing](History::reused) it. From then on, only the contents matter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Declared {
     pub(crate) contents: String,
@@ -106,8 +110,8 @@ pub(crate) struct Declared {
 
 /// What the times of the directories above some files say about renames, in nanoseconds since 1970.
 ///
-/// Their stamps cannot be compared, because each new file in such a directory sets both its `ctime` and its `mtime`. A rename sets only
-/// the `ctime` of the directory, and the `mtime` of its parent.
+/// Their stamps cannot be compared, because each new file in such a directory sets both its `ctime`
+/// and its `mtime`. A rename sets only the `ctime` of the directory, and the `mtime` of its parent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ancestors {
     /// The latest `ctime` that differs from its `mtime`. This may also be from `chmod` or `rsync`.
@@ -276,7 +280,8 @@ pub(crate) struct History {
     /// The worker's signature of the result.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) signature: String,
-    /// Whether the author of this version has only passed on the claim or the result of another client.
+    /// Whether the author of this version has only passed on the claim or the result of another
+    /// client.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_passed_on: bool,
 }
@@ -286,7 +291,8 @@ pub(crate) struct History {
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
     pub(crate) error: String,
-    /// What the attempt has left, in the form of a result. The task keeps it if this attempt is its last.
+    /// What the attempt has left, in the form of a result. The task keeps it if this attempt is its
+    /// last.
     pub(crate) output: Option<Field>,
 }
 
@@ -343,7 +349,8 @@ impl Task {
         self.state().is_finished()
     }
 
-    /// Returns what a worker must have to claim the task. Any worker can tell the dependants of a finished one.
+    /// Returns what a worker must have to claim the task. Any worker can tell the dependants of a
+    /// finished one.
     pub(crate) fn needs(&self) -> Resources {
         if self.is_finished() {
             return Resources::ONE_CORE;
@@ -444,7 +451,8 @@ impl Limits {
         }
     }
 
-    /// Returns the time for which a user has asked to keep a finished task. No worker drops it earlier.
+    /// Returns the time for which a user has asked to keep a finished task. No worker drops it
+    /// earlier.
     pub(crate) fn promised_ms(self) -> Option<u64> {
         self.keep_ms.filter(|keep_ms| *keep_ms > 0)
     }
@@ -485,7 +493,8 @@ impl Failure {
     }
 }
 
-/// Refuses an id that programs could not safely use in file names and command lines. The error says why.
+/// Refuses an id that programs could not safely use in file names and command lines. The error says
+/// why.
 pub(crate) fn check_id(id: &str) -> Result<(), String> {
     let is_allowed =
         |character: char| character.is_ascii_alphanumeric() || "._-:@+=,".contains(character);

@@ -1,7 +1,9 @@
-//! The tuple and the timer that store a task. Both follow from the record alone, so any client can write the next version.
+//! The tuple and the timer that store a task. Both follow from the record alone, so any client can
+//! write the next version.
 //!
-//! Only values that may be large, and what templates match or counts group by, are fields. Any client can write anything into these
-//! fields. So a client believes them only in tuples of which it is the author, and otherwise reads the record.
+//! Only values that may be large, and what templates match or counts group by, are fields. Any
+//! client can write anything into these fields. So a client believes them only in tuples of which
+//! it is the author, and otherwise reads the record.
 
 use bts_core::codec::encoded_len;
 use bts_core::content::{Attributes, NewTuple};
@@ -20,28 +22,32 @@ use super::task::{
 use crate::access::Access;
 use crate::tuple::{Field, Tuple};
 
-/// The version of the record. A later version keeps the number of fields, and the fields up to [`Position::State`].
+/// The version of the record. A later version keeps the number of fields, and the fields up to
+/// [`Position::State`].
 pub(crate) const VERSION: u64 = 1;
 pub(crate) const FIELDS: usize = 16;
 /// The values of [`Position::Kind`]. A proposal is a task whose id may not be unique yet.
 pub(crate) const TASK: &str = "task";
 pub(crate) const RUN: &str = "task run";
 pub(crate) const PROPOSAL: &str = "task proposal";
-/// A [charge](crate::tasks::store::charges) has the same fields, so that one count covers it too. It is no task.
+/// A [charge](crate::tasks::store::charges) has the same fields, so that one count covers it too.
+/// It is no task.
 pub(crate) const CHARGE: &str = "task charge";
 
-/// Limits on the encoded fields. Longer values are stored as files. Together with the limits on the record, they ensure that the
-/// result of every step fits into a tuple.
+/// Limits on the encoded fields. Longer values are stored as files. Together with the limits on the
+/// record, they ensure that the result of every step fits into a tuple.
 pub(crate) const INPUT_BYTES_MAX: usize = 20 * 1024;
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 pub(crate) const DEPENDENCIES_BYTES_MAX: usize = 4 * 1024;
 const TERMS_BYTES_MAX: usize = 3 * 1024;
 const SHORT_BYTES_MAX: usize = 1024;
-/// The room for all that is not fixed by the push. [`Position::Reserve`] fills what is left. So the steps of a task with a short result
-/// do not lengthen it, and a queue can be emptied even if quotas or disks are full. An expiry drops the patch, so the claim
-/// that follows it needs about 200 free bytes.
+/// The room for all that is not fixed by the push. [`Position::Reserve`] fills what is left. So the
+/// steps of a task with a short result do not lengthen it, and a queue can be emptied even if
+/// quotas or disks are full. An expiry drops the patch, so the claim that follows it needs
+/// about 200 free bytes.
 const ROOM_BYTES: usize = 800;
-/// The bytes of a quota that a task uses besides its fields: the overhead of a content, and the decision that wrote it.
+/// The bytes of a quota that a task uses besides its fields: the overhead of a content, and the
+/// decision that wrote it.
 pub(crate) const OVERHEAD_BYTES: u64 = 3 * 1024;
 /// After this time, any worker tells the dependants of a task that has ended.
 const NOTICE_MS: u64 = 15_000;
@@ -60,7 +66,8 @@ pub(crate) enum Position {
     Group,
     /// The creator of the entry, who has also signed the task.
     Submitter,
-    /// About the bytes that the author pays for, or 0 in a new task. There are few different values, so replicas can count by them.
+    /// About the bytes that the author pays for, or 0 in a new task. There are few different
+    /// values, so replicas can count by them.
     Size,
     Input,
     Output,
@@ -191,7 +198,8 @@ pub(crate) fn propose(content: &mut NewTuple, kind: &str, now: u64) {
     attributes.patch = None;
 }
 
-/// Returns the value of [`Position::Size`] for a tuple that costs these bytes besides its overhead. It has 3 significant bits.
+/// Returns the value of [`Position::Size`] for a tuple that costs these bytes besides its overhead.
+/// It has 3 significant bits.
 pub(crate) fn rounded_size(bytes: u64) -> u64 {
     let bytes = OVERHEAD_BYTES + bytes;
     bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
@@ -296,7 +304,8 @@ impl Task {
         content
     }
 
-    /// Returns the value for [`Position::Size`]. The author also pays for `extra_bytes` for its files and its log.
+    /// Returns the value for [`Position::Size`]. The author also pays for `extra_bytes` for its
+    /// files and its log.
     pub(crate) fn size(&self, extra_bytes: u64) -> u64 {
         let texts = (&self.history.errors, &self.history.report);
         let fields = encoded_len(&(&self.input, &self.output, &self.dependencies, texts));

@@ -1,4 +1,5 @@
-//! Saves what each attester of a checked task has delivered. See [`Handle::save_answers`](crate::tasks::Handle::save_answers).
+//! Saves what each attester of a checked task has delivered. See
+//! [`Handle::save_answers`](crate::tasks::Handle::save_answers).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ use crate::tasks::store::unpack::bytes_in;
 pub struct SavedAnswer {
     /// The attester and its stance.
     pub vote: Vote,
-    /// It has `stderr` with the log. If the attester has delivered, it also has `stdout`, and the returned files in `files/`.
+    /// It has `stderr` with the log. If the attester has delivered, it also has `stdout`, and the
+    /// returned files in `files/`.
     pub directory: PathBuf,
     /// Why the directory lacks a part of what the attester has signed.
     pub error: Option<String>,
@@ -49,7 +51,8 @@ pub(crate) async fn save(
         ) && let Err(unusable) = save_output(queue, &tally, vote.key, &directory).await
         {
             error = Some(match unusable {
-                // One attester must not hide the answers of the others, for example by a name that this disk refuses.
+                // One attester must not hide the answers of the others, for example by a name that
+                // this disk refuses.
                 Unusable::Failed(error @ Error::File { .. }) => error.to_string(),
                 other => other.into_defect()?,
             });

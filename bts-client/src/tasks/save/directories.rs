@@ -31,7 +31,8 @@ pub(crate) struct Names {
     occurrences: BTreeMap<String, u64>,
 }
 
-/// Works like [`Found::ended`], but uses a directory if the handle has any. The default of its name is the id of the task.
+/// Works like [`Found::ended`], but uses a directory if the handle has any. The default of its name
+/// is the id of the task.
 pub(crate) async fn ended(
     queue: &Queue,
     finished: &Found,
@@ -183,7 +184,8 @@ pub(crate) fn text_of_log(queue: &Queue, parts: Vec<LogPart>) -> Vec<u8> {
     text
 }
 
-/// Percent-encodes what a name cannot have, what would hide it, and `#`. The result stays readable in any language.
+/// Percent-encodes what a name cannot have, what would hide it, and `#`. The result stays readable
+/// in any language.
 fn escape(input: &[u8]) -> String {
     let forbidden = if cfg!(windows) {
         "/%#\\:*?\"<>|"

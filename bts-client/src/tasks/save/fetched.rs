@@ -39,11 +39,13 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// Looks at the files to return as a worker does after a success. Returns why the attempt would fail, if it would.
+    /// Looks at the files to return as a worker does after a success. Returns why the attempt would
+    /// fail, if it would.
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads), or with [`Error::File`] if the directory cannot be opened.
+    /// Fails like a [read](crate::Error#reads), or with [`Error::File`] if the directory cannot be
+    /// opened.
     ///
     /// # Cancel safety
     ///

@@ -1,8 +1,9 @@
 //! What a worker pays for the files of a job's results, and how the submitter relieves it.
 //!
-//! The files of such a result end with a *charge*: a small tuple of the worker, which has their size, and ends with the task. The worker
-//! counts its charges like its tasks. It cannot count the files in the task itself, because a run that reuses a result becomes the author
-//! of the task. The submitter may take a charge, and thus *release* its files.
+//! The files of such a result end with a *charge*: a small tuple of the worker, which has their
+//! size, and ends with the task. The worker counts its charges like its tasks. It cannot count the
+//! files in the task itself, because a run that reuses a result becomes the author of the task. The
+//! submitter may take a charge, and thus *release* its files.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -25,7 +26,8 @@ use crate::tuple::{Field, Tuple};
 /// What a worker stores for a task. In a charge, it stands at [`Position::State`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stock {
-    /// The files that the task has returned. A host that has saved them can reuse the result without them.
+    /// The files that the task has returned. A host that has saved them can reuse the result
+    /// without them.
     Outputs,
     /// All the rest, without which the task has to run again.
     Result,
@@ -79,10 +81,11 @@ pub(crate) async fn write(
     queue.entries().write(options.apply(Tuple(fields))).await
 }
 
-/// Removes what a worker stores for these finished tasks of this client's job. Returns the number of tasks that had any.
+/// Removes what a worker stores for these finished tasks of this client's job. Returns the number
+/// of tasks that had any.
 ///
-/// This removes only tuples of which the worker is the author. So a client that only claims to lack room can destroy nothing that it could
-/// not remove by itself.
+/// This removes only tuples of which the worker is the author. So a client that only claims to lack
+/// room can destroy nothing that it could not remove by itself.
 pub(crate) async fn release(
     queue: &Queue,
     job: &str,

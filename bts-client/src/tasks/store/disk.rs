@@ -20,7 +20,8 @@ use crate::scratch::directory_of;
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Manifest, Packed};
 
-/// A directory in which another client chooses the names. No name leads outside, whatever happens to the path of the directory.
+/// A directory in which another client chooses the names. No name leads outside, whatever happens
+/// to the path of the directory.
 #[derive(Debug)]
 pub(crate) struct Confined {
     path: PathBuf,
@@ -35,8 +36,9 @@ pub(super) enum Follow {
     None,
 }
 
-/// Returns all that a pattern covers in a directory, except for directories that are not empty. A link that is not followed counts
-/// as a file, so that opening it can fail. Fails if a name is not allowed, or if there are too many.
+/// Returns all that a pattern covers in a directory, except for directories that are not empty. A
+/// link that is not followed counts as a file, so that opening it can fail. Fails if a name is not
+/// allowed, or if there are too many.
 pub(super) fn select(
     root: &Path,
     pattern: &FilePattern,
@@ -119,7 +121,8 @@ impl Confined {
         self.opened.create_dir_all(name)
     }
 
-    /// Creates the directories that are to contain the returned files of a task. If that fails, the task will say why it cannot write.
+    /// Creates the directories that are to contain the returned files of a task. If that fails, the
+    /// task will say why it cannot write.
     pub(crate) fn create_parents(&self, manifest: &Manifest) {
         for wanted in &manifest.returns {
             let parent = wanted.pattern.parent();
@@ -132,7 +135,8 @@ impl Confined {
         }
     }
 
-    /// Returns the files that the task with this manifest returns from here. The error says why its attempt has failed.
+    /// Returns the files that the task with this manifest returns from here. The error says why its
+    /// attempt has failed.
     pub(crate) fn returned(
         &self,
         manifest: &Manifest,
@@ -159,7 +163,8 @@ impl Confined {
         names.into_iter().map(describe).collect()
     }
 
-    /// Returns what a pattern covers. A wildcard skips the files that the task has brought and not touched.
+    /// Returns what a pattern covers. A wildcard skips the files that the task has brought and not
+    /// touched.
     pub(crate) fn select(
         &self,
         manifest: &Manifest,
@@ -267,7 +272,8 @@ pub(crate) fn write_attributes(file: &File, packed: &Packed) -> io::Result<()> {
         .map_or(Ok(()), |time| set_modified(file, time))
 }
 
-/// Works like [`write_attributes`] for a file that had the right bytes already. Its time never goes back, or make would build it again.
+/// Works like [`write_attributes`] for a file that had the right bytes already. Its time never goes
+/// back, or make would build it again.
 pub(super) fn update_attributes(path: &Path, packed: &Packed) -> io::Result<()> {
     let Some(time) = packed.modified_ns else {
         return Ok(());

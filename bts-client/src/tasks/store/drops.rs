@@ -1,5 +1,6 @@
-//! Reports of dropped results. A worker that drops results before their time first says so, in one tuple for its queue and its client
-//! key. The report stays for as long as these results would have stayed.
+//! Reports of dropped results. A worker that drops results before their time first says so, in one
+//! tuple for its queue and its client key. The report stays for as long as these results would have
+//! stayed.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -52,8 +53,8 @@ pub(crate) async fn report(queue: &Queue, results: u64) -> Result<(), Error> {
     entries.write(content(results)).await.map(drop)
 }
 
-/// Returns how many results of each queue were dropped. The replicas cannot count this: while a report changes, they may agree on
-/// none of its numbers.
+/// Returns how many results of each queue were dropped. The replicas cannot count this: while a
+/// report changes, they may agree on none of its numbers.
 pub(crate) async fn count(space: &Space) -> Result<BTreeMap<String, u64>, Error> {
     let parse = |report: &FoundVersion| match report.tuple.fields() {
         [_, Field::Text(name), number] if check_queue(name).is_ok() => {

@@ -29,21 +29,26 @@ const DECLARED_HASH_BYTES: usize = 16;
 /// A handle remembers the hashes of at most this many files.
 const SCANS_MAX: usize = 4 * FILES_MAX;
 
-/// The files that each task of a queue brings, depends on and returns. See [`Tasks::with_files`](crate::tasks::Tasks::with_files).
+/// The files that each task of a queue brings, depends on and returns. See
+/// [`Tasks::with_files`](crate::tasks::Tasks::with_files).
 ///
-/// The name of a file that travels is a relative path without `..`. The task's input, which must then be text or an integer, replaces
-/// its [placeholders](TextTemplate), such as `{}`. A directory travels with all that it contains. A task has at most 1,000 files in each
-/// direction. They keep their executable bits and their modification times, unless the task is checked.
+/// The name of a file that travels is a relative path without `..`. The task's input, which must
+/// then be text or an integer, replaces its [placeholders](TextTemplate), such as `{}`. A directory
+/// travels with all that it contains. A task has at most 1,000 files in each direction. They keep
+/// their executable bits and their modification times, unless the task is checked.
 ///
 /// # Outputs
 ///
-/// Each returned name is an *output*: a file or a directory that its task owns, and that is replaced whole. No output may
-/// [overlap](crate::tasks::Overlaps) another output, a file to send, a declared file or the [program](crate::tasks::Tasks::program). So a
-/// worker can change nothing else on this machine.
+/// Each returned name is an *output*: a file or a directory that its task owns, and that is
+/// replaced whole. No output may [overlap](crate::tasks::Overlaps) another output, a file to send,
+/// a declared file or the [program](crate::tasks::Tasks::program). So a worker can change nothing
+/// else on this machine.
 ///
-/// An output replaces only what BTS has saved under this very name, and what is unchanged since. Otherwise its task fails with the reason
-/// [`FileExists`](crate::tasks::FailureReason::FileExists): in a `map` or a job, before it runs. BTS notes what it has saved in
-/// `~/.local/state/bts/saved`. A job also recognizes its outputs by its results, for example after their directory has moved.
+/// An output replaces only what BTS has saved under this very name, and what is unchanged since.
+/// Otherwise its task fails with the reason
+/// [`FileExists`](crate::tasks::FailureReason::FileExists): in a `map` or a job, before it runs.
+/// BTS notes what it has saved in `~/.local/state/bts/saved`. A job also recognizes its outputs by
+/// its results, for example after their directory has moved.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     pub(super) directory: PathBuf,
@@ -97,27 +102,31 @@ pub(crate) struct Scanned {
 }
 
 impl Files {
-    /// Sends this file or directory with each task. One without a placeholder travels only once, and each worker fetches it once.
+    /// Sends this file or directory with each task. One without a placeholder travels only once,
+    /// and each worker fetches it once.
     #[must_use]
     pub fn sending(mut self, name: &str) -> Self {
         self.sent.push(TextTemplate::parse(name));
         self
     }
 
-    /// Lets this file or directory count for a [job](crate::tasks::Tasks::map_job), without sending it. Use this for all that workers
-    /// read from a shared file system. The path may be absolute, and may have placeholders. Each run reads all its bytes. A result
-    /// does not count if such a file was touched while its task could read it.
+    /// Lets this file or directory count for a [job](crate::tasks::Tasks::map_job), without sending
+    /// it. Use this for all that workers read from a shared file system. The path may be absolute,
+    /// and may have placeholders. Each run reads all its bytes. A result does not count if such a
+    /// file was touched while its task could read it.
     #[must_use]
     pub fn depending_on(mut self, path: &str) -> Self {
         self.declared.push(TextTemplate::parse(path));
         self
     }
 
-    /// Lets each task return this file or directory as an [output](Self#outputs). The directory that is to contain it exists when the
-    /// task begins. An attempt fails unless it creates the output. Reading the result saves it.
+    /// Lets each task return this file or directory as an [output](Self#outputs). The directory
+    /// that is to contain it exists when the task begins. An attempt fails unless it creates the
+    /// output. Reading the result saves it.
     ///
-    /// Only with [`results`](Self::results), the name may have the wildcards `*`, `?` and `[...]`. Those in an input stand for
-    /// themselves. A wildcard matches no file that the task has brought and not touched.
+    /// Only with [`results`](Self::results), the name may have the wildcards `*`, `?` and `[...]`.
+    /// Those in an input stand for themselves. A wildcard matches no file that the task has brought
+    /// and not touched.
     #[must_use]
     pub fn returning(mut self, name: &str) -> Self {
         self.returned
@@ -125,7 +134,8 @@ impl Files {
         self
     }
 
-    /// Works like [`returning`](Self::returning), but the task need not create the output. Reading such a result removes the older one.
+    /// Works like [`returning`](Self::returning), but the task need not create the output. Reading
+    /// such a result removes the older one.
     #[must_use]
     pub fn returning_optional(mut self, name: &str) -> Self {
         self.returned
@@ -133,8 +143,9 @@ impl Files {
         self
     }
 
-    /// Saves each result in a directory of its own below this one, which is then the only [output](Self#outputs) of its task. So tasks
-    /// may return any names, also those of the files that they bring. `map` makes no batches.
+    /// Saves each result in a directory of its own below this one, which is then the only
+    /// [output](Self#outputs) of its task. So tasks may return any names, also those of the files
+    /// that they bring. `map` makes no batches.
     ///
     /// | path | contents |
     /// |---|---|
@@ -144,15 +155,16 @@ impl Files {
     /// | `NAME/status.json` | the id, input, state, exit code, error, worker, duration in seconds, and attempts |
     /// | `failed/NAME/` | the same for a failure, with [what it has left](crate::tasks::Attempt::keep_output); a success removes it |
     ///
-    /// `NAME` is the input of a `map` or a job, with `%2F` for `/`, and with `#2` for its second occurrence. For other tasks it is the id.
+    /// `NAME` is the input of a `map` or a job, with `%2F` for `/`, and with `#2` for its second
+    /// occurrence. For other tasks it is the id.
     #[must_use]
     pub fn results(mut self, directory: impl Into<PathBuf>) -> Self {
         self.results = Some(directory.into());
         self
     }
 
-    /// Lets an output also replace what has changed since BTS has saved it, and a file of the user. It replaces a directory only if
-    /// BTS has saved one under this name.
+    /// Lets an output also replace what has changed since BTS has saved it, and a file of the user.
+    /// It replaces a directory only if BTS has saved one under this name.
     #[must_use]
     pub fn overwriting(mut self) -> Self {
         self.overwrite = Overwrite::Changed;
@@ -234,7 +246,8 @@ impl Files {
         self.results.as_deref()
     }
 
-    /// Returns the directories with this name for a success and for a failure, if results get directories.
+    /// Returns the directories with this name for a success and for a failure, if results get
+    /// directories.
     pub(crate) fn directories_of(&self, name: &str) -> Option<[PathBuf; 2]> {
         let results = self.results.as_ref()?;
         Some([results.join(name), results.join(FAILED).join(name)])
@@ -261,7 +274,8 @@ impl Files {
         }
     }
 
-    /// Returns the settings for a reader that knows no inputs. Unless it names files, it saves those that its pushes have asked for.
+    /// Returns the settings for a reader that knows no inputs. Unless it names files, it saves
+    /// those that its pushes have asked for.
     pub(crate) fn for_collecting(&self, is_own: bool) -> Result<Self, Error> {
         if self.returned.is_empty() {
             return Ok(self.with_saving(Saving::AsPushed));
@@ -343,7 +357,8 @@ impl Files {
         Ok(names)
     }
 
-    /// Returns the hashes of the declared files for this input, as they were at some time after `since`. Blocks.
+    /// Returns the hashes of the declared files for this input, as they were at some time after
+    /// `since`. Blocks.
     pub(crate) fn hash_of_declared(
         &self,
         input: &Field,
@@ -372,7 +387,8 @@ impl Files {
         }))
     }
 
-    /// Returns the hashes of the files of a task: those that are sent, and those that are returned. Blocks.
+    /// Returns the hashes of the files of a task: those that are sent, and those that are returned.
+    /// Blocks.
     pub(crate) fn hashes(&self, input: &Field) -> Result<[BTreeMap<FileName, [u8; 32]>; 2], Error> {
         let hash = |name: FileName| {
             let path = self.directory.join(name.as_path());
@@ -392,8 +408,8 @@ impl Files {
         Ok([sent, returned])
     }
 
-    /// Fails if a file to send is missing: of those that all tasks bring, and of those for these inputs. Returns the files of the largest
-    /// task. Blocks.
+    /// Fails if a file to send is missing: of those that all tasks bring, and of those for these
+    /// inputs. Returns the files of the largest task. Blocks.
     pub(super) fn list_largest(&self, inputs: &[Field]) -> Result<Listing, Error> {
         let mut shared = Listing::new();
         for template in self.sent.iter().filter(|name| name.is_fixed()) {

@@ -1,7 +1,8 @@
-//! The list of a job: the ids of the tasks of its latest run, in the order of its inputs. With it, the name of a job suffices to collect
-//! the results.
+//! The list of a job: the ids of the tasks of its latest run, in the order of its inputs. With it,
+//! the name of a job suffices to collect the results.
 //!
-//! A run removes the older list before its first push, and writes its own after the last. So no list names results that are out of date.
+//! A run removes the older list before its first push, and writes its own after the last. So no
+//! list names results that are out of date.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::large;
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tuple::{Field, Tuple};
 
-/// The first field of a list. The queue, the name of the job, the time of the run, and the ids follow.
+/// The first field of a list. The queue, the name of the job, the time of the run, and the ids
+/// follow.
 pub(crate) const JOB_LIST: &str = "task job";
 pub(crate) const FIELDS: usize = 5;
 const PLACE: usize = 3;
@@ -32,7 +34,8 @@ pub(crate) fn template(queue: &Queue, job: Option<&str>) -> Template {
     Template::new(patterns)
 }
 
-/// Returns the lists that the submitter of a job has written. There are several only after runs at the same time, or after a crash.
+/// Returns the lists that the submitter of a job has written. There are several only after runs at
+/// the same time, or after a crash.
 pub(crate) async fn find_all(
     queue: &Queue,
     job: &str,

@@ -1,8 +1,9 @@
 //! Searches and counts that junk cannot disturb.
 //!
-//! Any client that may write to a space can write tuples that match the templates of a queue, with fields of any length. *Junk* is each
-//! such tuple that no client has [submitted](super::trust). It never makes a call fail, and hides no task. Readers skip it, and say
-//! how much they have skipped. Workers remove the junk that they would otherwise claim.
+//! Any client that may write to a space can write tuples that match the templates of a queue, with
+//! fields of any length. *Junk* is each such tuple that no client has [submitted](super::trust). It
+//! never makes a call fail, and hides no task. Readers skip it, and say how much they have skipped.
+//! Workers remove the junk that they would otherwise claim.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,7 +24,8 @@ use crate::tuple::Field;
 /// The number of tuples that have these values in some fields.
 pub(crate) type Groups = Vec<(Vec<Field>, u64)>;
 
-/// Counts the tuples that one call skips. Warns when it is dropped, unless the client has already warned of as many in this space.
+/// Counts the tuples that one call skips. Warns when it is dropped, unless the client has already
+/// warned of as many in this space.
 #[derive(Debug)]
 pub(crate) struct Skipped {
     entries: Entries,
@@ -90,7 +92,8 @@ where
     entries.list(template).try_filter_map(sift)
 }
 
-/// Returns a match that is no junk, and that the caller wants. Needs one read, unless its match is of no use.
+/// Returns a match that is no junk, and that the caller wants. Needs one read, unless its match is
+/// of no use.
 pub(crate) async fn find<T: Send>(
     entries: &Entries,
     template: Template,
@@ -108,8 +111,9 @@ pub(crate) async fn find<T: Send>(
     wanted.try_next().await
 }
 
-/// Counts the matches by the values at some positions. The replicas do this, and include junk. But junk can have more values than
-/// they may send, or can send in time. Then the client lists the matches, and counts those that pass `verify`.
+/// Counts the matches by the values at some positions. The replicas do this, and include junk. But
+/// junk can have more values than they may send, or can send in time. Then the client lists the
+/// matches, and counts those that pass `verify`.
 pub(crate) async fn count(
     entries: &Entries,
     template: Template,

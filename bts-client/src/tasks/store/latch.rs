@@ -1,14 +1,19 @@
 //! Latches, which tell dependants how a task has ended.
 //!
-//! A blocked task names a version of another entry as the parent of its timer, so the replicas wake it. That entry cannot be
-//! the dependency itself: each renewal of a claim replaces it, and its result may be removed before the dependant looks. So a push
-//! writes a *latch* for each unfinished dependency, and marks the dependency as awaited. Only three things change a latch:
+//! A blocked task names a version of another entry as the parent of its timer, so the
+//! replicas wake it. That entry cannot be the dependency itself: each renewal of a claim replaces
+//! it, and its result may be removed before the dependant looks. So a push writes a *latch* for
+//! each unfinished dependency, and marks the dependency as awaited. Only three things change a
+//! latch:
 //!
-//! - The dependency succeeds. Its worker puts the proof into the latch, which then stays without the dependency.
-//! - The dependency fails or is cancelled. The latch gets an equal new version, which wakes the dependants.
+//! - The dependency succeeds. Its worker puts the proof into the latch, which then stays without
+//!   the dependency.
+//! - The dependency fails or is cancelled. The latch gets an equal new version, which wakes the
+//!   dependants.
 //! - The dependency is removed before it has succeeded. The latch ends with it.
 //!
-//! An awaited task stays until this is done. If the client that has ended it dies first, the task becomes claimable.
+//! An awaited task stays until this is done. If the client that has ended it dies first, the task
+//! becomes claimable.
 
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
@@ -28,12 +33,14 @@ use crate::tasks::record::tuple::{ending_after, ending_with};
 use crate::tasks::record::{Event, TaskState};
 use crate::tuple::{Field, Tuple};
 
-/// The first field of a latch. The queue, the digest of the dependency, and its proof or `false` follow.
+/// The first field of a latch. The queue, the digest of the dependency, and its proof or `false`
+/// follow.
 pub(crate) const LATCH: &str = "task latch";
 pub(crate) const FIELDS: usize = 4;
 const DIGEST: usize = 2;
 const PROOF: usize = 3;
-/// How long a latch stays after its dependency has succeeded, unless its only dependant succeeds first.
+/// How long a latch stays after its dependency has succeeded, unless its only dependant succeeds
+/// first.
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The contents of [`Task::dependencies`](crate::tasks::record::Task::dependencies).
@@ -114,8 +121,8 @@ impl Queue {
         }
     }
 
-    /// Returns the dependencies of a task, or `None` if they cannot be read. Their latches must be entries of its submitter, because a
-    /// worker removes them with its own rights.
+    /// Returns the dependencies of a task, or `None` if they cannot be read. Their latches must be
+    /// entries of its submitter, because a worker removes them with its own rights.
     pub(crate) async fn dependencies_of(
         &self,
         stored: &Stored,
@@ -136,7 +143,8 @@ impl Queue {
                 Progress::Failed("lacks the signature of a client that the submitter trusts")
             }
         };
-        // A dependency that has succeeded may be removed between the two reads, but only after its latch has the proof.
+        // A dependency that has succeeded may be removed between the two reads, but only after its
+        // latch has the proof.
         for _ in 0..2 {
             let Some(latch) = self.latch_of(awaited).await? else {
                 break;
@@ -164,7 +172,8 @@ impl Queue {
         ))
     }
 
-    /// Tells the dependants of a task that has ended, unless they have been told. Records this in the task.
+    /// Tells the dependants of a task that has ended, unless they have been told. Records this in
+    /// the task.
     pub(crate) async fn announce(&self, ended: &mut Stored) -> Result<Applied, Error> {
         if !ended.task.owes_notice() {
             return Ok(Applied::Impossible);

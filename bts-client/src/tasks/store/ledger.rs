@@ -1,6 +1,7 @@
 //! The *ledger*: the digest of each output that BTS has saved for this user, by its path.
 //!
-//! An entry is only ever a reason to replace an output. So if the ledger is lost, or cannot be written, more files stay.
+//! An entry is only ever a reason to replace an output. So if the ledger is lost, or cannot be
+//! written, more files stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -12,7 +13,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::disk::resolved;
 
-/// Each write checks this many other lines, and drops those whose outputs are gone. So the ledger cannot outgrow the outputs.
+/// Each write checks this many other lines, and drops those whose outputs are gone. So the ledger
+/// cannot outgrow the outputs.
 const CHECKED_LINES: usize = 2;
 
 /// The hash of an output, in hexadecimal.
@@ -23,7 +25,8 @@ pub(super) enum Digest {
     Directory(String),
 }
 
-/// The entries of some outputs. No other thread or process of the user can save these outputs until it is dropped. Its functions block.
+/// The entries of some outputs. No other thread or process of the user can save these outputs until
+/// it is dropped. Its functions block.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The ledger has 256 parts, so that each is short.

@@ -1,7 +1,8 @@
 //! Saves the outputs of a task without destroying a file of the user. These functions block.
 //!
-//! An *output* is a file or a directory whose path the submitter has chosen. It is filled in a hidden directory beside this path, and
-//! then renamed. So it is replaced whole, and a worker chooses names only within it. [`decide`] is the whole rule.
+//! An *output* is a file or a directory whose path the submitter has chosen. It is filled in a
+//! hidden directory beside this path, and then renamed. So it is replaced whole, and a worker
+//! chooses names only within it. [`decide`] is the whole rule.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,10 +22,12 @@ use crate::scratch::{ScratchDirectory, directory_of, remove_abandoned};
 use crate::tasks::record::names::FileName;
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Packed};
 
-/// The hidden directory that has the unfinished outputs of its parent, each below a name with this prefix.
+/// The hidden directory that has the unfinished outputs of its parent, each below a name with this
+/// prefix.
 const UNFINISHED: &str = ".bts-unfinished";
 const SCRATCH_PREFIX: &str = "task-";
-/// Stands for the hash of a symbolic link, of a file that cannot be read, and the like. No output has these.
+/// Stands for the hash of a symbolic link, of a file that cannot be read, and the like. No output
+/// has these.
 const OTHER: Hash = [0xff; 32];
 
 type Hash = [u8; 32];
@@ -42,9 +45,11 @@ pub(crate) enum Overwrite {
 /// Who owns a file or directory that the ledger lacks, if it equals the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Equal {
-    /// The name may be mistyped. A worker that knows the contents must not be able to wipe them with its next result.
+    /// The name may be mistyped. A worker that knows the contents must not be able to wipe them
+    /// with its next result.
     OfUser,
-    /// This client has asked for the name in its push. So BTS has saved this, on another host or before the ledger has lost it.
+    /// This client has asked for the name in its push. So BTS has saved this, on another host or
+    /// before the ledger has lost it.
     Adopted,
 }
 
@@ -52,7 +57,8 @@ pub(super) enum Equal {
 #[derive(Debug)]
 pub(crate) struct OutputTree {
     pub(crate) path: PathBuf,
-    /// By their names within the output. The empty name is the output itself. Without any, the path is to be free.
+    /// By their names within the output. The empty name is the output itself. Without any, the path
+    /// is to be free.
     pub(crate) files: BTreeMap<PathBuf, Content>,
 }
 
@@ -122,7 +128,8 @@ pub(super) struct Lacking {
     pub(super) place: (PathBuf, PathBuf),
 }
 
-/// Decides whether `new` replaces what is `present`. `saved` has the digests that the ledger knows for their path.
+/// Decides whether `new` replaces what is `present`. `saved` has the digests that the ledger knows
+/// for their path.
 fn decide(
     present: &Tree,
     new: &Tree,
@@ -203,7 +210,8 @@ impl Saver {
 }
 
 impl Staged {
-    /// Gives all outputs their names. After a conflict, none has changed. A crash may leave some missing, but no old one beside a new one.
+    /// Gives all outputs their names. After a conflict, none has changed. A crash may leave some
+    /// missing, but no old one beside a new one.
     pub(super) fn commit(self) -> Result<(), Unsaved> {
         let paths = self.outputs.iter().map(|(path, ..)| path.as_path());
         let mut ledger = Ledger::lock(&self.saver.ledger, paths);
@@ -219,7 +227,8 @@ impl Staged {
         for (index, (path, new, place)) in changes.iter().enumerate() {
             let both = ledger.get(path).iter().cloned().chain(new.digest());
             ledger.set(path, both.collect());
-            // A file can take the place of another one in one step, so that its readers never miss it.
+            // A file can take the place of another one in one step, so that its readers never miss
+            // it.
             let is_atomic = index == 0 && place.is_file() && path.is_file();
             if is_atomic || path.symlink_metadata().is_err() {
                 continue;
@@ -314,7 +323,8 @@ impl OutputTree {
         Tree(hashes.collect())
     }
 
-    /// Brings an output up to date that has the right bytes already, and removes what a killed process has left beside it.
+    /// Brings an output up to date that has the right bytes already, and removes what a killed
+    /// process has left beside it.
     fn refresh(&self) -> io::Result<()> {
         let unfinished = directory_of(&self.path).join(UNFINISHED);
         remove_abandoned(&unfinished, SCRATCH_PREFIX);
@@ -443,7 +453,8 @@ fn create_scratch(parent: &Path) -> io::Result<ScratchDirectory> {
     }
 }
 
-/// Makes a new output durable, and gives it the permissions of the one at `path`, which the user may have hidden from others.
+/// Makes a new output durable, and gives it the permissions of the one at `path`, which the user
+/// may have hidden from others.
 fn finish(new: &Path, path: &Path) -> io::Result<()> {
     let Ok(metadata) = new.metadata() else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Checks that the outputs of a command overlap neither each other nor a file that the command reads. These functions block.
+//! Checks that the outputs of a command overlap neither each other nor a file that the command
+//! reads. These functions block.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,8 +19,8 @@ use crate::value::untyped;
 
 /// The paths that the tasks of a command read and write. See [`Files::overlaps`].
 ///
-/// Two paths overlap if they are equal, or if one contains the other, also through symbolic links. On macOS and Windows, letter case
-/// does not count.
+/// Two paths overlap if they are equal, or if one contains the other, also through symbolic links.
+/// On macOS and Windows, letter case does not count.
 #[derive(Debug)]
 pub struct Overlaps {
     files: Files,
@@ -41,12 +42,13 @@ struct Named {
 }
 
 impl Files {
-    /// Begins to check the names of several tasks. A push, a `map` and a job do this by themselves. Call this if several calls push the
-    /// tasks, or read their results. Blocks.
+    /// Begins to check the names of several tasks. A push, a `map` and a job do this by themselves.
+    /// Call this if several calls push the tasks, or read their results. Blocks.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if a name without a placeholder is not allowed, or if two such names overlap.
+    /// [`Error::Invalid`] if a name without a placeholder is not allowed, or if two such names
+    /// overlap.
     pub fn overlaps(&self) -> Result<Overlaps, Error> {
         let here = Path::new(".").join(&self.directory);
         let mut overlaps = Overlaps {
@@ -72,7 +74,8 @@ impl Overlaps {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if one of them is not allowed, or if an output overlaps another name. The call has then added none.
+    /// [`Error::Invalid`] if one of them is not allowed, or if an output overlaps another name. The
+    /// call has then added none.
     pub fn add(&mut self, input: &Field) -> Result<(), Error> {
         self.add_with_directory(input, None)
     }

@@ -61,7 +61,8 @@ impl Queue {
         Parcel::open(form, field).map_err(Unusable::Defect)
     }
 
-    /// Turns the input of a new task into a parcel, if this handle has files. Returns the files to upload with it.
+    /// Turns the input of a new task into a parcel, if this handle has files. Returns the files to
+    /// upload with it.
     pub(crate) async fn pack(
         &self,
         task: &mut Task,
@@ -90,7 +91,8 @@ impl Queue {
         Box::pin(self.scan_all(listing, is_checked)).await
     }
 
-    /// Fails with a defect if the files of one task, which have this many bytes, exceed a size limit that the user has set, or the quota.
+    /// Fails with a defect if the files of one task, which have this many bytes, exceed a size
+    /// limit that the user has set, or the quota.
     pub(crate) async fn check_size(&self, bytes: u64, way: Direction) -> Result<(), Unusable> {
         let chosen = self.space.chosen_size_limit;
         if let Some(limit) = chosen.filter(|limit| bytes > *limit) {
@@ -100,7 +102,8 @@ impl Queue {
         }
         let surely_allowed = match way {
             Direction::Upload => SMALL_BYTES,
-            // A manifest can name one stored file many times. But the quota may have been larger when the files were written.
+            // A manifest can name one stored file many times. But the quota may have been larger
+            // when the files were written.
             Direction::Download => chosen.unwrap_or(SIZE_LIMIT),
         };
         if bytes <= surely_allowed {
@@ -145,8 +148,8 @@ impl Queue {
         Box::pin(uploads.try_collect()).await
     }
 
-    /// Fails if a task for one of these inputs could not be pushed, because a file is missing or too large. Without inputs, this checks
-    /// the files that all tasks bring.
+    /// Fails if a task for one of these inputs could not be pushed, because a file is missing or
+    /// too large. Without inputs, this checks the files that all tasks bring.
     pub(crate) async fn check_files(&self, inputs: Vec<Field>) -> Result<(), Error> {
         if self.files.sent.is_empty() {
             return Ok(());
@@ -155,7 +158,8 @@ impl Queue {
         self.check_listing(&largest.await?).await
     }
 
-    /// Returns a file that has other bytes on this host than in an older task with this input. The files need not be on this host.
+    /// Returns a file that has other bytes on this host than in an older task with this input. The
+    /// files need not be on this host.
     pub(crate) async fn changed_file(
         &self,
         older: &Stored,

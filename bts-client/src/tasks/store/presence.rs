@@ -1,6 +1,7 @@
 //! Each worker keeps a tuple in the space, so that people and other workers can see it.
 //!
-//! All workers write at the same instants of their wall clocks. So their writes share the votes and disk syncs of the replicas.
+//! All workers write at the same instants of their wall clocks. So their writes share the votes and
+//! disk syncs of the replicas.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -31,11 +32,13 @@ pub(crate) const FIELDS: usize = 3;
 const JSON_BYTES_MAX: usize = 4096;
 /// How often a busy worker updates its numbers.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
-/// After a write, changed numbers wait for this many times its duration. So workers leave busy replicas to their tasks.
+/// After a write, changed numbers wait for this many times its duration. So workers leave busy
+/// replicas to their tasks.
 const UPDATE_PAUSE_FACTOR: u32 = 20;
 /// Number of times that an idle worker renews its tuple within the TTL, at least.
 const RENEWALS: u64 = 3;
-/// The tuple of a dead worker stays as long as its claims, but at least this long. Renewals are all that an idle worker costs.
+/// The tuple of a dead worker stays as long as its claims, but at least this long. Renewals are all
+/// that an idle worker costs.
 const TTL_MIN: Duration = Duration::from_secs(4);
 
 /// A worker, as it describes itself.
@@ -62,8 +65,8 @@ pub struct WorkerInfo {
     pub failed: u64,
     /// Whether its last three attempts have failed.
     pub is_failing: bool,
-    /// The names of the first few submitters whose results and retries fill the room that it has for them. It leaves their tasks
-    /// waiting.
+    /// The names of the first few submitters whose results and retries fill the room that it has
+    /// for them. It leaves their tasks waiting.
     pub full_for: Vec<String>,
     /// The only tasks that it claims, if it is local.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,7 +75,8 @@ pub struct WorkerInfo {
     pub(crate) details: Details,
 }
 
-/// What a worker tells only other workers and submitters. Client keys stand as their [short hashes](hash_of).
+/// What a worker tells only other workers and submitters. Client keys stand as their [short
+/// hashes](hash_of).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Details {
@@ -80,7 +84,8 @@ pub(crate) struct Details {
     pub(crate) command: Option<u32>,
     /// The only submitters whose tasks it runs.
     pub(crate) serves_only: Option<Vec<u32>>,
-    /// Whether it runs the files of all submitters that it serves, and not only those of its own client key.
+    /// Whether it runs the files of all submitters that it serves, and not only those of its own
+    /// client key.
     pub(crate) accepts_files: bool,
     /// The submitters whose results it cannot upload, because the replicas have no room.
     pub(crate) stuck_for: Vec<u32>,
@@ -110,7 +115,8 @@ impl WorkerInfo {
         }
     }
 
-    /// Returns whether the access list of a task lets the worker take it, and the worker serves its submitter.
+    /// Returns whether the access list of a task lets the worker take it, and the worker serves its
+    /// submitter.
     pub(crate) fn may_take(&self, stored: &Stored) -> bool {
         let is_taker = |takers: &Vec<_>| self.client.is_some_and(|key| takers.contains(&key));
         let is_served = |served: &Vec<_>| served.contains(&hash_of(stored.submitter().0));
@@ -166,8 +172,8 @@ pub(crate) fn parse(found: &FoundVersion) -> Result<WorkerInfo, Junk> {
     })
 }
 
-/// When a worker may conclude that a worker without a tuple is gone. An outage lets all tuples expire. So a worker whose own tuple was
-/// late gives the others one TTL to return.
+/// When a worker may conclude that a worker without a tuple is gone. An outage lets all tuples
+/// expire. So a worker whose own tuple was late gives the others one TTL to return.
 #[derive(Debug, Default)]
 pub(crate) struct Contact {
     /// `None` before the first write.
@@ -214,8 +220,8 @@ impl Written {
     }
 }
 
-/// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when `ended` is cancelled, or when
-/// the client closes.
+/// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when
+/// `ended` is cancelled, or when the client closes.
 pub(crate) async fn maintain(
     entries: Entries,
     describe: impl Fn() -> Option<WorkerInfo>,

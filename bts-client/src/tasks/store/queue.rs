@@ -34,7 +34,8 @@ pub(crate) const CONCURRENT: usize = 64;
 /// The first field of the entry with which the tasks of a process end. Its token follows.
 pub(crate) const HEARTBEAT: &str = "task heartbeat";
 pub(crate) const HEARTBEAT_FIELDS: usize = 2;
-/// A client that waits for an entry checks that it still exists after this part of its time so far, within these limits.
+/// A client that waits for an entry checks that it still exists after this part of its time so far,
+/// within these limits.
 const RECHECK_DIVISOR: u32 = 4;
 const RECHECK_MIN: Duration = Duration::from_secs(2);
 const RECHECK_MAX: Duration = Duration::from_secs(120);
@@ -43,7 +44,8 @@ const RECHECK_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Queue {
     pub(crate) space: Space,
     pub(crate) name: String,
-    /// The only clients whose tasks and results count. With `None`, those of all clients do, and results are not signed.
+    /// The only clients whose tasks and results count. With `None`, those of all clients do, and
+    /// results are not signed.
     pub(crate) trusted: Option<Arc<[PublicKey]>>,
     pub(crate) files: Arc<Files>,
 }
@@ -56,7 +58,8 @@ pub(crate) struct Stored {
     pub(crate) author: Option<PublicKey>,
     /// The submitter's access lists, which all steps keep.
     pub(crate) access: Access,
-    /// What the task's files and log cost this client, as far as it knows, in bytes of its quota for tuples. A reference proves nothing.
+    /// What the task's files and log cost this client, as far as it knows, in bytes of its quota
+    /// for tuples. A reference proves nothing.
     pub(crate) extra_bytes: u64,
     pub(crate) task: Task,
 }
@@ -148,8 +151,8 @@ impl Queue {
         name.unwrap_or_else(|| key.to_string())
     }
 
-    /// Returns the submitter and the name of the job or task that the user means. `NAME` is one of this client key, and
-    /// `CLIENT/NAME` one of that client. `what` names the text in errors.
+    /// Returns the submitter and the name of the job or task that the user means. `NAME` is one of
+    /// this client key, and `CLIENT/NAME` one of that client. `what` names the text in errors.
     pub(crate) fn resolve<'a>(
         &self,
         what: &'static str,
@@ -192,14 +195,16 @@ impl Queue {
         next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns the template for the tasks of this queue that have these fields, whatever their version.
+    /// Returns the template for the tasks of this queue that have these fields, whatever their
+    /// version.
     pub(crate) fn tasks<const N: usize>(&self, fields: [(Position, Field); N]) -> Template {
         let kind = (Position::Kind, TASK.into());
         let queue = (Position::Queue, self.name.as_str().into());
         tuple::template([kind, queue].into_iter().chain(fields))
     }
 
-    /// Returns the template for the tasks and runs of this queue that have these fields, and that this release understands.
+    /// Returns the template for the tasks and runs of this queue that have these fields, and that
+    /// this release understands.
     pub(crate) fn work(&self, fields: impl IntoIterator<Item = (Position, Field)>) -> Template {
         let version = (Position::Version, VERSION.into());
         let queue = (Position::Queue, self.name.as_str().into());
@@ -234,13 +239,15 @@ impl Queue {
         Box::pin(junk::find(self.entries(), template, verify, is_wanted)).await
     }
 
-    /// Reads the current version of a task or a run. An entry that holds something else now counts as gone.
+    /// Reads the current version of a task or a run. An entry that holds something else now counts
+    /// as gone.
     pub(crate) async fn current(&self, entry: &VersionId) -> Result<Option<Stored>, Error> {
         let found = self.entries().find_entry(entry, tuple::FIELDS).await?;
         Ok(found.and_then(|found| self.verify(&found).ok()))
     }
 
-    /// Waits until a task or a run is in this phase, and returns it unless it has become junk. Does not end if the entry is removed.
+    /// Waits until a task or a run is in this phase, and returns it unless it has become junk. Does
+    /// not end if the entry is removed.
     pub(crate) async fn until_in(
         &self,
         entry: &VersionId,
@@ -331,7 +338,8 @@ impl Queue {
     ) -> Result<u64, Error> {
         let entries = self.entries();
         let mut removed = 0;
-        // A task whose rank changes can escape a listing, and one that is swapped escapes its removal.
+        // A task whose rank changes can escape a listing, and one that is swapped escapes its
+        // removal.
         let mut empty_rounds = 0;
         while empty_rounds < 2 {
             let listed = entries.list(template.clone());
@@ -383,8 +391,9 @@ impl Queue {
         Ok(value)
     }
 
-    /// Works like [`download`](Self::download) for a field that the submitter of the task in this entry has chosen. Reads only this
-    /// client's values. Otherwise it could get all values that a worker may read.
+    /// Works like [`download`](Self::download) for a field that the submitter of the task in this
+    /// entry has chosen. Reads only this client's values. Otherwise it could get all values that a
+    /// worker may read.
     pub(crate) async fn download_submitted(
         &self,
         entry: &VersionId,
@@ -395,7 +404,8 @@ impl Queue {
     }
 }
 
-/// Fails if a field refers to a large value that the submitter of the task in this entry has not uploaded.
+/// Fails if a field refers to a large value that the submitter of the task in this entry has not
+/// uploaded.
 pub(crate) fn check_author(entry: &VersionId, field: &Field) -> Result<(), String> {
     match Reference::parse(field) {
         Some(reference) if reference.author != *entry.origin() => {
@@ -414,17 +424,20 @@ pub(crate) fn next_step(stored: &Stored, event: &Event, me: PublicKey) -> Step {
     next
 }
 
-/// Returns whether a long pause of this client or of the cluster has ended an operation. It can take no effect from now on.
+/// Returns whether a long pause of this client or of the cluster has ended an operation. It can
+/// take no effect from now on.
 pub(crate) fn is_interrupted(error: &Error) -> bool {
     matches!(error.reason(), Error::Forgotten | Error::UploadStalled)
 }
 
-/// Returns whether an operation has had no effect for a reason that passes, so that a client without a timeout repeats it.
+/// Returns whether an operation has had no effect for a reason that passes, so that a client
+/// without a timeout repeats it.
 pub(crate) fn is_temporary(error: &Error) -> bool {
     matches!(error.reason(), Error::NoRoomForFile(_)) || is_interrupted(error)
 }
 
-/// Repeats an operation for as long as its errors are [temporary](is_temporary). Repeating it must do no harm.
+/// Repeats an operation for as long as its errors are [temporary](is_temporary). Repeating it must
+/// do no harm.
 pub(crate) async fn patiently<V, F: Future<Output = Result<V, Error>>>(
     mut operation: impl FnMut() -> F,
 ) -> Result<V, Error> {
@@ -436,7 +449,8 @@ pub(crate) async fn patiently<V, F: Future<Output = Result<V, Error>>>(
     }
 }
 
-/// Returns when a client that has waited for this time should check that what it waits for still exists.
+/// Returns when a client that has waited for this time should check that what it waits for still
+/// exists.
 pub(crate) fn recheck_after(waited: Duration) -> Duration {
     (waited / RECHECK_DIVISOR).clamp(RECHECK_MIN, RECHECK_MAX)
 }

@@ -1,4 +1,5 @@
-//! Tasks that a malicious submitter signs to make use of the rights of a worker. The public interface cannot write them.
+//! Tasks that a malicious submitter signs to make use of the rights of a worker. The public
+//! interface cannot write them.
 
 use std::time::Duration;
 

@@ -1,9 +1,11 @@
-//! Signed tasks and results. Each step of a task is a swap by another client, so the author of a version says nothing about the
-//! input. The submitter and the worker therefore sign their parts themselves (docs/wire.md).
+//! Signed tasks and results. Each step of a task is a swap by another client, so the author of a
+//! version says nothing about the input. The submitter and the worker therefore sign their parts
+//! themselves (docs/wire.md).
 //!
-//! The *submitter* of a task is the client that has created its entry, and has signed the task for this entry, with its access lists.
-//! Every other tuple is [junk](super::junk). Neither half suffices: any client can copy a signature into a new entry, and can swap a
-//! tuple that another client has created. An entry holds only one push, so no copy of a task is ever a task.
+//! The *submitter* of a task is the client that has created its entry, and has signed the task for
+//! this entry, with its access lists. Every other tuple is [junk](super::junk). Neither half
+//! suffices: any client can copy a signature into a new entry, and can swap a tuple that another
+//! client has created. An entry holds only one push, so no copy of a task is ever a task.
 
 use std::sync::Arc;
 
@@ -23,7 +25,8 @@ use crate::tasks::record::tuple::{Junk, Storage, json};
 use crate::tasks::record::{Status, Task, Terms};
 use crate::tuple::{Field, Tuple};
 
-/// The hash of all that one push has decided. A reference to a large value contains the hash of this value.
+/// The hash of all that one push has decided. A reference to a large value contains the hash of
+/// this value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Decided([u8; 32]);
 
@@ -36,7 +39,8 @@ pub(crate) struct PushDigest(pub(crate) [u8; 32]);
 pub(crate) enum Signed<'a> {
     /// The signer has pushed it as a task.
     Task,
-    /// The signer has pushed it as an entry that only the signer changes, and this is its encoded state.
+    /// The signer has pushed it as an entry that only the signer changes, and this is its encoded
+    /// state.
     State(&'a [u8]),
     /// It has succeeded, and its output has this hash, unless it was discarded.
     Result(Option<[u8; 32]>),
@@ -75,7 +79,8 @@ impl Queue {
         })
     }
 
-    /// Works like [`verify`](Self::verify) for the event of a watch, which lacks the access lists. So nobody may run this task.
+    /// Works like [`verify`](Self::verify) for the event of a watch, which lacks the access lists.
+    /// So nobody may run this task.
     pub(crate) fn verify_tuple(&self, entry: &VersionId, tuple: &Tuple) -> Result<Task, Junk> {
         let task = Task::parse(tuple)?;
         if task.queue != self.name {
@@ -92,7 +97,8 @@ impl Queue {
         Ok(task)
     }
 
-    /// Returns the content of a task that this client submits with these access lists. It is signed once it has an entry.
+    /// Returns the content of a task that this client submits with these access lists. It is signed
+    /// once it has an entry.
     pub(crate) fn draft(
         &self,
         mut task: Task,
@@ -135,8 +141,8 @@ impl Queue {
         Decided(hash(&(cluster, &self.name, id, json(terms), fields)))
     }
 
-    /// Returns a worker's signature. It is empty unless this handle names its submitters, because any client could otherwise choose
-    /// what it signs.
+    /// Returns a worker's signature. It is empty unless this handle names its submitters, because
+    /// any client could otherwise choose what it signs.
     pub(crate) fn sign_result(&self, claimed: &Stored, output: Option<&Field>) -> String {
         if self.trusted.is_none() {
             return String::new();
@@ -190,7 +196,8 @@ impl Queue {
         ))
     }
 
-    /// A client that fills the directory of a task can often run code there. So the user must have named it.
+    /// A client that fills the directory of a task can often run code there. So the user must have
+    /// named it.
     pub(crate) fn accepts_files_of(&self, client: PublicKey) -> bool {
         let is_named = |trusted: &Arc<[PublicKey]>| trusted.contains(&client);
         client == self.me() || self.trusted.as_ref().is_some_and(is_named)

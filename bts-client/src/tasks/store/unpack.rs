@@ -39,8 +39,8 @@ impl Queue {
         self.with_files(self.files.with_saving(saving))
     }
 
-    /// Returns a queue that saves the outputs of the task with this input, whatever the stored task says. The caller has checked their
-    /// names.
+    /// Returns a queue that saves the outputs of the task with this input, whatever the stored task
+    /// says. The caller has checked their names.
     pub(crate) fn for_input(&self, input: &Field) -> Result<Self, Error> {
         if !self.files.returns_any() {
             return Ok(self.clone());
@@ -84,7 +84,8 @@ impl Queue {
         Ok(self.on_disk(check).await?)
     }
 
-    /// Saves these files of an output, and no others. Returns its value, or why this machine cannot take the files.
+    /// Saves these files of an output, and no others. Returns its value, or why this machine cannot
+    /// take the files.
     pub(crate) async fn unpack(
         &self,
         output: Parcel,
@@ -217,7 +218,8 @@ impl Queue {
         Ok(committed.map_err(Failed::from))
     }
 
-    /// Creates a file of a parcel under a name within a directory. It has this path in error messages.
+    /// Creates a file of a parcel under a name within a directory. It has this path in error
+    /// messages.
     async fn fetch_into(
         &self,
         item: ParcelFile<'_>,
@@ -245,7 +247,8 @@ impl Queue {
 }
 
 impl Files {
-    /// Returns what this reader wants from a stored task, which has this input and has brought these files.
+    /// Returns what this reader wants from a stored task, which has this input and has brought
+    /// these files.
     pub(crate) fn wanted_of(
         &self,
         input: &Field,

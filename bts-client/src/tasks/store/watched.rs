@@ -1,4 +1,5 @@
-//! The digest of a program or a declared file, which is read again only after it has changed. These functions block.
+//! The digest of a program or a declared file, which is read again only after it has changed. These
+//! functions block.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -23,8 +24,9 @@ const LINKS_MAX: usize = 40;
 
 type Hash = [u8; 32];
 
-/// What changes whenever the bytes behind a path change. The length and the time alone do not suffice: programs can set the time, and
-/// package stores give all files the same one. Git compares the same values.
+/// What changes whenever the bytes behind a path change. The length and the time alone do not
+/// suffice: programs can set the time, and package stores give all files the same one. Git compares
+/// the same values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
     length: u64,
@@ -47,7 +49,8 @@ pub(crate) struct Watched {
 pub(super) struct Digests {
     /// The hash of the names, bytes and executable bits.
     pub(super) contents: Hash,
-    /// A hash that differs after each change, also after one that was undone. It is the same on all hosts that share the file system.
+    /// A hash that differs after each change, also after one that was undone. It is the same on all
+    /// hosts that share the file system.
     pub(super) stamps: Hash,
     pub(super) ancestors: Ancestors,
 }
@@ -105,7 +108,8 @@ impl Watched {
         }
     }
 
-    /// Returns the digests as they were at some time after `since`. So callers that wait for each other share one reading.
+    /// Returns the digests as they were at some time after `since`. So callers that wait for each
+    /// other share one reading.
     pub(super) fn digests(&self, since: Instant) -> io::Result<Digests> {
         let mut latest = lock(&self.latest);
         if let Some(reading) = latest.as_ref().filter(|reading| reading.began >= since) {
@@ -163,7 +167,8 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
     })
 }
 
-/// Adds the stamps of all symbolic links on the way to a file, and returns the times of all directories on it.
+/// Adds the stamps of all symbolic links on the way to a file, and returns the times of all
+/// directories on it.
 fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<Ancestors> {
     let mut ancestors = Ancestors::default();
     // A slash at the end would hide a link.
@@ -199,7 +204,8 @@ fn times_if_touched(directory: &Path) -> Option<Ancestors> {
     })
 }
 
-/// Returns whether a link is dangling, or leads to a directory that contains it. It then adds no bytes to its tree.
+/// Returns whether a link is dangling, or leads to a directory that contains it. It then adds no
+/// bytes to its tree.
 fn leads_nowhere(error: &walkdir::Error) -> bool {
     let is_absent = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
     error.loop_ancestor().is_some() || error.io_error().is_some_and(is_absent)

@@ -82,7 +82,8 @@ impl Assignment {
         )
     }
 
-    /// Begins the next input. Returns `None` if there is none, or if its conversion fails or panics, which ends the task.
+    /// Begins the next input. Returns `None` if there is none, or if its conversion fails or
+    /// panics, which ends the task.
     pub(super) fn begin_input<T: DeserializeOwned>(&mut self) -> Option<(T, Attempt)> {
         let field = self.inputs.pop_front()?.into_field();
         let attempt = self.execution.begin_input();
@@ -94,8 +95,8 @@ impl Assignment {
         None
     }
 
-    /// Returns the inputs that a runner may begin by itself. With a time limit there are none, because the worker would learn too late
-    /// which input is to blame.
+    /// Returns the inputs that a runner may begin by itself. With a time limit there are none,
+    /// because the worker would learn too late which input is to blame.
     pub(super) fn later_inputs<T: DeserializeOwned>(&self) -> impl Iterator<Item = (T, Attempt)> {
         let is_shown =
             |input: &&PendingInput| !self.has_time_limit && input.len() <= SHORT_INPUT_BYTES;
@@ -109,7 +110,8 @@ impl Assignment {
         })
     }
 
-    /// Notes the outcome of the input that runs. A result that cannot be stored counts as a failure.
+    /// Notes the outcome of the input that runs. A result that cannot be stored counts as a
+    /// failure.
     pub(super) fn end_input<R: Serialize>(&mut self, outcome: Outcome<R>) {
         let failure = |kind, error: &str| Failure::new(kind, shortened(error, ERROR_BYTES));
         let item = match outcome {
@@ -138,7 +140,8 @@ impl Assignment {
         self.execution.end_input(item);
     }
 
-    /// Returns whether the slot should run a further input. `map` pushes those again that it leaves out.
+    /// Returns whether the slot should run a further input. `map` pushes those again that it leaves
+    /// out.
     pub(super) fn goes_on(&self) -> bool {
         let has_room = self.bytes_left > 0 && self.execution.elapsed() <= BATCH_TIME;
         !self.inputs.is_empty() && has_room && !self.execution.is_stopped()

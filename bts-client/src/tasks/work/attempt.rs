@@ -28,8 +28,8 @@ pub struct Attempt {
     execution: Arc<Execution>,
 }
 
-/// Makes an [`Attempt`] without a cluster, so that a test can call the function of a task. Each field is what the attempt's method
-/// with this name returns.
+/// Makes an [`Attempt`] without a cluster, so that a test can call the function of a task. Each
+/// field is what the attempt's method with this name returns.
 ///
 /// ```
 /// use bts_client::tasks::{Attempt, TestAttempt};
@@ -118,27 +118,30 @@ pub(super) enum Disposition {
 }
 
 impl Attempt {
-    /// Returns the id of the input. It is the same in every attempt, so it can make side effects idempotent. It is the id of the
-    /// task, except that each input of a [`map`](crate::tasks::Tasks::map) has an id of its own, whichever task carries it. An id that
-    /// a submitter has chosen can return with a later task, once the earlier one is removed.
+    /// Returns the id of the input. It is the same in every attempt, so it can make side effects
+    /// idempotent. It is the id of the task, except that each input of a
+    /// [`map`](crate::tasks::Tasks::map) has an id of its own, whichever task carries it. An id
+    /// that a submitter has chosen can return with a later task, once the earlier one is removed.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Returns 1 plus the number of attempts that have failed since the task was pushed or retried. An attempt that was lost with its
-    /// worker does not count, so the next one has the same number.
+    /// Returns 1 plus the number of attempts that have failed since the task was pushed or retried.
+    /// An attempt that was lost with its worker does not count, so the next one has the same
+    /// number.
     pub fn number(&self) -> u32 {
         self.execution.number
     }
 
-    /// Returns the number of the worker's slot, beginning with 0. No other input of this worker runs with this number until
-    /// this one has ended. So the number can choose a GPU or a directory. It is 0 after [`claim`](super::Worker::claim).
+    /// Returns the number of the worker's slot, beginning with 0. No other input of this worker
+    /// runs with this number until this one has ended. So the number can choose a GPU or a
+    /// directory. It is 0 after [`claim`](super::Worker::claim).
     pub fn slot(&self) -> usize {
         self.slots().first().copied().unwrap_or(0)
     }
 
-    /// Returns the numbers of all slots that the task occupies: one for each of its [cores](crate::tasks::Tasks::cores), beginning with
-    /// [`slot`](Self::slot).
+    /// Returns the numbers of all slots that the task occupies: one for each of its
+    /// [cores](crate::tasks::Tasks::cores), beginning with [`slot`](Self::slot).
     pub fn slots(&self) -> &[usize] {
         self.execution.start.get().map_or(&[], |start| &start.slots)
     }
@@ -148,18 +151,21 @@ impl Attempt {
         self.execution.is_line
     }
 
-    /// Returns whether the task is [checked](crate::tasks::Tasks::checked). Its result must then depend only on its input.
+    /// Returns whether the task is [checked](crate::tasks::Tasks::checked). Its result must then
+    /// depend only on its input.
     pub fn is_checked(&self) -> bool {
         self.execution.is_checked
     }
 
-    /// Returns the client that has [submitted](crate::tasks#submitters) the task. No other client can have chosen its input or its files.
+    /// Returns the client that has [submitted](crate::tasks#submitters) the task. No other client
+    /// can have chosen its input or its files.
     pub fn submitter(&self) -> PublicKey {
         self.execution.submitter
     }
 
-    /// Returns the fresh directory of a task with [files](crate::tasks::Tasks::with_files). It has the files that the task has brought.
-    /// Write the files to return there. The worker removes it after the attempt, and a helper process does so if the worker dies.
+    /// Returns the fresh directory of a task with [files](crate::tasks::Tasks::with_files). It has
+    /// the files that the task has brought. Write the files to return there. The worker removes it
+    /// after the attempt, and a helper process does so if the worker dies.
     pub fn directory(&self) -> Option<&Path> {
         self.execution
             .files()
@@ -171,15 +177,16 @@ impl Attempt {
         self.execution.files().map_or(&[], |(_, files)| files)
     }
 
-    /// Appends to the log of the task, which others can [read](crate::tasks::Handle::logs) after about a second. Only its
-    /// submitter can read the log of a checked task.
+    /// Appends to the log of the task, which others can [read](crate::tasks::Handle::logs) after
+    /// about a second. Only its submitter can read the log of a checked task.
     pub fn log(&self, bytes: impl AsRef<[u8]>) {
         self.execution.logged().append(bytes.as_ref());
     }
 
-    /// Appends to the output so far. If this attempt fails and is the last one, readers get the last 128 KiB in
-    /// [`Failed::output`](crate::tasks::Failed::output). The task then also keeps up to 16 MiB of the files that it was to return. A
-    /// checked task keeps neither, because all clients could read them.
+    /// Appends to the output so far. If this attempt fails and is the last one, readers get the
+    /// last 128 KiB in [`Failed::output`](crate::tasks::Failed::output). The task then also keeps
+    /// up to 16 MiB of the files that it was to return. A checked task keeps neither, because all
+    /// clients could read them.
     pub fn keep_output(&self, bytes: impl AsRef<[u8]>) {
         let output = &mut lock(&self.execution.progress).output;
         output.bytes.extend(bytes.as_ref());
@@ -188,14 +195,15 @@ impl Attempt {
         output.omitted += excess;
     }
 
-    /// Sets a text for people, such as the progress or the end of a log. While the task runs, they see its last line, with a delay
-    /// of a few seconds. Afterwards they see 2,000 bytes.
+    /// Sets a text for people, such as the progress or the end of a log. While the task runs, they
+    /// see its last line, with a delay of a few seconds. Afterwards they see 2,000 bytes.
     pub fn report(&self, text: impl Into<String>) {
         *lock(&self.execution.report) = text.into();
     }
 
-    /// Returns whether the attempt is over: the task was cancelled, reached its time limit or was given to another worker, or the
-    /// worker is stopping. The worker ignores any outcome from then on.
+    /// Returns whether the attempt is over: the task was cancelled, reached its time limit or was
+    /// given to another worker, or the worker is stopping. The worker ignores any outcome from then
+    /// on.
     pub fn is_stopped(&self) -> bool {
         self.execution.is_stopped()
     }
@@ -372,7 +380,8 @@ impl Execution {
         Attempt { id, execution }
     }
 
-    /// Lets the input that runs fail if it has reached this limit, and stops the execution then. Otherwise returns when to ask again.
+    /// Lets the input that runs fail if it has reached this limit, and stops the execution then.
+    /// Otherwise returns when to ask again.
     pub(super) fn enforce(&self, limit: Duration) -> Option<Duration> {
         let mut progress = lock(&self.progress);
         let running = progress.running_since.filter(|_| !self.is_stopped());
@@ -402,7 +411,8 @@ impl Execution {
         lock(&self.progress).output.to_field()
     }
 
-    /// Lets the claim end in another way, unless an input has an outcome or the execution is stopped.
+    /// Lets the claim end in another way, unless an input has an outcome or the execution is
+    /// stopped.
     pub(super) fn end_otherwise(&self, ending: Disposition) {
         let mut progress = lock(&self.progress);
         progress.running_since = None;
@@ -440,7 +450,8 @@ impl Execution {
         lock(&self.progress).begun.max(1) < self.inputs
     }
 
-    /// A run reports nothing, because all clients could read it, and a log often has the hash of the result.
+    /// A run reports nothing, because all clients could read it, and a log often has the hash of
+    /// the result.
     pub(super) fn reported(&self) -> String {
         if self.is_checked {
             String::new()

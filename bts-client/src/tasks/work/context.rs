@@ -50,7 +50,8 @@ pub(crate) struct Setup {
     pub(crate) runs: &'static dyn Runs,
 }
 
-/// The tasks that a worker claims. Any client can imitate the field by which a local worker finds its tasks.
+/// The tasks that a worker claims. Any client can imitate the field by which a local worker finds
+/// its tasks.
 #[derive(Clone, Debug)]
 pub(crate) enum ClaimScope {
     All,
@@ -66,15 +67,18 @@ pub(crate) struct JobScope {
     pub(crate) submitter: PublicKey,
     /// The values of [`Recipe::input`](crate::tasks::record::Recipe::input).
     pub(crate) recipes: BTreeSet<String>,
-    /// What the tasks must really have: one of these inputs, which are lines or not, and have files or not.
+    /// What the tasks must really have: one of these inputs, which are lines or not, and have files
+    /// or not.
     pub(crate) inputs: BTreeSet<Fingerprint>,
     pub(crate) are_lines: bool,
     pub(crate) form: Form,
-    /// Whether the job is known to have unfinished tasks for other inputs. No template can exclude these.
+    /// Whether the job is known to have unfinished tasks for other inputs. No template can exclude
+    /// these.
     pub(crate) has_others: AtomicBool,
 }
 
-/// All that a worker knows about the tasks for which it executes [runs](crate::tasks::record::Parent::Task).
+/// All that a worker knows about the tasks for which it executes
+/// [runs](crate::tasks::record::Parent::Task).
 pub(crate) trait Runs: Debug + Send + Sync {
     fn is_wanted<'a>(
         &self,
@@ -129,7 +133,8 @@ pub(super) struct Context {
     /// The runtime of the worker's own slots.
     pub(super) runtime: OnceLock<tokio::runtime::Handle>,
     has_failed: AtomicBool,
-    /// Whether the queue may have tasks that are too large for this worker. No template can exclude these.
+    /// Whether the queue may have tasks that are too large for this worker. No template can exclude
+    /// these.
     pub(super) has_larger_tasks: AtomicBool,
     pub(super) junk_removed: AtomicU64,
     pub(super) drop_reports: DropReports,
@@ -337,7 +342,8 @@ impl Context {
         self.has_failed.store(true, Ordering::Release);
     }
 
-    /// The end of the runtime counts too, unless the program has ended the worker before. A panic in `main` may be its cause.
+    /// The end of the runtime counts too, unless the program has ended the worker before. A panic
+    /// in `main` may be its cause.
     pub(super) fn has_failed(&self) -> bool {
         let has_lost_runtime = self.runtime.get().is_some_and(host::has_ended);
         let was_asked = self.abandoned.is_cancelled() || self.mode() >= Mode::Stopping;

@@ -1,4 +1,5 @@
-//! The driver of the scheduler. It runs on the client's thread, and logs each decision with its reason.
+//! The driver of the scheduler. It runs on the client's thread, and logs each decision with its
+//! reason.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -33,7 +34,8 @@ use crate::tuple::Field;
 /// tokio cannot sleep for any time.
 const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The program's end of a driver. The driver ends after this is dropped and all claims have ended, or when the client closes.
+/// The program's end of a driver. The driver ends after this is dropped and all claims have ended,
+/// or when the client closes.
 #[derive(Debug)]
 pub(super) struct DriverHandle {
     pub(super) context: Arc<Context>,
@@ -55,7 +57,8 @@ struct Driver {
     /// What the last search has reserved.
     reserved: std::vec::IntoIter<FoundVersion>,
     other_requests: FuturesUnordered<BoxFuture<'static, Event>>,
-    /// The stopper, once the worker has its own slots, and how many of its calls the scheduler knows.
+    /// The stopper, once the worker has its own slots, and how many of its calls the scheduler
+    /// knows.
     stopper: Option<(Stopper, u8)>,
     is_abandoned: bool,
     waits_because: Option<&'static str>,

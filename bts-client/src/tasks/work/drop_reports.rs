@@ -1,5 +1,6 @@
-//! Writes a worker's [reports of dropped results](drops) in the background. A report needs room in the quota, and it may take many
-//! drops to make this room. So drops go on while a report is held up, and are reported after it.
+//! Writes a worker's [reports of dropped results](drops) in the background. A report needs room in
+//! the quota, and it may take many drops to make this room. So drops go on while a report is held
+//! up, and are reported after it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +23,8 @@ pub(super) struct DropReports {
 }
 
 impl DropReports {
-    /// Reports that this many results are about to be dropped. Waits for the report, unless it or an earlier one is held up.
+    /// Reports that this many results are about to be dropped. Waits for the report, unless it or
+    /// an earlier one is held up.
     pub(super) async fn add(&self, queue: &str, results: u64) {
         let is_held_up = !self.unreported.borrow().is_empty();
         self.unreported
@@ -32,7 +34,8 @@ impl DropReports {
         }
     }
 
-    /// Writes the reports until the worker has ended or its client closes. Warns of those that are still held up then.
+    /// Writes the reports until the worker has ended or its client closes. Warns of those that are
+    /// still held up then.
     pub(super) async fn run(self, space: Space, ended: CancellationToken, shutdown: ShutdownGuard) {
         let ending = async {
             ended.run_until_cancelled(shutdown.requested()).await;

@@ -12,8 +12,9 @@ use super::outcome::Outcome;
 use crate::error::Error;
 use crate::tasks::record::{Failure, FailureKind};
 
-/// One input that this process works on. The client renews the claim in the background. Dropping the claim returns the task to the
-/// queue, without counting an attempt. But if a panic drops it, the attempt has failed.
+/// One input that this process works on. The client renews the claim in the background. Dropping
+/// the claim returns the task to the queue, without counting an attempt. But if a panic drops it,
+/// the attempt has failed.
 ///
 /// Of a batch of `map`, the claim has the first input, and `map` pushes the others again.
 #[derive(Debug)]
@@ -73,8 +74,9 @@ impl<T, R: Serialize> Claim<T, R> {
     ///
     /// # Errors
     ///
-    /// [`Error::ClaimLost`] if the attempt was stopped. The outcome is then not recorded. After the errors of a
-    /// [write](crate::Error#writes), the outcome may be recorded, or the task may run again.
+    /// [`Error::ClaimLost`] if the attempt was stopped. The outcome is then not recorded. After the
+    /// errors of a [write](crate::Error#writes), the outcome may be recorded, or the task may run
+    /// again.
     ///
     /// # Cancel safety
     ///
@@ -100,8 +102,9 @@ impl<T, R: Serialize> Claim<T, R> {
         self.assignment.end()
     }
 
-    /// Returns the task to the queue as if the claim had expired, in the background. Call this if you have passed the task to
-    /// another process that no longer responds. A task that kills all such processes then fails in the end.
+    /// Returns the task to the queue as if the claim had expired, in the background. Call this if
+    /// you have passed the task to another process that no longer responds. A task that kills all
+    /// such processes then fails in the end.
     pub fn lose(self) {
         self.assignment.execution.end_otherwise(Disposition::Lose);
     }

@@ -1,7 +1,8 @@
 //! Workers: they claim tasks, run them, and record their outcomes.
 //!
-//! The *scheduler* makes all decisions of a worker, without I/O. Its driver and the claims run on the client's thread, so that no task
-//! can delay them. The *slots* run in the program. Each module imports only those in the rows above it.
+//! The *scheduler* makes all decisions of a worker, without I/O. Its driver and the claims run on
+//! the client's thread, so that no task can delay them. The *slots* run in the program. Each module
+//! imports only those in the rows above it.
 //!
 //! | module | contents |
 //! |---|---|

@@ -9,14 +9,15 @@ use std::time::Duration;
 pub enum Outcome<R> {
     /// The input has this result.
     Done(R),
-    /// The attempt has failed with this error. If the task has attempts left, it is tried again after its back-off.
+    /// The attempt has failed with this error. If the task has attempts left, it is tried again
+    /// after its back-off.
     Failed(String),
     /// Like `Failed`, but the next attempt is due after this time instead of the back-off.
     RetryAfter(Duration, String),
     /// The task fails with this error, without a further attempt.
     GiveUp(String),
-    /// This worker cannot run the input, for example because it lacks a program or its code is outdated. This counts as no attempt.
-    /// The task waits behind all others for a while.
+    /// This worker cannot run the input, for example because it lacks a program or its code is
+    /// outdated. This counts as no attempt. The task waits behind all others for a while.
     Declined(String),
 }
 
@@ -30,7 +31,8 @@ impl<R> Outcome<R> {
     }
 }
 
-/// The output of a function that executes tasks: a result, a `Result` for tasks that can fail, or an [`Outcome`].
+/// The output of a function that executes tasks: a result, a `Result` for tasks that can fail, or
+/// an [`Outcome`].
 pub trait TaskOutput<R> {
     /// Converts the output.
     fn into_outcome(self) -> Outcome<R>;

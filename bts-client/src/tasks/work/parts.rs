@@ -1,4 +1,5 @@
-//! The large parts of inputs that a worker has read. It reads a part that several tasks contain only once.
+//! The large parts of inputs that a worker has read. It reads a part that several tasks contain
+//! only once.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,7 +16,8 @@ use crate::tasks::store::{Queue, check_author};
 use crate::tuple::Field;
 use crate::value::Value;
 
-/// A worker keeps this many bytes of parts, or else those of its latest task. Each part counts with at least [`PART_BYTES_MIN`].
+/// A worker keeps this many bytes of parts, or else those of its latest task. Each part counts with
+/// at least [`PART_BYTES_MIN`].
 const CACHED_BYTES_MAX: u64 = 256 << 20;
 const PART_BYTES_MIN: u64 = 16 * 1024;
 /// Number of parts of one task that the worker reads at the same time.
@@ -27,7 +29,8 @@ pub(super) struct PartCache(Mutex<LruCache<Field, Cell>>);
 
 type Cell = Arc<OnceCell<Arc<Field>>>;
 
-/// An input that has not begun. The inputs of a batch may share large parts, so each is joined only in its turn.
+/// An input that has not begun. The inputs of a batch may share large parts, so each is joined only
+/// in its turn.
 #[derive(Clone, Debug)]
 pub(super) enum PendingInput {
     Whole(Field),

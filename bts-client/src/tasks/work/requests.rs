@@ -24,7 +24,8 @@ use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{CONCURRENT, Queue, Stored, is_temporary, junk, patiently, presence};
 use crate::tuple::Field;
 
-/// A worker that has to list its tasks does so at most this often, and for at most about this part of its time.
+/// A worker that has to list its tasks does so at most this often, and for at most about this part
+/// of its time.
 const LIST_EVERY: Duration = Duration::from_secs(1);
 const LISTING_DIVISOR: u32 = 10;
 /// How often a worker looks for tasks while larger ones wait.
@@ -95,7 +96,8 @@ pub(super) async fn look(worker: &Context, look: Look) -> Result<bool, Error> {
             let unfinished = worker.in_scope(Position::Phase, Phase::Open);
             worker.queue().may_take_a_task(unfinished).await
         }
-        // The scheduler has heard of a task that the worker claims during the first look when the second one ends.
+        // The scheduler has heard of a task that the worker claims during the first look when the
+        // second one ends.
         Look::Claimable => Ok(has_claimable(worker).await? || has_claimable(worker).await?),
     }
 }
@@ -144,7 +146,8 @@ async fn reserve(
     }
 }
 
-/// Works like [`reserve`] for tasks of any size. The local worker of a job touches no task of an input that its run lacks.
+/// Works like [`reserve`] for tasks of any size. The local worker of a job touches no task of an
+/// input that its run lacks.
 async fn reserve_any(
     worker: &Context,
     template: Template,
@@ -203,7 +206,8 @@ async fn reserve_from(
     Ok(Reserved::default())
 }
 
-/// Counts only the tasks of which this client key is the author, so no other client can mislead the worker.
+/// Counts only the tasks of which this client key is the author, so no other client can mislead the
+/// worker.
 async fn count(queue: &Queue) -> Result<Usage, Error> {
     let all = tuple::template([(Position::Version, VERSION.into())]);
     let own = all.with_origin(Origin::Author(queue.me()));
@@ -229,7 +233,8 @@ async fn drop_oldest(worker: &Context, queue: &str, results: u64) -> Result<bool
     let queue = Queue::new(&worker.queue().space, queue);
     let droppable = queue.work([(Position::Stage, Stage::Droppable.into())]);
     let own = droppable.with_origin(Origin::Author(queue.me()));
-    // Workers that drop results at the same time would compete for the versions of a listing. Takes avoid each other.
+    // Workers that drop results at the same time would compete for the versions of a listing. Takes
+    // avoid each other.
     let take = |_| {
         queue
             .entries()

@@ -9,10 +9,12 @@ use super::attempt::Attempt;
 use super::outcome::{Outcome, TaskOutput};
 use super::panics;
 
-/// Runs the inputs of one slot of a worker, one after the other. Pass it to [`Worker::run_with`](super::Worker::run_with).
+/// Runs the inputs of one slot of a worker, one after the other. Pass it to
+/// [`Worker::run_with`](super::Worker::run_with).
 ///
-/// Implement this for a slot that keeps something between its inputs, such as a process, a connection or a loaded model. The worker
-/// takes care of everything else: claims, batches, time limits, retries, files and logs. The example `interpreter` is a whole program.
+/// Implement this for a slot that keeps something between its inputs, such as a process, a
+/// connection or a loaded model. The worker takes care of everything else: claims, batches, time
+/// limits, retries, files and logs. The example `interpreter` is a whole program.
 ///
 /// ```
 /// use bts_client::tasks::{Attempt, Outcome, Runner};
@@ -35,10 +37,12 @@ use super::panics;
 /// # Ok(()) }
 /// ```
 pub trait Runner<T, R>: Send + 'static {
-    /// Waits until the runner can take an input, for example until its process has started. The slot claims no task before, and this
-    /// time counts against no time limit. The worker calls this before each input, and may drop the future when it no longer needs it.
+    /// Waits until the runner can take an input, for example until its process has started. The
+    /// slot claims no task before, and this time counts against no time limit. The worker calls
+    /// this before each input, and may drop the future when it no longer needs it.
     ///
-    /// A panic here belongs to no task, so it ends the worker. The tasks of its other slots then lose a claim.
+    /// A panic here belongs to no task, so it ends the worker. The tasks of its other slots then
+    /// lose a claim.
     ///
     /// # Cancel safety
     ///
@@ -49,33 +53,40 @@ pub trait Runner<T, R>: Send + 'static {
 
     /// Runs one input. A panic is a failed attempt.
     ///
-    /// Once the attempt is [stopped](Attempt::stopped), clean up and return any outcome. The slot stays busy until then, and a worker that
-    /// was stopped keeps the task from other workers. But a worker that ends waits only for five seconds, and then drops the future.
+    /// Once the attempt is [stopped](Attempt::stopped), clean up and return any outcome. The slot
+    /// stays busy until then, and a worker that was stopped keeps the task from other workers. But
+    /// a worker that ends waits only for five seconds, and then drops the future.
     ///
     /// # Cancel safety
     ///
-    /// The worker drops the future only when it ends. The task then returns to the queue, so the future should stop its work.
+    /// The worker drops the future only when it ends. The task then returns to the queue, so the
+    /// future should stop its work.
     fn run(&mut self, input: T, attempt: &Attempt) -> impl Future<Output = Outcome<R>> + Send;
 
-    /// Shows the short inputs that follow the one which [`run`](Self::run) gets next, as far as its batch has them, and no time
-    /// limit applies. Most runners ignore this. It is for those that take longer to pass an input to a process than to run it.
+    /// Shows the short inputs that follow the one which [`run`](Self::run) gets next, as far as its
+    /// batch has them, and no time limit applies. Most runners ignore this. It is for those that
+    /// take longer to pass an input to a process than to run it.
     ///
-    /// For the next few milliseconds, the runner may begin these inputs in their order, each after the end of the previous one, unless that
-    /// was declined or stopped. `run` is still called for each. It must return within 100 ms after its input has ended, because the
-    /// worker hands back those inputs of a slow batch for which it has not called `run`.
+    /// For the next few milliseconds, the runner may begin these inputs in their order, each after
+    /// the end of the previous one, unless that was declined or stopped. `run` is still called for
+    /// each. It must return within 100 ms after its input has ended, because the worker hands back
+    /// those inputs of a slow batch for which it has not called `run`.
     fn look_ahead(&mut self, _later: impl Iterator<Item = (T, Attempt)>) {}
 
-    /// Returns whether the runner has begun the next input, after it has [looked ahead](Self::look_ahead). Then the worker calls only
-    /// [`run`](Self::run) next, and for this input.
+    /// Returns whether the runner has begun the next input, after it has [looked
+    /// ahead](Self::look_ahead). Then the worker calls only [`run`](Self::run) next, and for this
+    /// input.
     fn is_ahead(&self) -> bool {
         false
     }
 
-    /// Ends what the runner has started. The worker calls this last, unless its own future is dropped.
+    /// Ends what the runner has started. The worker calls this last, unless its own future is
+    /// dropped.
     ///
     /// # Cancel safety
     ///
-    /// The future is dropped with that of the worker. So the destructor of the runner should end the same things.
+    /// The future is dropped with that of the worker. So the destructor of the runner should end
+    /// the same things.
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -84,8 +95,8 @@ pub trait Runner<T, R>: Send + 'static {
 /// Runs an async function, and drops its future when the attempt is stopped.
 pub(super) struct Function<F>(pub(super) Arc<F>);
 
-/// Runs a blocking function on a thread of its own. `spawn_blocking` is unsuitable, because tokio would wait for a blocked task when
-/// the process exits.
+/// Runs a blocking function on a thread of its own. `spawn_blocking` is unsuitable, because tokio
+/// would wait for a blocked task when the process exits.
 pub(super) struct Blocking<F> {
     function: Arc<F>,
     /// The thread ends when this is dropped.

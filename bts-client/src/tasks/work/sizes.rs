@@ -1,7 +1,7 @@
 //! Finds the tasks that fit into a worker, among those that are too large for it.
 //!
-//! Templates have no ranges. So the worker counts the queue by [class](Resources::class), and reads the oldest task of each class that
-//! may fit. This costs the same however many tasks wait.
+//! Templates have no ranges. So the worker counts the queue by [class](Resources::class), and reads
+//! the oldest task of each class that may fit. This costs the same however many tasks wait.
 
 use std::future::ready;
 use std::pin::pin;
@@ -27,7 +27,8 @@ pub(super) enum Fitting {
     Nothing,
 }
 
-/// Returns what a claimable task needs. Junk needs one core, so that any worker claims and removes it.
+/// Returns what a claimable task needs. Junk needs one core, so that any worker claims and removes
+/// it.
 pub(super) fn needs_of(found: &FoundVersion) -> Resources {
     if found.tuple.0.get(Position::Class as usize) == Some(&Resources::ONE_CORE.class()) {
         return Resources::ONE_CORE;

@@ -28,7 +28,8 @@ use crate::host;
 
 /// How long a worker that ends waits for a runner whose attempt was stopped.
 const CLEAN_UP: Duration = Duration::from_secs(5);
-/// How long a stopped worker waits for the replicas. Tasks that it cannot return come back when their claims expire.
+/// How long a stopped worker waits for the replicas. Tasks that it cannot return come back when
+/// their claims expire.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Slot<S> {
@@ -43,16 +44,18 @@ where
     T: DeserializeOwned + Send + 'static,
     R: Serialize + Send + 'static,
 {
-    /// Runs tasks until the worker is [stopped](Self::stopper), [the queue is empty](Self::until_empty), or the worker
-    /// [is idle](Self::idle_timeout).
+    /// Runs tasks until the worker is [stopped](Self::stopper), [the queue is
+    /// empty](Self::until_empty), or the worker [is idle](Self::idle_timeout).
     ///
-    /// The function gets an input and its [`Attempt`], and returns a future of its result, of a `Result`, or of an [`Outcome`]. A
-    /// panic is a failed attempt, also in a conversion or a destructor. If the attempt is stopped, the future is dropped. It runs on the
-    /// caller's runtime, so use [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a
-    /// `tracing` span named `task`.
+    /// The function gets an input and its [`Attempt`], and returns a future of its result, of a
+    /// `Result`, or of an [`Outcome`]. A panic is a failed attempt, also in a conversion or a
+    /// destructor. If the attempt is stopped, the future is dropped. It runs on the caller's
+    /// runtime, so use [`run_blocking`](Self::run_blocking) for a function that computes or blocks.
+    /// Each attempt has a `tracing` span named `task`.
     ///
-    /// Each future owns what it uses. So a function with state, such as a pool of connections, clones its handles, and then returns an
-    /// `async move` block. For an `async` closure with state, the compiler says that it "does not implement `Fn`".
+    /// Each future owns what it uses. So a function with state, such as a pool of connections,
+    /// clones its handles, and then returns an `async move` block. For an `async` closure with
+    /// state, the compiler says that it "does not implement `Fn`".
     ///
     /// ```
     /// use std::sync::Arc;
@@ -74,14 +77,15 @@ where
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the name of the queue is invalid. Otherwise the worker ends with an error only if it cannot continue, as
-    /// after [`Error::Refused`], [`Error::Closed`] or [`Error::NoRuntime`]. Outages and failed tasks are no errors.
+    /// [`Error::Invalid`] if the name of the queue is invalid. Otherwise the worker ends with an
+    /// error only if it cannot continue, as after [`Error::Refused`], [`Error::Closed`] or
+    /// [`Error::NoRuntime`]. Outages and failed tasks are no errors.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future returns the running tasks to the queue at once, and counts nothing against them. So does
-    /// [closing](crate::Client::close) the client. If a panic or the end of the runtime drops the future,
-    /// each running task loses a claim.
+    /// Dropping the future returns the running tasks to the queue at once, and counts nothing
+    /// against them. So does [closing](crate::Client::close) the client. If a panic or the end of
+    /// the runtime drops the future, each running task loses a claim.
     pub async fn run<F, Fut>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Attempt) -> Fut + Send + Sync + 'static,
@@ -91,8 +95,9 @@ where
         self.run_with(move |_| Function(Arc::clone(&run))).await
     }
 
-    /// Works like [`run`](Self::run), but each slot calls the function on a thread of its own, so it may compute or block. Nothing
-    /// can interrupt a thread. So the slot stays busy until the function has returned, which it should do once its attempt is
+    /// Works like [`run`](Self::run), but each slot calls the function on a thread of its own, so
+    /// it may compute or block. Nothing can interrupt a thread. So the slot stays busy until the
+    /// function has returned, which it should do once its attempt is
     /// [stopped](Attempt::is_stopped).
     ///
     /// # Errors
@@ -101,7 +106,8 @@ where
     ///
     /// # Cancel safety
     ///
-    /// As for [`run`](Self::run). Another worker may then get a task whose function has not returned yet.
+    /// As for [`run`](Self::run). Another worker may then get a task whose function has not
+    /// returned yet.
     pub async fn run_blocking<F, O>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Attempt) -> O + Send + Sync + 'static,
@@ -112,7 +118,8 @@ where
             .await
     }
 
-    /// Works like [`run`](Self::run), but gives each slot a [`Runner`] of its own. `runner_for` gets the number of the slot.
+    /// Works like [`run`](Self::run), but gives each slot a [`Runner`] of its own. `runner_for`
+    /// gets the number of the slot.
     ///
     /// # Errors
     ///
@@ -120,9 +127,9 @@ where
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future returns the running tasks to the queue at once, and counts nothing against them. So does
-    /// [closing](crate::Client::close) the client. If a panic or the end of the runtime drops the future,
-    /// each running task loses a claim.
+    /// Dropping the future returns the running tasks to the queue at once, and counts nothing
+    /// against them. So does [closing](crate::Client::close) the client. If a panic or the end of
+    /// the runtime drops the future, each running task loses a claim.
     pub async fn run_with<S: Runner<T, R>>(
         self,
         mut runner_for: impl FnMut(usize) -> S,

@@ -2,7 +2,8 @@
 
 use tokio::sync::watch;
 
-/// Stops a worker. The library handles no signals, so call [`stop`](Self::stop) for each Ctrl-C or SIGTERM.
+/// Stops a worker. The library handles no signals, so call [`stop`](Self::stop) for each Ctrl-C or
+/// SIGTERM.
 #[derive(Clone, Debug)]
 pub struct Stopper {
     calls: watch::Sender<u8>,
@@ -14,11 +15,13 @@ impl Stopper {
         Self { calls }
     }
 
-    /// After the first call, the worker claims no more tasks, and lets the running ones finish. After the second call or the
-    /// [grace period](super::Worker::grace), it stops them, and returns them to the queue.
+    /// After the first call, the worker claims no more tasks, and lets the running ones finish.
+    /// After the second call or the [grace period](super::Worker::grace), it stops them, and
+    /// returns them to the queue.
     ///
-    /// A batch system that ends an allocation signals a worker and its programs in any order, and soon kills them. So nothing counts
-    /// against a task from the first call on: neither a failure, also one just before the call, nor the death of the worker.
+    /// A batch system that ends an allocation signals a worker and its programs in any order, and
+    /// soon kills them. So nothing counts against a task from the first call on: neither a failure,
+    /// also one just before the call, nor the death of the worker.
     pub fn stop(&self) {
         self.calls
             .send_modify(|calls| *calls = calls.saturating_add(1));

@@ -1,7 +1,8 @@
 //! The wait of a slot for its next task.
 //!
-//! The client's thread cannot see whether the program still polls a slot. So a slot must *accept* each task within its *patience*, or
-//! the task returns to the queue. The slot gets no further one until it asks again.
+//! The client's thread cannot see whether the program still polls a slot. So a slot must *accept*
+//! each task within its *patience*, or the task returns to the queue. The slot gets no further one
+//! until it asks again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,8 @@ use super::mailbox::{FreeSlot, Mailbox, Message, Taker};
 use super::scheduler::{Event, SlotId};
 use crate::error::Error;
 
-/// The patience doubles with each task that a slot misses, so that a program which is always late still gets on.
+/// The patience doubles with each task that a slot misses, so that a program which is always late
+/// still gets on.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// Dropping a waiter returns the task that was meant for it.

@@ -22,21 +22,29 @@ use crate::mutex::lock;
 const GRACE: Duration = Duration::from_secs(25);
 const RESULTS_MAX: u64 = 100_000;
 
-/// A worker of a queue. [`Tasks::worker`](crate::tasks::Tasks::worker) creates it, and [`run`](Self::run) starts it.
+/// A worker of a queue. [`Tasks::worker`](crate::tasks::Tasks::worker) creates it, and
+/// [`run`](Self::run) starts it.
 ///
-/// It takes tasks by priority, and then roughly the oldest first. It waits for a cluster that is not up yet, and through outages.
+/// It takes tasks by priority, and then roughly the oldest first. It waits for a cluster that is
+/// not up yet, and through outages.
 ///
-/// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 500 ms
-///   or two round trips.
-/// - It counts the [cores](crate::tasks::Tasks::cores) and the memory of its tasks, and leaves those that are too large for it.
-/// - While its runtime is [blocked](crate::guide::clients#a-blocked-runtime), it returns the tasks that have not begun.
+/// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns
+///   those that get no slot within 500 ms or two round trips.
+/// - It counts the [cores](crate::tasks::Tasks::cores) and the memory of its tasks, and leaves
+///   those that are too large for it.
+/// - While its runtime is [blocked](crate::guide::clients#a-blocked-runtime), it returns the tasks
+///   that have not begun.
 /// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
-/// - It removes tuples that look like waiting tasks, but that no client has [submitted](crate::tasks#submitters).
-/// - While all its attempts fail and those of another worker do not, it pauses before each claim, because its host may be broken.
-/// - A task that has lost three claims runs alone, and fails after three more. So a task that kills workers fails, but not the
-///   tasks that ran beside it.
-/// - It records a failure only when it has lived on for up to a second, because a [signal](Stopper::stop) may have been the cause.
-/// - If the kept results and the retries of one submitter fill their part of its quota, it leaves this submitter's tasks waiting.
+/// - It removes tuples that look like waiting tasks, but that no client has
+///   [submitted](crate::tasks#submitters).
+/// - While all its attempts fail and those of another worker do not, it pauses before each claim,
+///   because its host may be broken.
+/// - A task that has lost three claims runs alone, and fails after three more. So a task that kills
+///   workers fails, but not the tasks that ran beside it.
+/// - It records a failure only when it has lived on for up to a second, because a
+///   [signal](Stopper::stop) may have been the cause.
+/// - If the kept results and the retries of one submitter fill their part of its quota, it leaves
+///   this submitter's tasks waiting.
 ///
 /// Each of its decisions is a `tracing` event of the level `DEBUG`, with its reason.
 #[derive(Debug)]
@@ -50,8 +58,8 @@ pub struct Worker<T, R> {
     types: PhantomData<fn(T) -> R>,
 }
 
-/// Returns the number of processors that this process may use. Under Slurm, these are at most those of its allocation, also if nothing
-/// confines it to them.
+/// Returns the number of processors that this process may use. Under Slurm, these are at most those
+/// of its allocation, also if nothing confines it to them.
 pub fn default_slots() -> usize {
     let available = std::thread::available_parallelism().map_or(1, usize::from);
     let number = |name| std::env::var(name).ok()?.parse::<usize>().ok();
@@ -63,7 +71,8 @@ pub fn default_slots() -> usize {
     allocated.map_or(available, |allocated| allocated.clamp(1, available))
 }
 
-/// Returns the bytes of memory that this process may use: those of its host, of its container, or of its allocation under Slurm.
+/// Returns the bytes of memory that this process may use: those of its host, of its container, or
+/// of its allocation under Slurm.
 fn default_memory() -> u64 {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let per_processor = number("SLURM_MEM_PER_CPU");
@@ -71,7 +80,8 @@ fn default_memory() -> u64 {
         .map(|mib| mib.saturating_mul(default_slots() as u64))
         .or_else(|| {
             let on_node = number("SLURM_MEM_PER_NODE")?;
-            // Several tasks of one `srun` share the memory of their node as they share its processors.
+            // Several tasks of one `srun` share the memory of their node as they share its
+            // processors.
             let processors = number("SLURM_CPUS_ON_NODE").unwrap_or(1).max(1);
             let own = processors.min(default_slots() as u64);
             Some(on_node.saturating_mul(own) / processors)
@@ -105,22 +115,25 @@ impl<T, R> Worker<T, R> {
         }
     }
 
-    /// Sets how many tasks of one [core](crate::tasks::Tasks::cores) run at a time. The default is [`default_slots`].
+    /// Sets how many tasks of one [core](crate::tasks::Tasks::cores) run at a time. The default is
+    /// [`default_slots`].
     #[must_use]
     pub fn slots(mut self, slots: usize) -> Self {
         self.settings_mut().slots = slots.max(1);
         self
     }
 
-    /// Sets how many bytes of [memory](crate::tasks::Tasks::memory) its tasks may need together. The default is what the host, its
-    /// container and its allocation under Slurm allow. Outside Linux, there is no limit by default.
+    /// Sets how many bytes of [memory](crate::tasks::Tasks::memory) its tasks may need together.
+    /// The default is what the host, its container and its allocation under Slurm allow. Outside
+    /// Linux, there is no limit by default.
     #[must_use]
     pub fn memory(mut self, bytes: u64) -> Self {
         self.settings_mut().memory = bytes;
         self
     }
 
-    /// Sets how long running tasks may continue after the first [`Stopper::stop`]. The default is 25 seconds.
+    /// Sets how long running tasks may continue after the first [`Stopper::stop`]. The default is
+    /// 25 seconds.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.settings_mut().grace = grace;
@@ -134,34 +147,37 @@ impl<T, R> Worker<T, R> {
         self
     }
 
-    /// Lets the worker run the tasks with [files](crate::tasks::Tasks::with_files) of all clients. A client that fills the directory of
-    /// a task can often run code there, for example by a `Makefile` or a Python module. So by default, a worker declines such a task
-    /// unless its own client key or a [trusted](crate::tasks::Tasks::trust) client has submitted it.
+    /// Lets the worker run the tasks with [files](crate::tasks::Tasks::with_files) of all clients.
+    /// A client that fills the directory of a task can often run code there, for example by a
+    /// `Makefile` or a Python module. So by default, a worker declines such a task unless its own
+    /// client key or a [trusted](crate::tasks::Tasks::trust) client has submitted it.
     #[must_use]
     pub fn files_from_anybody(mut self) -> Self {
         self.settings_mut().files_from_anybody = true;
         self
     }
 
-    /// Lets the worker end when it has run no task for this time, and the replicas confirm that none waits for it. Tasks that
-    /// it declines, and those that other workers run, do not count.
+    /// Lets the worker end when it has run no task for this time, and the replicas confirm that
+    /// none waits for it. Tasks that it declines, and those that other workers run, do not count.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.settings_mut().idle_timeout = Some(timeout);
         self
     }
 
-    /// Sets how long the worker may be silent before it loses its tasks. The default is 15 seconds. The time is clamped like the
-    /// TTL of a [`Lease`]. The worker renews its claims four times in this time, so long tasks need no long TTL.
+    /// Sets how long the worker may be silent before it loses its tasks. The default is 15 seconds.
+    /// The time is clamped like the TTL of a [`Lease`]. The worker renews its claims four times in
+    /// this time, so long tasks need no long TTL.
     #[must_use]
     pub fn claim_ttl(mut self, ttl: Duration) -> Self {
         self.settings_mut().claim_ttl = ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX);
         self
     }
 
-    /// Sets about how many finished tasks of the queue the worker's client key keeps. The default is 100,000. The worker drops the
-    /// oldest ones beyond this number, and when they use more than a third of what is free of its quota. It never drops those that
-    /// a user has [asked to keep](crate::tasks::Tasks::keep_results).
+    /// Sets about how many finished tasks of the queue the worker's client key keeps. The default
+    /// is 100,000. The worker drops the oldest ones beyond this number, and when they use more than
+    /// a third of what is free of its quota. It never drops those that a user has [asked to
+    /// keep](crate::tasks::Tasks::keep_results).
     #[must_use]
     pub fn results_max(mut self, results: u64) -> Self {
         self.settings_mut().results_max = results;
@@ -173,7 +189,8 @@ impl<T, R> Worker<T, R> {
         self.stopper.clone()
     }
 
-    /// A driver that [`claim`](Self::claim) has started keeps its settings, so it only finishes the claims that it has.
+    /// A driver that [`claim`](Self::claim) has started keeps its settings, so it only finishes the
+    /// claims that it has.
     fn settings_mut(&mut self) -> &mut Settings {
         self.parked = Mutex::default();
         self.driver.take();
@@ -195,8 +212,9 @@ impl<T, R> Worker<T, R> {
 }
 
 impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
-    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Each task fits into the slots and
-    /// the memory of the worker, but the program decides how many it runs at a time.
+    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your
+    /// program. Each task fits into the slots and the memory of the worker, but the program decides
+    /// how many it runs at a time.
     ///
     /// # Errors
     ///
@@ -204,8 +222,9 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future loses nothing: the next call continues the wait, as `recv` of a channel does. If a task arrives and no call
-    /// accepts it within a second, it returns to the queue. This time doubles for a program that keeps coming later.
+    /// Dropping the future loses nothing: the next call continues the wait, as `recv` of a channel
+    /// does. If a task arrives and no call accepts it within a second, it returns to the queue.
+    /// This time doubles for a program that keeps coming later.
     pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
         let driver = self.driver()?;
         let mut call = Claiming {
@@ -224,7 +243,8 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     }
 }
 
-/// Keeps the wait of a call for the next one. The worker keeps only its oldest wait, because each can hold up a task.
+/// Keeps the wait of a call for the next one. The worker keeps only its oldest wait, because each
+/// can hold up a task.
 struct Claiming<'a> {
     waiter: Option<Waiter>,
     parked: &'a Mutex<Option<Waiter>>,

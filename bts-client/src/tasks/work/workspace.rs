@@ -1,7 +1,7 @@
 //! The directories in which tasks with files run.
 //!
-//! The submitter chooses the names in a directory, and the task may make symbolic links, for example from an archive. So the worker
-//! reaches its files only through [`Confined`].
+//! The submitter chooses the names in a directory, and the task may make symbolic links, for
+//! example from an archive. So the worker reaches its files only through [`Confined`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -26,7 +26,8 @@ use crate::tasks::store::disk::{Confined, read_attributes, write_attributes};
 use crate::tasks::store::files::{Scanned, total_length};
 use crate::tasks::store::parcels::{Direction, FILES_AT_ONCE};
 
-/// A worker keeps this many shared files, as far as they fit into this many times its size limit, or the files of its latest task.
+/// A worker keeps this many shared files, as far as they fit into this many times its size limit,
+/// or the files of its latest task.
 const CACHED_FILES_MAX: usize = 256;
 const CACHED_LIMITS_MAX: u64 = 4;
 /// A failed task keeps this many bytes of the files that it was to return.
@@ -102,7 +103,8 @@ impl Default for Workspaces {
 }
 
 impl Workspaces {
-    /// Returns a fresh directory with these files. Fails with [`Error::File`] if they cannot be fetched or written.
+    /// Returns a fresh directory with these files. Fails with [`Error::File`] if they cannot be
+    /// fetched or written.
     pub(super) async fn create(
         &self,
         queue: &Queue,
@@ -204,7 +206,8 @@ impl Workspace {
             .collect()
     }
 
-    /// Hashes the files that the task returns. Those of a checked task get keys. A defect says why the attempt has failed.
+    /// Hashes the files that the task returns. Those of a checked task get keys. A defect says why
+    /// the attempt has failed.
     pub(super) async fn collect(
         self: Arc<Self>,
         queue: &Queue,
@@ -321,8 +324,8 @@ impl Workspace {
         Ok(file)
     }
 
-    /// Returns those files to return that a failed attempt has made, as far as they fit. It copies them, because a program that was
-    /// stopped may still write.
+    /// Returns those files to return that a failed attempt has made, as far as they fit. It copies
+    /// them, because a program that was stopped may still write.
     pub(super) fn remains(&self, size_limit: u64) -> Remains {
         let patterns = self.manifest.returns.iter().map(|wanted| &wanted.pattern);
         let selected = patterns.flat_map(|pattern| self.opened.select(&self.manifest, pattern));
@@ -385,8 +388,8 @@ fn remove(path: &Path) {
     }
 }
 
-/// A task may leave directories that even their owner cannot change, or nest them so deeply that [`fs::remove_dir_all`] would overflow
-/// the stack of the worker.
+/// A task may leave directories that even their owner cannot change, or nest them so deeply that
+/// [`fs::remove_dir_all`] would overflow the stack of the worker.
 #[cfg(unix)]
 fn remove_tree(path: &Path) -> io::Result<()> {
     let script = r#"rm -rf "$0" || { chmod -R u+rwx "$0"; rm -rf "$0"; }"#;

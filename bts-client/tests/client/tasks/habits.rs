@@ -1,4 +1,5 @@
-//! What ordinary programs do with serde and tokio: they change types, panic, drop futures, and block or end their runtimes.
+//! What ordinary programs do with serde and tokio: they change types, panic, drop futures, and
+//! block or end their runtimes.
 
 use std::future::pending;
 use std::sync::Arc;

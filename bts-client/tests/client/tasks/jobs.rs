@@ -18,13 +18,15 @@ async fn remove_input(tasks: &Tasks<u32, u32>, input: u32) -> Tested {
     Ok(())
 }
 
-/// Returns the number of tasks. A count of the replicas could still include one that was just removed.
+/// Returns the number of tasks. A count of the replicas could still include one that was just
+/// removed.
 async fn listed(tasks: &Tasks<u32, u32>) -> Result<usize, Error> {
     let all = futures_util::stream::iter(TaskState::ALL).flat_map(|state| tasks.list(state));
     Ok(all.try_collect::<Vec<_>>().await?.len())
 }
 
-/// Runs a job with a local worker, which multiplies by its version, and fails for 13. Returns the results and the inputs that have run.
+/// Runs a job with a local worker, which multiplies by its version, and fails for 13. Returns the
+/// results and the inputs that have run.
 async fn run_job(
     tasks: &Tasks<u32, u32>,
     version: u32,
@@ -119,7 +121,8 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
 #[tokio::test]
 async fn job_runs_only_what_is_out_of_date() -> Tested {
     let tasks = queue::<u32, u32>("job-inputs").await;
-    // The version of the worker, the inputs, those that must run, and the number of tasks afterwards.
+    // The version of the worker, the inputs, those that must run, and the number of tasks
+    // afterwards.
     let runs: [(u32, &[u32], &[u32], usize); 6] = [
         (2, &[1, 2], &[1, 2], 2),
         (2, &[13, 2, 1, 2], &[2, 13], 4),

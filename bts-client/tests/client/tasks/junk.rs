@@ -1,5 +1,5 @@
-//! Tuples that look like tasks, but that no client has submitted, and tasks that ask for more than their submitter may have. `bob` is the
-//! attacker.
+//! Tuples that look like tasks, but that no client has submitted, and tasks that ask for more than
+//! their submitter may have. `bob` is the attacker.
 
 use std::fs;
 
@@ -154,7 +154,8 @@ async fn listing_does_not_visit_the_queues_that_junk_names() -> Tested {
         )
     };
     bob.out_all((0..200).map(junk)).await?;
-    // The counts of the four replicas have about 20 bytes for each queue. A call that repeats a request receives more.
+    // The counts of the four replicas have about 20 bytes for each queue. A call that repeats a
+    // request receives more.
     until(async || {
         let before = client.received_bytes();
         let queues = alice.queues().await.expect("a quorum");

@@ -1,4 +1,5 @@
-//! Task queues on a real cluster. The tests wait for conditions, and check orders and counts instead of durations.
+//! Task queues on a real cluster. The tests wait for conditions, and check orders and counts
+//! instead of durations.
 
 mod checked;
 mod dependencies;
@@ -55,7 +56,8 @@ async fn connect_as(name: &str, space: &str) -> (Client, Space) {
     (client, space.with_timeout(PATIENCE))
 }
 
-/// Returns a cluster of one replica, with the spaces of alice and bob. It is for tests that cause much load, or need quick answers.
+/// Returns a cluster of one replica, with the spaces of alice and bob. It is for tests that cause
+/// much load, or need quick answers.
 async fn own_cluster() -> Tested<(Cluster, [Space; 2])> {
     let cluster = Cluster::start(1, &["alice", "bob"])?;
     let space = async |name| open(&cluster, name, "s").await.1.with_timeout(PATIENCE);

@@ -132,7 +132,8 @@ async fn slot_is_busy_until_its_function_has_returned() -> Tested {
 
 #[tokio::test]
 async fn running_tasks_have_different_slots_and_their_own_spans() -> Tested {
-    // If there is only one subscriber, `tracing` asks the thread that first reaches a span, which may be that of another test.
+    // If there is only one subscriber, `tracing` asks the thread that first reaches a span, which
+    // may be that of another test.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
     let tasks = queue::<u64, usize>("slots").await;
@@ -198,7 +199,8 @@ async fn dropped_claims_and_claim_futures_strand_nothing() {
     let task = tasks.push(1).await.expect("a task");
     let worker = tasks.worker().claim_ttl(LONG);
     let mut patience = Duration::from_micros(100);
-    // The timeouts fall into all stages of a claim. A stranded task would block the next round for ten minutes.
+    // The timeouts fall into all stages of a claim. A stranded task would block the next round for
+    // ten minutes.
     while tokio::time::timeout(patience, worker.claim())
         .await
         .is_err()

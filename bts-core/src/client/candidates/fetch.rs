@@ -1,5 +1,6 @@
-//! Fetches a content of which the client knows only the hash. The client first asks one of the replicas that report the version,
-//! and then all of them, because the first one may be faulty.
+//! Fetches a content of which the client knows only the hash. The client first asks one of the
+//! replicas that report the version, and then all of them, because the first one may be faulty
+//!
 
 use std::collections::BTreeMap;
 
@@ -58,8 +59,8 @@ impl Fetch {
         self.retry = Backoff::starting(due, TIMEOUT);
     }
 
-    /// Requests a content from the replicas that hold it: first from one, later from all. Skips the recipients of earlier requests
-    /// for this content that are not fully answered.
+    /// Requests a content from the replicas that hold it: first from one, later from all. Skips the
+    /// recipients of earlier requests for this content that are not fully answered.
     pub(super) fn ask(
         &mut self,
         step: &mut Step<'_>,

@@ -63,8 +63,8 @@ impl Candidates {
         }
     }
 
-    /// Returns the versions that a take can use at once, and closes all requests about candidates. Ranked ones come first,
-    /// in the order of the read and without gaps.
+    /// Returns the versions that a take can use at once, and closes all requests about candidates.
+    /// Ranked ones come first, in the order of the read and without gaps.
     pub(super) fn into_ready(mut self, step: &mut Step<'_>) -> Vec<ReadyVersion> {
         let is_preceded = |view: &&VersionView| self.preceded_since(step, view).is_some();
         let preceded = self.views.values().filter(is_preceded);
@@ -76,11 +76,12 @@ impl Candidates {
         ready
     }
 
-    /// Drops contents outside the range of a listing, and versions that too few of the `finished` replicas report. Keeps
-    /// the replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
+    /// Drops contents outside the range of a listing, and versions that too few of the `finished`
+    /// replicas report. Keeps the replacements of swaps. Otherwise a listing during a swap
+    /// would often miss both the old and the new tuple.
     ///
-    /// Only its rank tells whether a content is in the range. Correct replicas send each content that they list, so the client
-    /// ignores those of which it has only the hash.
+    /// Only its rank tells whether a content is in the range. Correct replicas send each content
+    /// that they list, so the client ignores those of which it has only the hash.
     pub(super) fn keep_listed(
         &mut self,
         step: &mut Step<'_>,
@@ -130,8 +131,8 @@ impl Candidates {
         self.views.is_empty()
     }
 
-    /// Returns whether other operations of this client have chosen all candidates, of which there are at least `count`. With ranks,
-    /// all its reads find the same versions.
+    /// Returns whether other operations of this client have chosen all candidates, of which there
+    /// are at least `count`. With ranks, all its reads find the same versions.
     pub(super) fn is_crowded_out(&self, step: &Step<'_>, count: usize) -> bool {
         let is_ranked = |view: &VersionView| {
             let mut contents = view.contents.values();
@@ -143,7 +144,8 @@ impl Candidates {
             && self.views.values().any(is_ranked)
     }
 
-    /// Returns the first version in the order of the read that is present and uncontested at `q` replicas.
+    /// Returns the first version in the order of the read that is present and uncontested at `q`
+    /// replicas.
     pub(super) fn first_present(
         &mut self,
         step: &mut Step<'_>,
@@ -154,7 +156,8 @@ impl Candidates {
         self.unless_preceded(step, first, wake)
     }
 
-    /// Returns all versions that are present and uncontested at `q` replicas, in the order of their positions.
+    /// Returns all versions that are present and uncontested at `q` replicas, in the order of their
+    /// positions.
     pub(super) fn all_present(
         &mut self,
         step: &mut Step<'_>,
@@ -165,9 +168,10 @@ impl Candidates {
         present.into_iter().map(|(found, _)| found).collect()
     }
 
-    /// Returns the version to take next: the first one in the order of the read that no other operation of this client is taking.
-    /// Versions that are reserved for other clients are skipped for `RESERVED_WAIT`, and then come after the unreserved ones.
-    /// Versions that replicas have refused to this client come last.
+    /// Returns the version to take next: the first one in the order of the read that no other
+    /// operation of this client is taking. Versions that are reserved for other clients are skipped
+    /// for `RESERVED_WAIT`, and then come after the unreserved ones. Versions that replicas have
+    /// refused to this client come last.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
@@ -178,7 +182,8 @@ impl Candidates {
         self.unless_preceded(step, best, wake)
     }
 
-    /// Like [`choose`](Self::choose), but returns up to `count` versions, in the order of their positions.
+    /// Like [`choose`](Self::choose), but returns up to `count` versions, in the order of their
+    /// positions.
     pub(super) fn choose_many(
         &mut self,
         step: &mut Step<'_>,
@@ -205,7 +210,8 @@ impl Candidates {
         views.any(|view| view.usable_content(step.size()).is_none())
     }
 
-    /// Returns the versions that the client may take now, the best one first, each with its position.
+    /// Returns the versions that the client may take now, the best one first, each with its
+    /// position.
     fn choices(
         &mut self,
         step: &mut Step<'_>,
@@ -239,8 +245,8 @@ impl Candidates {
         choices.into_iter().map(|(_, choice)| choice).collect()
     }
 
-    /// Returns the choice, unless it must wait for an earlier version. The wait is limited, because a full quota can block the
-    /// write-back of that version.
+    /// Returns the choice, unless it must wait for an earlier version. The wait is limited, because
+    /// a full quota can block the write-back of that version.
     fn unless_preceded(
         &self,
         step: &Step<'_>,
@@ -256,9 +262,9 @@ impl Candidates {
         None
     }
 
-    /// If `f+1` replicas list another version before this ranked one, and the client cannot use it yet, returns since when the
-    /// client knows this one. Among competing takes, only versions whose content is missing count, because the others are
-    /// probably being taken.
+    /// If `f+1` replicas list another version before this ranked one, and the client cannot use it
+    /// yet, returns since when the client knows this one. Among competing takes, only
+    /// versions whose content is missing count, because the others are probably being taken.
     fn preceded_since(&self, step: &Step<'_>, view: &VersionView) -> Option<Time> {
         let size = step.size();
         let (_, content) = view.usable_content(size)?;
@@ -274,18 +280,20 @@ impl Candidates {
         self.views.values().any(precedes).then_some(view.first_seen)
     }
 
-    /// Determines which candidates are present and uncontested at `q` replicas. Fetches missing contents, and writes back versions
-    /// that fewer than `q` replicas report as uncontested.
+    /// Determines which candidates are present and uncontested at `q` replicas. Fetches missing
+    /// contents, and writes back versions that fewer than `q` replicas report as uncontested.
     ///
-    /// A write-back costs as much as a take. So the client runs one write-back at a time for each reporting replica, unless
-    /// `all_at_once` is set. The client begins with the versions that most replicas report. A faulty replica that reports many
-    /// removed versions then cannot delay the other versions.
+    /// A write-back costs as much as a take. So the client runs one write-back at a time for each
+    /// reporting replica, unless `all_at_once` is set. The client begins with the versions that
+    /// most replicas report. A faulty replica that reports many removed versions then cannot delay
+    /// the other versions.
     pub(super) fn resolve(&mut self, step: &mut Step<'_>, all_at_once: bool, wake: &mut Wake) {
         self.drop_taken(step);
         let size = step.size();
         let mut too_few_holders = Vec::new();
         for view in self.views.values_mut() {
-            // Another operation is trying to take the version, and will find out whether it was removed.
+            // Another operation is trying to take the version, and will find out whether it was
+            // removed.
             if step
                 .shared
                 .taken_versions
@@ -323,8 +331,8 @@ impl Candidates {
         }
     }
 
-    /// Returns whether a candidate is left that the client can neither return nor drop yet. Ignores versions that fewer than `f+1`
-    /// replicas report and whose content is unknown.
+    /// Returns whether a candidate is left that the client can neither return nor drop yet. Ignores
+    /// versions that fewer than `f+1` replicas report and whose content is unknown.
     pub(super) fn has_unresolved(&self, step: &Step<'_>) -> bool {
         let size = step.size();
         self.views.values().any(|view| {
@@ -339,7 +347,8 @@ impl Candidates {
         })
     }
 
-    /// Drops a version that was removed, and tells the replicas that still report it, because they may have missed the decision.
+    /// Drops a version that was removed, and tells the replicas that still report it, because they
+    /// may have missed the decision.
     pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             let removed = ClientBody::RemovalHint { id: id.clone() };
@@ -368,8 +377,9 @@ impl Candidates {
         }
     }
 
-    /// Returns the versions that are present and uncontested at `q` replicas (R-4.2a), each with its position. If the client
-    /// lacks the content of such a version, fetches the content instead.
+    /// Returns the versions that are present and uncontested at `q` replicas (R-4.2a), each with
+    /// its position. If the client lacks the content of such a version, fetches the content
+    /// instead.
     fn present_with_position(
         &mut self,
         step: &mut Step<'_>,
@@ -406,7 +416,8 @@ mod tests {
     use super::*;
     use crate::ids::{PublicKey, Seq, Session};
 
-    /// If the client evicted the record of a version that it has just dropped, it would write the version back again and again.
+    /// If the client evicted the record of a version that it has just dropped, it would write the
+    /// version back again and again.
     #[test]
     fn candidates_oldest_dropped_entry_is_evicted_first() {
         let space = SpaceName::new("jobs").expect("a name");

@@ -24,8 +24,8 @@ struct WellFormedReport {
 }
 
 impl Candidates {
-    /// Replaces the earlier reports of a replica with those of its answer to round 1. If a report is malformed, ignores the whole
-    /// answer and returns `None`.
+    /// Replaces the earlier reports of a replica with those of its answer to round 1. If a report
+    /// is malformed, ignores the whole answer and returns `None`.
     pub(in crate::client) fn replace_reports(
         &mut self,
         step: &mut Step<'_>,
@@ -44,8 +44,8 @@ impl Candidates {
         Some(())
     }
 
-    /// Adds reports of a replica: a new match, or a page of a listing. If a report is malformed, ignores all of them and returns
-    /// `None`.
+    /// Adds reports of a replica: a new match, or a page of a listing. If a report is malformed,
+    /// ignores all of them and returns `None`.
     pub(in crate::client) fn add_reports(
         &mut self,
         step: &mut Step<'_>,
@@ -184,7 +184,8 @@ impl Candidates {
         });
     }
 
-    /// Notes that a replica holds a version that was written back, and that the version is not contested there.
+    /// Notes that a replica holds a version that was written back, and that the version is not
+    /// contested there.
     fn on_stored(&mut self, from: ReplicaId, request: RequestId) {
         let Some(view) = self.written_back_by(request) else {
             return;
@@ -209,7 +210,8 @@ impl Candidates {
         }
     }
 
-    /// Drops a version if `f+1` replicas permanently refuse to store it. Otherwise the operation would wait forever.
+    /// Drops a version if `f+1` replicas permanently refuse to store it. Otherwise the operation
+    /// would wait forever.
     fn on_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -264,10 +266,12 @@ impl VersionView {
     }
 }
 
-/// Records a content of a candidate. `expected` is the hash that the replica reported, or that the client requested.
+/// Records a content of a candidate. `expected` is the hash that the replica reported, or that the
+/// client requested.
 ///
-/// If the client has no right to the content, the content counts as not matching. Otherwise the operation would wait forever,
-/// because correct replicas do not reveal the state of such a version.
+/// If the client has no right to the content, the content counts as not matching. Otherwise the
+/// operation would wait forever, because correct replicas do not reveal the state of such a
+/// version.
 fn add_content(
     template: &Template,
     is_take: bool,

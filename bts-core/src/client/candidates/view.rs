@@ -1,5 +1,5 @@
-//! The reports about one version, and the rule for when the client may return it (R-4.2a). Reports count even if replicas made them
-//! at different times during the operation.
+//! The reports about one version, and the rule for when the client may return it (R-4.2a). Reports
+//! count even if replicas made them at different times during the operation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +30,8 @@ pub(in crate::client) struct VersionView {
     /// Contents that arrived with an invalid proof, each with its sender.
     pub(in crate::client) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
     pub(in crate::client) first_seen: Time,
-    /// When the client begins to fetch the content or to write the version back. Until then, it waits for other replicas to report
-    /// the version.
+    /// When the client begins to fetch the content or to write the version back. Until then, it
+    /// waits for other replicas to report the version.
     pub(in crate::client) resolve_at: Time,
     /// The replicas that say that this version was removed.
     pub(in crate::client) removed_by: ReplicaSet,
@@ -67,7 +67,8 @@ impl VersionView {
         view
     }
 
-    /// Returns the content with which the client may return the version, if it has received this content.
+    /// Returns the content with which the client may return the version, if it has received this
+    /// content.
     pub(super) fn usable_content(
         &self,
         size: ClusterSize,
@@ -93,8 +94,8 @@ impl VersionView {
         self.listed_after.iter().filter(is_before).count() >= size.weak_quorum()
     }
 
-    /// Treats all contents as not matching, except those that the client has received and whose positions are in the range.
-    /// Returns whether one is left.
+    /// Treats all contents as not matching, except those that the client has received and whose
+    /// positions are in the range. Returns whether one is left.
     pub(super) fn keep_in_range(&mut self, is_in_range: impl Fn(Digest) -> bool) -> bool {
         self.contents
             .retain(|_, content| is_in_range(content.position(&self.id)));
@@ -141,9 +142,9 @@ impl VersionView {
         }
     }
 
-    /// Returns the content to try next. Contents that `f+1` replicas report come first, because faulty replicas may have invented
-    /// the others. Among the rest, the client prefers contents that it has received, and then those whose reporters it has asked
-    /// least often.
+    /// Returns the content to try next. Contents that `f+1` replicas report come first, because
+    /// faulty replicas may have invented the others. Among the rest, the client prefers contents
+    /// that it has received, and then those whose reporters it has asked least often.
     pub(in crate::client) fn best_content(&self, size: ClusterSize) -> Option<ContentHash> {
         let all = self.reports.values().flat_map(|report| &report.contents);
         let wanted = all.filter(|hash| !self.non_matching.contains(hash));
@@ -164,7 +165,8 @@ impl VersionView {
         ranked.max().map(|(_, _, hash)| hash)
     }
 
-    /// Returns the replicas that report this content, except those that sent it with an invalid proof.
+    /// Returns the replicas that report this content, except those that sent it with an invalid
+    /// proof.
     pub(in crate::client) fn holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
         self.holdings(hash).map(|(replica, _)| replica)
     }
@@ -187,8 +189,8 @@ impl VersionView {
             .retain(|(hash, _)| reported.contains(hash));
     }
 
-    /// Returns whether the client may return the version with this content: `q` replicas hold it, and report the version as
-    /// uncontested (R-4.2a).
+    /// Returns whether the client may return the version with this content: `q` replicas hold it,
+    /// and report the version as uncontested (R-4.2a).
     pub(in crate::client) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
         self.uncontested_holders(hash).count() >= size.quorum()
     }
@@ -218,8 +220,9 @@ impl VersionView {
         self.fetch.ask(step, &self.id, hash, holders, wake);
     }
 
-    /// Writes the version back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested. If
-    /// between 1 and `f` replicas say that the version was removed, the client sends it to all replicas that have not said so.
+    /// Writes the version back (R-4.2b). The client sends it to the replicas that lack it, or that
+    /// report it as contested. If between 1 and `f` replicas say that the version was removed, the
+    /// client sends it to all replicas that have not said so.
     pub(in crate::client) fn write_back(
         &mut self,
         step: &mut Step<'_>,
@@ -248,8 +251,8 @@ impl VersionView {
         write_back.send(step, self.id.clone(), hash, held.to_wire(), lacking);
     }
 
-    /// Returns the content to try next. If the client has received this content but fewer than `f+1` replicas report it, verifies
-    /// the content first.
+    /// Returns the content to try next. If the client has received this content but fewer than
+    /// `f+1` replicas report it, verifies the content first.
     pub(in crate::client) fn best_verified_content(
         &mut self,
         step: &mut Step<'_>,
@@ -264,8 +267,8 @@ impl VersionView {
         }
     }
 
-    /// Returns the verified content. If a proof is invalid, the replica that sent it is faulty. The client then tries the proofs
-    /// of other replicas, and asks those that have sent none.
+    /// Returns the verified content. If a proof is invalid, the replica that sent it is faulty. The
+    /// client then tries the proofs of other replicas, and asks those that have sent none.
     fn verified_content(&mut self, step: &mut Step<'_>, hash: ContentHash) -> Option<HeldContent> {
         let content = self.contents.get_mut(&hash)?;
         match content.verified(&step.shared.verifier, &self.id)? {

@@ -1,6 +1,7 @@
-//! Write-back of a version that fewer than `q` replicas report as uncontested (R-4.2b). The client sends the version to the others,
-//! until `q` hold it or it turns out to be removed. The replacement of a swap is sent with the whole decision, so that replicas
-//! also remove the old version.
+//! Write-back of a version that fewer than `q` replicas report as uncontested (R-4.2b). The client
+//! sends the version to the others, until `q` hold it or it turns out to be removed. The
+//! replacement of a swap is sent with the whole decision, so that replicas also remove the old
+//! version.
 
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
@@ -22,8 +23,8 @@ pub(super) struct WriteBack {
     /// The replicas that the newest request went to.
     asked: ReplicaSet,
     retry: Backoff,
-    /// Until this time, the client does not begin to write back other versions that only the same replicas report.
-    /// `Candidates::resolve` explains why.
+    /// Until this time, the client does not begin to write back other versions that only the same
+    /// replicas report. `Candidates::resolve` explains why.
     pub(super) exclusive_until: Time,
 }
 
@@ -44,8 +45,9 @@ impl WriteBack {
         sent.map(|(_, hash)| *hash)
     }
 
-    /// Returns whether the replicas that lack the content need a new request. They need none if the newest request went to all of
-    /// them and still lacks answers. If that request lacks 1 to `f` answers, this function repeats it when the timer fires.
+    /// Returns whether the replicas that lack the content need a new request. They need none if the
+    /// newest request went to all of them and still lacks answers. If that request lacks 1 to `f`
+    /// answers, this function repeats it when the timer fires.
     pub(super) fn is_due(
         &mut self,
         step: &mut Step<'_>,
@@ -55,7 +57,8 @@ impl WriteBack {
         let Some((request, _)) = self.sent.last().copied() else {
             return true;
         };
-        // A replica that held the content when the request was sent was not asked. It may lack the content now.
+        // A replica that held the content when the request was sent was not asked. It may lack the
+        // content now.
         let has_asked_all = lacking.is_subset(self.asked);
         let unanswered = step.shared.requests.unanswered(request);
         if has_asked_all && unanswered > step.size().faults() {

@@ -1,5 +1,6 @@
-//! Proves that nothing matched at the instant when the client sent round 2 (R-4.2c). Before that instant, `q` replicas had answered
-//! "empty" to round 1. In round 2, each of them answers that nothing has matched since.
+//! Proves that nothing matched at the instant when the client sent round 2 (R-4.2c). Before that
+//! instant, `q` replicas had answered "empty" to round 1. In round 2, each of them answers that
+//! nothing has matched since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId};
 use crate::message::{ClientBody, Since};
 use crate::time::{Span, Time};
 
-/// Maximum number of repetitions of round 2 whose answers still count. The client ignores answers to older ones.
+/// Maximum number of repetitions of round 2 whose answers still count. The client ignores answers
+/// to older ones.
 const ROUNDS_MAX: usize = 4;
 
 /// The proof that nothing matches, while it is in progress.
@@ -69,7 +71,8 @@ impl Absence {
         false
     }
 
-    /// Returns when the last round 2 times out. Until then, the client does not fetch or write back candidates.
+    /// Returns when the last round 2 times out. Until then, the client does not fetch or write back
+    /// candidates.
     pub(super) fn expected_until(&self) -> Option<Time> {
         self.rounds.last().map(|round| round.at + self.timeout)
     }
@@ -92,7 +95,8 @@ impl Absence {
         sent.for_each(|request| step.close(request));
     }
 
-    /// Handles an answer to round 2. Returns whether the client must repeat round 1 with this replica.
+    /// Handles an answer to round 2. Returns whether the client must repeat round 1 with this
+    /// replica.
     pub(super) fn on_empty_since(
         &mut self,
         from: ReplicaId,
@@ -118,7 +122,8 @@ impl Absence {
         rounds.any(|round| round.confirmed.len() >= enough)
     }
 
-    /// Returns whether a replica has begun an absence check that the latest round 2 did not ask about.
+    /// Returns whether a replica has begun an absence check that the latest round 2 did not ask
+    /// about.
     fn has_new_check(&self, empty: &BTreeMap<ReplicaId, AbsenceCheckId>) -> bool {
         self.rounds.last().is_none_or(|last| {
             empty

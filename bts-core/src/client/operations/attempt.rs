@@ -1,6 +1,7 @@
-//! One attempt to take one version of an entry (R-4.3b). The client sends its take request to all replicas and counts their
-//! replies. It stops when it knows the decision, or when `f+1` replicas refuse the request permanently. It never stops after a
-//! timeout, because its request may still win.
+//! One attempt to take one version of an entry (R-4.3b). The client sends its take request to all
+//! replicas and counts their replies. It stops when it knows the decision, or when `f+1` replicas
+//! refuse the request permanently. It never stops after a timeout, because its request may still
+//! win.
 
 use std::sync::Arc;
 
@@ -15,8 +16,8 @@ use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// Initial time after which the client repeats its take request, in case the outcome got lost. The time doubles with each
-/// repetition.
+/// Initial time after which the client repeats its take request, in case the outcome got lost. The
+/// time doubles with each repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
 /// Minimum time for which the client waits for `F` first votes after `q` replicas have voted.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
@@ -43,8 +44,8 @@ pub(super) struct TakeAttempt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AttemptOutcome {
     Won {
-        /// Whether the take request got `F` first votes, or those of all replicas that work. Then probably no other client competes
-        /// for the version.
+        /// Whether the take request got `F` first votes, or those of all replicas that work. Then
+        /// probably no other client competes for the version.
         at_once: bool,
     },
     Lost,
@@ -53,8 +54,8 @@ pub(super) enum AttemptOutcome {
 }
 
 impl TakeAttempt {
-    /// Sends a signed take request to all replicas. The request comes from [`Step::begin_take`]. Replicas that are not among the
-    /// `holders` also get the content.
+    /// Sends a signed take request to all replicas. The request comes from [`Step::begin_take`].
+    /// Replicas that are not among the `holders` also get the content.
     pub(super) fn begin(
         step: &mut Step<'_>,
         take: TakeRequest,
@@ -109,8 +110,9 @@ impl TakeAttempt {
         }
     }
 
-    /// Sends the same take request to the next configuration, because it may have won in the old one. If the version is a
-    /// replacement, its old proof is invalid there. The client drops the proof, because the initial state contains the replacement.
+    /// Sends the same take request to the next configuration, because it may have won in the old
+    /// one. If the version is a replacement, its old proof is invalid there. The client drops the
+    /// proof, because the initial state contains the replacement.
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
         let content = self.content.take().filter(|_| self.take.id.version() == 0);
         let holders: Vec<_> = step.everyone().collect();
@@ -133,7 +135,8 @@ impl TakeAttempt {
         request == self.request
     }
 
-    /// Counts a reply. Once the outcome is certain, settles the take request and returns the outcome.
+    /// Counts a reply. Once the outcome is certain, settles the take request and returns the
+    /// outcome.
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,
@@ -161,7 +164,8 @@ impl TakeAttempt {
             && self.postponed_by.insert(from)
             && self.postponed_by.len() == size.weak_quorum()
         {
-            // A swap may wait for disk space forever. Other operations of this client must not wait for it.
+            // A swap may wait for disk space forever. Other operations of this client must not wait
+            // for it.
             step.shared.taken_versions.end_attempt(&self.take.id);
         }
         match body {
@@ -203,8 +207,8 @@ impl TakeAttempt {
         }
     }
 
-    /// Repeats the request early if the other votes stay away. A faulty replica may send its vote only to its peers, which then
-    /// believe that the client knows the outcome.
+    /// Repeats the request early if the other votes stay away. A faulty replica may send its vote
+    /// only to its peers, which then believe that the client knows the outcome.
     fn on_quorum(&mut self, step: &Step<'_>) {
         // The request may have waited for hours, for quota or while its process slept.
         let took = step.now.since(self.began).min(BACKOFF_MAX);
@@ -222,8 +226,8 @@ impl TakeAttempt {
         wake.at(self.retry.due_at());
     }
 
-    /// Sends the content to a replica that lacks it. A replica that reported the version may have lost it in a crash, because
-    /// replies to the `Read` of a take do not wait for the disk.
+    /// Sends the content to a replica that lacks it. A replica that reported the version may have
+    /// lost it in a crash, because replies to the `Read` of a take do not wait for the disk.
     fn send_content(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let content = verified(step, &mut self.content, &self.take.id);
         if content.is_some() && step.set_body(self.request, to, request_of(&self.take, content)) {

@@ -1,4 +1,5 @@
-//! Replaces or removes one known version of an entry, with a single take request. All writes of keys use this operation.
+//! Replaces or removes one known version of an entry, with a single take request. All writes of
+//! keys use this operation.
 
 use super::attempt::{AttemptOutcome, TakeAttempt};
 use super::{Cancelled, Operation};
@@ -12,7 +13,8 @@ use crate::message::Reply;
 
 #[derive(Debug)]
 pub(super) enum CompareAndSwap {
-    /// No take request exists yet. The operation stays here while another operation of this client tries to take the same version.
+    /// No take request exists yet. The operation stays here while another operation of this client
+    /// tries to take the same version.
     Waiting(VersionId, ContentHash, Option<Box<NewTuple>>),
     /// The take request waits to be signed.
     Signing(Box<TakeRequest>),

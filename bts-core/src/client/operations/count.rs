@@ -1,5 +1,6 @@
-//! Counts the matches of a template. Each replica sends its pages at its own pace. When `q` replicas have sent all of them,
-//! the client returns the median of each number. Because `q > 2f`, it lies between the numbers of two correct replicas.
+//! Counts the matches of a template. Each replica sends its pages at its own pace. When `q`
+//! replicas have sent all of them, the client returns the median of each number. Because `q > 2f`,
+//! it lies between the numbers of two correct replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ const OVERHEAD_BYTES: usize = 64;
 pub(super) struct Count {
     /// The request for the first page.
     first: CountRequest,
-    /// The replicas that have more pages, each with its open request and the hash at which that page begins.
+    /// The replicas that have more pages, each with its open request and the hash at which that
+    /// page begins.
     unfinished: BTreeMap<ReplicaId, (RequestId, u64, Numbers)>,
     finished: Vec<Numbers>,
     /// The replicas whose groups exceed `COUNT_BYTES_MAX`.

@@ -1,6 +1,7 @@
-//! Reads a key. The client returns the highest version among `q` replies. It needs no write-back, because the decision
-//! proves that the version was written. So the read takes one round trip, even while others write the key. But a replica at which
-//! the current version is contested delays its reply until that version is decided.
+//! Reads a key. The client returns the highest version among `q` replies. It needs no
+//! write-back, because the decision proves that the version was written. So the read takes one
+//! round trip, even while others write the key. But a replica at which the current version is
+//! contested delays its reply until that version is decided.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ pub(super) struct Get {
     answered: ReplicaSet,
     /// The written versions that replicas have reported, by version number and sender.
     written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
-    /// The replicas that say that this index of a log was dropped, each with the last dropped index.
+    /// The replicas that say that this index of a log was dropped, each with the last dropped
+    /// index.
     dropped: BTreeMap<ReplicaId, Seq>,
     refusals: Refusals,
 }
@@ -36,7 +38,8 @@ impl Get {
         }
     }
 
-    /// Returns the highest version that has a valid decision. If `f+1` replicas report it, a correct one has verified the decision.
+    /// Returns the highest version that has a valid decision. If `f+1` replicas report it, a
+    /// correct one has verified the decision.
     fn highest(&mut self, step: &mut Step<'_>) -> KeyVersion {
         while let Some(((version, from), (hash, mut content))) = self.written.pop_last() {
             let id = self.id.at(version);

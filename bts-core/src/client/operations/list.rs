@@ -1,8 +1,9 @@
-//! Lists one part of the versions that match: those that were present throughout the listing, and some that came or went
-//! meanwhile. A part is a range of positions, and is about as long as one page of a correct replica.
+//! Lists one part of the versions that match: those that were present throughout the
+//! listing, and some that came or went meanwhile. A part is a range of positions, and is
+//! about as long as one page of a correct replica.
 //!
-//! The client requests pages in rounds, until `q` replicas have reached the end of the part. Otherwise a faulty replica that
-//! always has another page could keep the client busy forever.
+//! The client requests pages in rounds, until `q` replicas have reached the end of the part.
+//! Otherwise a faulty replica that always has another page could keep the client busy forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,8 @@ pub(super) struct List {
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, ListProgress>,
-    /// The listed versions that this client has taken itself, and those that were candidates when the pages ended.
+    /// The listed versions that this client has taken itself, and those that were candidates when
+    /// the pages ended.
     listed: Vec<VersionId>,
     refusals: Refusals,
     began: Time,
@@ -96,13 +98,15 @@ impl List {
                 step.close(request);
             }
         }
-        // A faulty replica may report versions of other parts, which the client would then return twice.
+        // A faulty replica may report versions of other parts, which the client would then return
+        // twice.
         let is_in_range = |hash| self.after < Some(hash) && Some(PageEnd::At(hash)) <= self.end;
         self.candidates.keep_listed(step, finished, is_in_range);
         self.listed.extend(self.candidates.views.keys().cloned());
     }
 
-    /// Returns the replicas that have answered the last request, and where the last page of each ends.
+    /// Returns the replicas that have answered the last request, and where the last page of each
+    /// ends.
     fn sent(&self) -> impl Iterator<Item = (ReplicaId, PageEnd)> {
         self.pages.iter().filter_map(|(replica, page)| match page {
             ListProgress::Sent(end) => Some((*replica, *end)),
@@ -165,14 +169,15 @@ impl List {
         }
     }
 
-    /// Requests the next pages once `q` replicas have answered. So a faulty replica cannot send many more versions than the correct
-    /// ones.
+    /// Requests the next pages once `q` replicas have answered. So a faulty replica cannot send
+    /// many more versions than the correct ones.
     fn begin_round(&mut self, step: &mut Step<'_>) {
         let mut sent: Vec<_> = self.sent().collect();
         if sent.len() < step.size().quorum() {
             return;
         }
-        // The chosen end lies between the ends of two correct replicas, so faulty replicas can make the part neither tiny nor huge.
+        // The chosen end lies between the ends of two correct replicas, so faulty replicas can make
+        // the part neither tiny nor huge.
         sent.sort_by_key(|(_, end)| *end);
         let end = *self.end.get_or_insert(sent[step.size().faults()].1);
         for (replica, sent) in sent.into_iter().filter(|(_, sent)| *sent < end) {
@@ -203,7 +208,8 @@ impl Operation for List {
         None
     }
 
-    /// Returns the versions once `q` replicas have finished and the client knows which candidates it may return.
+    /// Returns the versions once `q` replicas have finished and the client knows which candidates
+    /// it may return.
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let wait_until = self.wait_until?;
         if !self.pages.is_empty() {

@@ -1,4 +1,5 @@
-//! The operations that a client offers. Each handles replies and timeouts, and ends with an outcome.
+//! The operations that a client offers. Each handles replies and timeouts, and ends with an
+//! outcome.
 
 mod absent;
 mod attempt;
@@ -52,21 +53,24 @@ pub(super) trait Operation: Debug + Send {
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome>;
 
-    /// Continues the operation after each input and each timeout. Sets the next timeout in the [`Wake`].
+    /// Continues the operation after each input and each timeout. Sets the next timeout in the
+    /// [`Wake`].
     fn advance(&mut self, _: &mut Step<'_>, _: &mut Wake) -> Option<Outcome> {
         None
     }
 
-    /// Continues with the replicas of the next configuration. Answers of the old replicas no longer count.
+    /// Continues with the replicas of the next configuration. Answers of the old replicas no longer
+    /// count.
     fn restart(&mut self, step: &mut Step<'_>);
 
-    /// Like [`restart`](Self::restart), but after a light change, in which the replicas keep their journals.
+    /// Like [`restart`](Self::restart), but after a light change, in which the replicas keep their
+    /// journals.
     fn resume(&mut self, step: &mut Step<'_>) {
         self.restart(step);
     }
 
-    /// Returns whether the operation has sent an entry or a take request that is old in the new generation. Such an operation ends,
-    /// because replicas may have forgotten its effect.
+    /// Returns whether the operation has sent an entry or a take request that is old in the new
+    /// generation. Such an operation ends, because replicas may have forgotten its effect.
     fn abandon_if_old(&mut self, _: &mut Step<'_>) -> bool {
         false
     }

@@ -1,5 +1,5 @@
-//! `out`. It ends when `q` replicas have stored the entry. If a replica refuses the entry temporarily, the client repeats
-//! the request later.
+//! `out`. It ends when `q` replicas have stored the entry. If a replica refuses the entry
+//! temporarily, the client repeats the request later.
 
 use super::{Cancelled, Operation};
 use crate::client::op::Outcome;

@@ -1,8 +1,9 @@
-//! `rdp` and `rd` (R-4.2), and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it can
-//! return a version (R-4.2a), or has proved that nothing matches (R-4.2c). Replicas report later matches to `rd` and `in`.
+//! `rdp` and `rd` (R-4.2), and the read with which `inp`, `in` and swaps begin. After each reply,
+//! the client checks whether it can return a version (R-4.2a), or has proved that nothing matches
+//! (R-4.2c). Replicas report later matches to `rd` and `in`.
 //!
-//! A reader writes back what too few replicas have, as in Attiya, Bar-Noy and Dolev, "Sharing memory robustly in message-passing
-//! systems", 1995.
+//! A reader writes back what too few replicas have, as in Attiya, Bar-Noy and Dolev, "Sharing
+//! memory robustly in message-passing systems", 1995.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub(super) struct Reading {
     pub(super) candidates: Candidates,
     /// The request of round 1.
     request: RequestId,
-    /// Whether the client has sent round 1. A take that begins with a prefetched version may never need to.
+    /// Whether the client has sent round 1. A take that begins with a prefetched version may never
+    /// need to.
     is_asked: bool,
     mode: ReadMode,
     /// Maximum number of versions that each replica reports.
@@ -36,8 +38,8 @@ pub(super) struct Reading {
     /// If the read is in the wait queue of a key: since when.
     queued_since: Option<u64>,
     answers: Answers,
-    /// The replicas that have reported something since the client last repeated the read. Replies may overtake each other, so an
-    /// empty answer of such a replica may be older than its report.
+    /// The replicas that have reported something since the client last repeated the read. Replies
+    /// may overtake each other, so an empty answer of such a replica may be older than its report.
     has_reported: ReplicaSet,
     absence: Absence,
     refusals: Refusals,
@@ -81,7 +83,8 @@ impl Reading {
         reading
     }
 
-    /// Like [`begin_with`](Self::begin_with), but leaves it to [`advance`](Self::advance) to ask the replicas.
+    /// Like [`begin_with`](Self::begin_with), but leaves it to [`advance`](Self::advance) to ask
+    /// the replicas.
     pub(super) fn unasked(
         step: &mut Step<'_>,
         (space, template): Query,
@@ -139,14 +142,16 @@ impl Reading {
         };
     }
 
-    /// Replaces the read by a new one, which has the client's current spread, and asks each replica for `count` versions.
+    /// Replaces the read by a new one, which has the client's current spread, and asks each replica
+    /// for `count` versions.
     pub(super) fn reissue(&mut self, step: &mut Step<'_>, count: usize) {
         self.close(step);
         let (space, template) = (&self.candidates.space, &self.candidates.template);
         *self = Self::begin_with(step, space.clone(), template.clone(), self.mode, count);
     }
 
-    /// Returns whether other takes of this client have chosen all versions in the answers, and there may be more.
+    /// Returns whether other takes of this client have chosen all versions in the answers, and
+    /// there may be more.
     pub(super) fn is_crowded_out(&self, step: &Step<'_>) -> bool {
         self.answers.len() >= step.size().quorum()
             && self.candidates.is_crowded_out(step, self.count)
@@ -161,7 +166,8 @@ impl Reading {
         self.refused.is_none() && !self.timing.is_wait_over(step, &self.answers, None, wake)
     }
 
-    /// Returns whether `q` replicas have listed as many versions as they may, but not the same ones.
+    /// Returns whether `q` replicas have listed as many versions as they may, but not the same
+    /// ones.
     pub(super) fn has_differing_lists(&self, step: &Step<'_>) -> bool {
         let views = &self.candidates.views;
         let is_full = |replica: &&ReplicaId| {
@@ -213,7 +219,8 @@ impl Reading {
             }))
         };
         let common = body(full);
-        // A whole wait queue waits for this client, so it must not depend on one replica for the content.
+        // A whole wait queue waits for this client, so it must not depend on one replica for the
+        // content.
         let bodies = asked.into_iter().map(|to| match self.queued_since {
             Some(_) => (to, body(to)),
             None => (to, Arc::clone(&common)),
@@ -243,7 +250,8 @@ impl Reading {
         self.answers.len() == step.size().replicas()
     }
 
-    /// Returns whether the request belongs to this read: as round 1, as round 2, or as a fetch or write-back of a candidate.
+    /// Returns whether the request belongs to this read: as round 1, as round 2, or as a fetch or
+    /// write-back of a candidate.
     pub(super) fn owns(&self, request: RequestId) -> bool {
         request == self.request || self.absence.owns(request) || self.candidates.owns(request)
     }
@@ -394,7 +402,8 @@ impl Reading {
     }
 }
 
-/// Returns the hash from which this request searches. It differs between requests, so clients find different versions.
+/// Returns the hash from which this request searches. It differs between requests, so clients find
+/// different versions.
 fn read_start(step: &Step<'_>, request: RequestId) -> u64 {
     Hasher::new(Domain::ReadStart)
         .part(&step.shared.me.key.0)

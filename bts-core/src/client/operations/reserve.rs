@@ -1,5 +1,5 @@
-//! Reads several versions, and lets the replicas reserve them (R-4.3d). So one read serves many take requests, and these can share a
-//! signature.
+//! Reads several versions, and lets the replicas reserve them (R-4.3d). So one read serves many
+//! take requests, and these can share a signature.
 
 use super::read::{ReadState, Reading};
 use super::{Cancelled, Operation};
@@ -10,8 +10,9 @@ use crate::client::timer::Wake;
 use crate::ids::ReplicaId;
 use crate::message::{ReadMode, Reply};
 
-/// How often an operation asks again because the replicas have reserved different versions. After that, it writes versions back like
-/// any read, because a malicious creator may have given each replica other entries.
+/// How often an operation asks again because the replicas have reserved different versions. After
+/// that, it writes versions back like any read, because a malicious creator may have given each
+/// replica other entries.
 const REISSUES_MAX: u32 = 3;
 
 #[derive(Debug)]
@@ -65,7 +66,8 @@ impl Operation for Reserve {
 
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let is_batch_over = std::mem::take(&mut self.is_batch_over);
-        // The read follows the take requests for the previous reservation, so that replicas do not report those versions again.
+        // The read follows the take requests for the previous reservation, so that replicas do not
+        // report those versions again.
         if !self.reading.is_asked() && !is_batch_over {
             step.wait_for_batch();
             return None;

@@ -1,5 +1,5 @@
-//! Sends the last watermark of a closing client. It is the ordinary watermark, so it never covers a take request whose
-//! outcome an operation still waits for.
+//! Sends the last watermark of a closing client. It is the ordinary watermark, so it never
+//! covers a take request whose outcome an operation still waits for.
 
 use super::{Cancelled, Operation};
 use crate::client::op::Outcome;

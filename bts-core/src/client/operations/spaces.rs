@@ -1,5 +1,5 @@
-//! Lists the next part of the spaces. As in a listing of tuples, the part ends at the `(f+1)`-th lowest end of `q`
-//! pages, so faulty replicas can make it neither tiny nor huge.
+//! Lists the next part of the spaces. As in a listing of tuples, the part ends at
+//! the `(f+1)`-th lowest end of `q` pages, so faulty replicas can make it neither tiny nor huge.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::ids::{PublicKey, ReplicaId, RequestId, SpaceName};
 use crate::message::{ClientBody, Reply, ReplyBody, SpaceUsage, SpacesPage};
 use crate::quorum::{ClusterSize, reached_by};
 
-/// Maximum number of pages that one replica may send for one part. This bounds the memory that a faulty one can fill.
+/// Maximum number of pages that one replica may send for one part. This bounds the memory that a
+/// faulty one can fill.
 const PAGES_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -115,7 +116,8 @@ impl Spaces {
     }
 }
 
-/// Returns the `(f+1)`-th largest of each number, where a missing one counts as 0. It lies between those of two correct replicas.
+/// Returns the `(f+1)`-th largest of each number, where a missing one counts as 0. It lies between
+/// those of two correct replicas.
 fn agreed(size: ClusterSize, name: &SpaceName, usages: &[&SpaceUsage]) -> SpaceUsage {
     let agreed = |numbers: Vec<u64>| reached_by(size.weak_quorum(), numbers).unwrap_or(0);
     let mut clients = BTreeMap::<PublicKey, Vec<u64>>::new();

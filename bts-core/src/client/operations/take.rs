@@ -1,5 +1,5 @@
-//! `inp`, `in` and swaps. A read finds candidates. The client tries them one at a time until it wins. So an
-//! operation loses at most one tuple if its client crashes.
+//! `inp`, `in` and swaps. A read finds candidates. The client tries them one
+//! at a time until it wins. So an operation loses at most one tuple if its client crashes.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ enum Stage {
     Signing(Box<TakeRequest>, Box<FoundVersion>),
     /// The take request for this version was sent, so it may win.
     Taking(Box<TakeAttempt>, Box<FoundVersion>),
-    /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks that it is present.
+    /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks
+    /// that it is present.
     Declining(Box<Reading>),
 }
 
@@ -100,8 +101,9 @@ impl Take {
         None
     }
 
-    /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that the tuple was present. Replies
-    /// to the `Read` of a take are only hints, because a power failure may still erase the entry.
+    /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that
+    /// the tuple was present. Replies to the `Read` of a take are only hints, because a power
+    /// failure may still erase the entry.
     fn decline(&mut self, step: &mut Step<'_>, choice: &FoundVersion) {
         let space = choice.id.space().clone();
         let template = Template::from(choice.tuple.clone());
@@ -150,8 +152,8 @@ impl Take {
     ) -> Option<Outcome> {
         if !self.is_cancelled {
             let unused = self.reading.take_unused();
-            // If other clients competed for the version, this client leaves the replacement to them. That of a ranked version
-            // would overtake the other matches.
+            // If other clients competed for the version, this client leaves the replacement to
+            // them. That of a ranked version would overtake the other matches.
             let keeps_replacement = at_once && !is_ranked(&choice);
             self.prefetch
                 .on_won(step, unused, attempt, keeps_replacement);

@@ -1,5 +1,6 @@
-//! Lets a take begin with a prefetched version, and request candidates for the next takes while the replicas vote (R-4.3c). This
-//! only saves time. The candidates are kept in `client/optimizations/prefetch.rs`.
+//! Lets a take begin with a prefetched version, and request candidates for the next takes while the
+//! replicas vote (R-4.3c). This only saves time. The candidates are kept in
+//! `client/optimizations/prefetch.rs`.
 
 use super::attempt::TakeAttempt;
 use super::read::Reading;
@@ -23,8 +24,8 @@ pub(super) struct TakePrefetch {
 }
 
 impl TakePrefetch {
-    /// Begins the read of a take. If there is a prefetched version, the read asks the replicas only after the take has failed to
-    /// win this version.
+    /// Begins the read of a take. If there is a prefetched version, the read asks the replicas only
+    /// after the take has failed to win this version.
     pub(super) fn begin_reading(
         step: &mut Step<'_>,
         space: SpaceName,
@@ -53,8 +54,8 @@ impl TakePrefetch {
         (reading, prefetch)
     }
 
-    /// Requests candidates for the next takes, if the client takes in a loop. The client sends this read after the take request, so
-    /// that replicas do not report the same version again.
+    /// Requests candidates for the next takes, if the client takes in a loop. The client sends this
+    /// read after the take request, so that replicas do not report the same version again.
     pub(super) fn on_sent(&mut self, step: &mut Step<'_>) {
         if self.next.is_some() {
             return;
@@ -80,7 +81,8 @@ impl TakePrefetch {
         self.next.as_ref().is_some_and(|next| next.owns(request))
     }
 
-    /// Handles a reply with candidates. After the last reply, all operations of this client can use them.
+    /// Handles a reply with candidates. After the last reply, all operations of this client can use
+    /// them.
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {
         if let Some(next) = &mut self.next {
             next.on_reply(step, from, reply);
@@ -92,7 +94,8 @@ impl TakePrefetch {
         }
     }
 
-    /// Notes that an attempt to take this version has failed. If the take began with it, drops the other prefetched candidates.
+    /// Notes that an attempt to take this version has failed. If the take began with it, drops the
+    /// other prefetched candidates.
     pub(super) fn on_failed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if self.began_with.take().is_some_and(|first| first == *id) {
             step.shared.prefetch.on_lost(&self.query);
@@ -104,8 +107,9 @@ impl TakePrefetch {
         step.shared.prefetch.widen(&self.query, step.now, 1);
     }
 
-    /// Keeps the unused candidates and the replacement of this client's own swap for the next takes. `unused` comes from the take's
-    /// own read, with the time at which the client sent that read.
+    /// Keeps the unused candidates and the replacement of this client's own swap for the next
+    /// takes. `unused` comes from the take's own read, with the time at which the client sent that
+    /// read.
     pub(super) fn on_won(
         &mut self,
         step: &mut Step<'_>,

@@ -1,4 +1,5 @@
-//! Joins the wait queue of a key. This is the read of a blocked swap. The caller then replaces the version by a compare-and-swap.
+//! Joins the wait queue of a key. This is the read of a blocked swap. The caller then
+//! replaces the version by a compare-and-swap.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ impl Turn {
         }
     }
 
-    /// Returns whether this is one of the caller's keys. Other clients can write further keys that match the template.
+    /// Returns whether this is one of the caller's keys. Other clients can write further keys that
+    /// match the template.
     fn is_wanted(&self, id: &VersionId) -> bool {
         let (EntryKind::Key(first), EntryKind::Key(key)) = (self.first.kind(), id.kind()) else {
             return false;

@@ -1,5 +1,6 @@
-//! A watch. The client reads the journal of each replica at that replica's own pace. It stops asking while the caller does
-//! not consume the events. [`WatchTally`] decides which events the caller gets.
+//! A watch. The client reads the journal of each replica at that replica's own pace. It
+//! stops asking while the caller does not consume the events. [`WatchTally`] decides which events
+//! the caller gets.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +15,17 @@ use crate::message::{ClientBody, Cursor, JournalPage, Reply, ReplyBody, WatchReq
 use crate::quorum::reached_by;
 use crate::time::{Span, Time};
 
-/// How long a watch waits for stragglers before it starts, after `q` replicas have answered. A later answer counts as a gap.
+/// How long a watch waits for stragglers before it starts, after `q` replicas have answered. A
+/// later answer counts as a gap.
 const START_WAIT: Span = Span::from_millis(100);
-/// Minimum time between two requests to a replica. It lets events form batches, and limits the work that a faulty replica causes.
+/// Minimum time between two requests to a replica. It lets events form batches, and limits the work
+/// that a faulty replica causes.
 const PAUSE_MIN: Span = Span::from_millis(2);
-/// Maximum time between two requests to a replica while the caller consumes the events. The client must poll, because a `NewEvents`
-/// message may be lost.
+/// Maximum time between two requests to a replica while the caller consumes the events. The client
+/// must poll, because a `NewEvents` message may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
-/// Maximum time by which unread journal pages can delay the event `Missed`. Otherwise malicious clients could delay it forever, by
-/// writing faster than the watch reads.
+/// Maximum time by which unread journal pages can delay the event `Missed`. Otherwise malicious
+/// clients could delay it forever, by writing faster than the watch reads.
 const LAG_MAX: Span = Span::from_millis(30_000);
 /// Number of unconsumed events at which the client stops requesting pages.
 const UNCONSUMED_MAX: usize = 256;
@@ -131,9 +134,10 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        // A replica is far ahead if it has reported many events that the others have not. The client reads its journal slowly, but
-        // only while `f+1` other replicas have more pages. Without this condition the client might slow down forever, because the
-        // others may never report those events.
+        // A replica is far ahead if it has reported many events that the others have not. The
+        // client reads its journal slowly, but only while `f+1` other replicas have more pages.
+        // Without this condition the client might slow down forever, because the others may never
+        // report those events.
         let behind = self
             .journals
             .iter()
@@ -203,7 +207,8 @@ impl Operation for Watch {
         None
     }
 
-    /// Starts again at the end of the new journals. If the watch had started, it then warns that it may have missed events.
+    /// Starts again at the end of the new journals. If the watch had started, it then warns that it
+    /// may have missed events.
     fn restart(&mut self, step: &mut Step<'_>) {
         let is_resumed = self.has_started || self.is_resumed;
         *self = Self {

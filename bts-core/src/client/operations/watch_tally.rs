@@ -17,7 +17,8 @@ const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies an event: the hash of all that it says about the tuple, and what has happened to the tuple.
+/// Identifies an event: the hash of all that it says about the tuple, and what has happened to the
+/// tuple.
 type EventId = (Digest, JournalChange);
 
 /// Counts the reports of events, and delivers each event once `f+1` replicas have reported it.
@@ -26,12 +27,14 @@ pub(super) struct WatchTally {
     size: ClusterSize,
     /// The events that the caller has not received yet.
     pub(super) events: Vec<WatchEvent>,
-    /// For each replica, the events that it has reported and that were not delivered, each with its version.
+    /// For each replica, the events that it has reported and that were not delivered, each with its
+    /// version.
     unconfirmed: BTreeMap<ReplicaId, ByAge<u64>>,
-    /// The delivered events that some replica has not reported yet, each with the replicas that have.
+    /// The delivered events that some replica has not reported yet, each with the replicas that
+    /// have.
     delivered: ByAge<ReplicaSet>,
-    /// Confirmed removals that wait until the write of their tuple is delivered. A faulty replica could otherwise reverse the two
-    /// events.
+    /// Confirmed removals that wait until the write of their tuple is delivered. A faulty replica
+    /// could otherwise reverse the two events.
     delayed_removals: ByAge<JournalEvent>,
     /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
@@ -61,7 +64,8 @@ impl WatchTally {
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
             self.delivered.remove(&id);
-            // The event keeps its age. Otherwise a faulty replica could choose which event is evicted next.
+            // The event keeps its age. Otherwise a faulty replica could choose which event is
+            // evicted next.
             return self.remember(id, &event, reporters, delivered_at);
         }
         let own = self.unconfirmed.entry(from).or_insert_with(ByAge::new);
@@ -95,8 +99,9 @@ impl WatchTally {
         }
     }
 
-    /// Delivers overdue removals, and warns if an overdue event may have been missed. An event is overdue if it was reported at
-    /// least `REPORTS_WITHIN` before `read_until`, the time up to which the journals count as read.
+    /// Delivers overdue removals, and warns if an overdue event may have been missed. An event is
+    /// overdue if it was reported at least `REPORTS_WITHIN` before `read_until`, the time up to
+    /// which the journals count as read.
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
         while let Some(event) = self.delayed_removals.pop_if(is_overdue) {
@@ -134,7 +139,8 @@ impl WatchTally {
             .extend(due.into_iter().flatten().map(WatchEvent::Journal));
     }
 
-    /// Remembers a delivered event while a correct replica may still report it. After a gap, it takes a renewal for the write of its lease.
+    /// Remembers a delivered event while a correct replica may still report it. After a gap, it
+    /// takes a renewal for the write of its lease.
     fn remember(
         &mut self,
         id: EventId,
@@ -162,8 +168,8 @@ impl WatchTally {
     }
 }
 
-/// All versions of a held tuple share its write and its removal, because a replica that has missed some reports another one. A watch of a
-/// key needs each version, and compares them itself.
+/// All versions of a held tuple share its write and its removal, because a replica that has missed
+/// some reports another one. A watch of a key needs each version, and compares them itself.
 fn id_of(event: &JournalEvent) -> EventId {
     let version = (!is_held_tuple(event) || event.change == Renewed).then(|| event.id.version());
     let written = (

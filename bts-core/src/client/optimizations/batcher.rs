@@ -1,4 +1,5 @@
-//! Batching. While replicas are busy, the client delays messages, signs them with one signature, and sends them together.
+//! Batching. While replicas are busy, the client delays messages, signs them with one signature
+//! and sends them together.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,8 @@ use crate::crypto::sign::Kind;
 use crate::ids::RequestId;
 use crate::time::{Span, Time};
 
-/// The batching delay is the time that requests wait in the replicas' queues, divided by this number.
+/// The batching delay is the time that requests wait in the replicas' queues, divided by this
+/// number.
 const DELAY_FRACTION: u64 = 2;
 /// Minimum batching delay. The client skips a shorter delay, because timers are too coarse for it.
 const DELAY_MIN: Span = Span::from_millis(1);
@@ -24,7 +26,8 @@ pub(in crate::client) struct Batcher {
     new_requests: Vec<RequestId>,
     /// When the first message of the batch was added.
     since: Time,
-    /// The number of operations that were recently in progress. It estimates how many operations may add messages soon.
+    /// The number of operations that were recently in progress. It estimates how many operations
+    /// may add messages soon.
     busy: usize,
 }
 
@@ -69,15 +72,16 @@ impl Batcher {
         std::mem::take(&mut self.unsigned)
     }
 
-    /// Clears the batch, and records the number of operations in progress. The recorded number falls by at most half with each
-    /// batch, because callers often begin a new operation when one ends.
+    /// Clears the batch, and records the number of operations in progress. The recorded number
+    /// falls by at most half with each batch, because callers often begin a new operation when one
+    /// ends.
     pub(in crate::client) fn clear(&mut self, busy: usize) {
         self.operations.clear();
         self.busy = busy.max(usize::midpoint(self.busy, busy));
     }
 
-    /// Returns the time until which the batch waits for more messages, or `None` if it is due now. `queueing` is the time that
-    /// requests wait in the replicas' queues.
+    /// Returns the time until which the batch waits for more messages, or `None` if it is due now.
+    /// `queueing` is the time that requests wait in the replicas' queues.
     pub(in crate::client) fn until(&self, queueing: Span) -> Option<Time> {
         let expects_more = !self.operations.is_empty() && self.operations.len() < self.busy;
         delay(queueing)

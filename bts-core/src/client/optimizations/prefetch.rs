@@ -1,10 +1,11 @@
-//! Prefetches candidates for clients that take in a loop (R-4.3c). While the client takes a version, it asks replicas for further
-//! candidates, so that the next take of the same template can skip the read. The replacement of the client's own swap also becomes
-//! a candidate.
+//! Prefetches candidates for clients that take in a loop (R-4.3c). While the client takes a
+//! version, it asks replicas for further candidates, so that the next take of the same template can
+//! skip the read. The replacement of the client's own swap also becomes a candidate.
 //!
-//! All operations of the client share the candidates. The number that the client requests doubles when a take wins a prefetched
-//! version, up to `CANDIDATES_MAX`. It falls to 1 when a take fails to win one. Only takes use the candidates. A read needs reports
-//! that are younger than the operation, and so does a proof that nothing matches.
+//! All operations of the client share the candidates. The number that the client requests doubles
+//! when a take wins a prefetched version, up to `CANDIDATES_MAX`. It falls to 1 when a take fails
+//! to win one. Only takes use the candidates. A read needs reports that are younger than the
+//! operation, and so does a proof that nothing matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,18 +20,20 @@ use crate::rank::{UNRANKED, tier_of};
 use crate::template::Template;
 use crate::time::{Span, Time};
 
-/// How long the client uses prefetched candidates, unless the RTT is longer. This is shorter than their reservation. A client that
-/// has won within this time also counts as taking in a loop.
+/// How long the client uses prefetched candidates, unless the RTT is longer. This is shorter than
+/// their reservation. A client that has won within this time also counts as taking in a loop.
 const FRESH_FOR: Span = Span::from_millis(40);
-/// How long the client uses prefetched candidates if no other client seems to take matching versions.
+/// How long the client uses prefetched candidates if no other client seems to take matching
+/// versions.
 const FRESH_FOR_LONG: Span = Span::from_millis(500);
 /// Maximum number of templates for which a client keeps candidates.
 const TEMPLATES_MAX: usize = 512;
 /// Maximum number of candidates for one template.
 const CANDIDATES_KEPT_MAX: usize = 4 * CANDIDATES_MAX;
 
-/// Number of ranked candidates that a competing client requests. It keeps only the first, because competitors choose within the same
-/// spread, and the others are not reserved. But it needs several to find one that `q` replicas report.
+/// Number of ranked candidates that a competing client requests. It keeps only the first, because
+/// competitors choose within the same spread, and the others are not reserved. But it needs several
+/// to find one that `q` replicas report.
 const COMPETING_DEPTH: usize = 4;
 
 /// The space and the template of a take.
@@ -45,8 +48,8 @@ pub(in crate::client) enum Origin {
     OwnReplacement,
 }
 
-/// A version that a take can use at once, because `q` replicas hold its content and report it as uncontested, or because it is the
-/// replacement of this client's own swap.
+/// A version that a take can use at once, because `q` replicas hold its content and report it as
+/// uncontested, or because it is the replacement of this client's own swap.
 #[derive(Debug)]
 pub(in crate::client) struct ReadyVersion {
     pub(in crate::client) id: VersionId,
@@ -67,20 +70,22 @@ pub(in crate::client) struct Prefetch {
 struct Prefetched {
     /// When the last take won.
     won_at: Time,
-    /// The candidates, and when the client asked for each. Ranked ones come first, and the others in the order of arrival.
+    /// The candidates, and when the client asked for each. Ranked ones come first, and the others
+    /// in the order of arrival.
     candidates: VecDeque<(Time, ReadyVersion)>,
     /// How many candidates the client requests at once.
     depth: usize,
     /// Until this time, no other operation requests more candidates.
     asking_until: Time,
-    /// Whether no candidates were left when the last take won, and replicas have reported none since. Then the client does not
-    /// prefetch.
+    /// Whether no candidates were left when the last take won, and replicas have reported none
+    /// since. Then the client does not prefetch.
     is_exhausted: bool,
     spread: Spread,
 }
 
 impl ReadyVersion {
-    /// Returns the replacement of this client's own swap. Each replica holds it as soon as it has applied the swap.
+    /// Returns the replacement of this client's own swap. Each replica holds it as soon as it has
+    /// applied the swap.
     pub(in crate::client) fn of_replacement(
         author: PublicKey,
         replacement: &NewTuple,
@@ -119,8 +124,8 @@ impl Prefetched {
 }
 
 impl Prefetch {
-    /// Returns how many candidates to request now. Returns `None` if there are enough, or if new ones would probably be stale
-    /// before the next take of this template.
+    /// Returns how many candidates to request now. Returns `None` if there are enough, or if new
+    /// ones would probably be stale before the next take of this template.
     pub(in crate::client) fn count_to_request(
         &mut self,
         query: &Query,
@@ -140,7 +145,8 @@ impl Prefetch {
         })
     }
 
-    /// Removes and returns a candidate that is recent enough and that no operation of this client uses.
+    /// Removes and returns a candidate that is recent enough and that no operation of this client
+    /// uses.
     pub(in crate::client) fn pick(
         &mut self,
         query: &Query,
@@ -190,7 +196,8 @@ impl Prefetch {
         }
     }
 
-    /// Returns the state of a template. If that is one too many, drops the one whose last win is the oldest.
+    /// Returns the state of a template. If that is one too many, drops the one whose last win is
+    /// the oldest.
     fn entry(&mut self, query: &Query) -> &mut Prefetched {
         if self.by_query.len() >= TEMPLATES_MAX && !self.by_query.contains_key(query) {
             let oldest = self
@@ -219,7 +226,8 @@ impl Prefetch {
         }
     }
 
-    /// Adds the candidates that no operation of this client uses already. `asked_at` is the time when the client asked for them.
+    /// Adds the candidates that no operation of this client uses already. `asked_at` is the time
+    /// when the client asked for them.
     pub(in crate::client) fn add(
         &mut self,
         query: &Query,
@@ -231,7 +239,8 @@ impl Prefetch {
         let Some(prefetched) = self.by_query.get_mut(query) else {
             return;
         };
-        // With ranks, concurrent takes find the same versions, so the client must look further ahead.
+        // With ranks, concurrent takes find the same versions, so the client must look further
+        // ahead.
         let is_used = |version: &&ReadyVersion| {
             tier_of(version.head).is_some() && taken_versions.is_used(&version.id)
         };

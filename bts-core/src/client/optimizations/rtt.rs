@@ -1,5 +1,5 @@
-//! RTT estimates, and the timeouts that follow from them: how long the client waits for replicas, and which ones are slow, so that
-//! it does not wait for them.
+//! RTT estimates, and the timeouts that follow from them: how long the client waits for replicas,
+//! and which ones are slow, so that it does not wait for them.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,8 @@ pub(in crate::client) struct RttEstimates {
 #[derive(Debug, Default)]
 struct ReplicaRtt {
     rtt: Estimate,
-    /// One estimate for requests that the replica answers at once, and one for requests that may need a sync of its disk.
+    /// One estimate for requests that the replica answers at once, and one for requests that may
+    /// need a sync of its disk.
     kinds: [KindRtt; 2],
     /// How long requests wait in its queue: the mean RTT minus the minimum.
     queueing: Span,
@@ -46,10 +47,12 @@ struct KindRtt {
     min_rtt: WindowedMin,
 }
 
-/// Number of thrifty reads in a row that ask the same quorum, so that their requests can be batched.
+/// Number of thrifty reads in a row that ask the same quorum, so that their requests can be
+/// batched.
 const READS_PER_TURN: usize = 256;
 
-/// The replicas that a thrifty read leaves out at first. The set changes with each *turn* of `READS_PER_TURN` reads.
+/// The replicas that a thrifty read leaves out at first. The set changes with each *turn* of
+/// `READS_PER_TURN` reads.
 #[derive(Debug, Default)]
 pub(in crate::client) struct LeftOut {
     pub(in crate::client) replicas: Vec<ReplicaId>,
@@ -80,7 +83,8 @@ impl RttEstimates {
         let rtt = now.since(asked.at);
         let estimate = self.replicas.entry(replica).or_default();
         estimate.rtt.note(rtt.min(TIMEOUT_MAX));
-        // A longer RTT is no sign of a queue: the replica was disconnected, or had to prepare the answer.
+        // A longer RTT is no sign of a queue: the replica was disconnected, or had to prepare the
+        // answer.
         if rtt < TIMEOUT_MAX {
             let [at_once, with_sync] = &mut estimate.kinds;
             let kind = if asked.may_sync { with_sync } else { at_once };
@@ -90,7 +94,8 @@ impl RttEstimates {
         }
     }
 
-    /// Returns the time within which `count` replicas usually answer. Repeating a request earlier would only add load.
+    /// Returns the time within which `count` replicas usually answer. Repeating a request earlier
+    /// would only add load.
     pub(in crate::client) fn timeout(&self, count: usize) -> Span {
         let bound = self.nth(count, |estimate| estimate.rtt.bound());
         bound.min(TIMEOUT_MAX)
@@ -114,8 +119,9 @@ impl RttEstimates {
         !self.connected.contains(replica) || self.slow.is_slow(replica, now)
     }
 
-    /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: those that are slow or disconnected, and
-    /// the others in turn. Leaves out none if there are fewer than `quorum` others.
+    /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: those that
+    /// are slow or disconnected, and the others in turn. Leaves out none if there are fewer than
+    /// `quorum` others.
     pub(in crate::client) fn leave_out(
         &mut self,
         all: Vec<ReplicaId>,
@@ -136,14 +142,16 @@ impl RttEstimates {
         LeftOut { replicas, turn }
     }
 
-    /// Makes the next thrifty read ask another quorum, because the quorum of this turn did not suffice.
+    /// Makes the next thrifty read ask another quorum, because the quorum of this turn did not
+    /// suffice.
     pub(in crate::client) fn end_turn(&mut self, turn: usize) {
         if self.thrifty_reads / READS_PER_TURN == turn {
             self.thrifty_reads = (turn + 1).saturating_mul(READS_PER_TURN);
         }
     }
 
-    /// Returns one of these replicas, round robin. Skips slow and disconnected ones, unless there are no others.
+    /// Returns one of these replicas, round robin. Skips slow and disconnected ones, unless there
+    /// are no others.
     pub(in crate::client) fn pick(
         &mut self,
         among: impl IntoIterator<Item = ReplicaId>,

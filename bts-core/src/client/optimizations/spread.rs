@@ -1,5 +1,6 @@
-//! The spread of a client's takes of one template. A client that is alone takes ranked versions in their exact order.
-//! Competing clients would all choose the first one, so each chooses among more versions the more often it loses.
+//! The spread of a client's takes of one template. A client that is alone takes ranked
+//! versions in their exact order. Competing clients would all choose the first one, so each chooses
+//! among more versions the more often it loses.
 
 use crate::limits::SPREAD_MAX;
 use crate::time::{Span, Time};
@@ -8,7 +9,8 @@ use crate::time::{Span, Time};
 const GROWTH: u16 = 8;
 /// The spread halves after this many wins.
 const HALVES_AFTER_WINS: u32 = 64;
-/// The spread also halves after this time, so that a client with slow work soon returns to the exact order.
+/// The spread also halves after this time, so that a client with slow work soon returns to the
+/// exact order.
 const HALVES_AFTER: Span = Span::from_millis(1000);
 
 #[derive(Debug, Default)]

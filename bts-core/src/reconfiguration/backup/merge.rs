@@ -1,7 +1,9 @@
-//! Merges the snapshots of a backup. The operator does this, while the replicas serve the next generation.
+//! Merges the snapshots of a backup. The operator does this, while the replicas serve the
+//! next generation.
 //!
-//! Each correct replica copies its state when it ends the generation. A faulty one can write its snapshot later. Later entries, take
-//! requests and votes name a later generation. The merge verifies as the generation that has ended, so they are invalid.
+//! Each correct replica copies its state when it ends the generation. A faulty one can write its
+//! snapshot later. Later entries, take requests and votes name a later generation. The merge
+//! verifies as the generation that has ended, so they are invalid.
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ use crate::reconfiguration::state::merge_error::MergeError;
 use crate::reconfiguration::state::snapshot::Snapshot;
 use crate::verified::Verifier;
 
-/// An operator does not know the limit of the stores, and assumes these. Snapshots of the usual length may exceed them.
+/// An operator does not know the limit of the stores, and assumes these. Snapshots of the usual
+/// length may exceed them.
 const STORE_BYTES: u64 = 256 << 20;
 const STORE_BYTES_AFTER_SILENCE: u64 = 64 << 30;
 
@@ -65,12 +68,14 @@ impl BackupMerge {
         self.snapshots.file_to_fetch(from, files, underway)
     }
 
-    /// Admits larger snapshots. Call this if little arrives, because the merge may need a correct replica that has fallen behind.
+    /// Admits larger snapshots. Call this if little arrives, because the merge may need a correct
+    /// replica that has fallen behind.
     pub fn raise_limits(&mut self) {
         self.snapshots.raise_limits();
     }
 
-    /// Admits snapshots that are much longer than usual. Call this only if nothing arrives, because they may fill the disk.
+    /// Admits snapshots that are much longer than usual. Call this only if nothing arrives, because
+    /// they may fill the disk.
     pub fn raise_length_limit(&mut self) {
         self.snapshots.set_store_bytes(STORE_BYTES_AFTER_SILENCE);
     }

@@ -1,7 +1,9 @@
-//! Restores: turns the initial state of an earlier generation, which is a backup, into that of a new one.
+//! Restores: turns the initial state of an earlier generation, which is a backup, into
+//! that of a new one.
 //!
-//! The cluster may have lived on after the backup, and nobody knows how long. So the number of the new generation and its floor
-//! follow from the wall clock. It outruns all versions, and generations that last well over a minute.
+//! The cluster may have lived on after the backup, and nobody knows how long. So the number of the
+//! new generation and its floor follow from the wall clock. It outruns all versions, and
+//! generations that last well over a minute.
 
 use std::sync::Arc;
 
@@ -20,7 +22,8 @@ use crate::reconfiguration::state::merge::MergedState;
 use crate::time::Span;
 use crate::verified::Verifier;
 
-/// 1 January 2026, as the time since 1970. Generations count the minutes since then, and versions the microseconds.
+/// 1 January 2026, as the time since 1970. Generations count the minutes since then, and versions
+/// the microseconds.
 const EPOCH: Span = Span::from_millis(1_767_225_600_000);
 const MINUTE_MICROS: u64 = 60_000_000;
 
@@ -35,8 +38,10 @@ pub enum RestoreError {
     Clock,
 }
 
-/// Reads the initial state of `saved` from `backup`, and stores that of the new generation in `target`. `now` is the time since
-/// 1970. The backup is trusted: its signatures are not checked again. `omitted` selects the files that it lacks.
+/// Reads the initial state of `saved` from `backup`, and stores that of the new generation in
+/// `target`. `now` is the time since
+/// 1970. The backup is trusted: its signatures are not checked again. `omitted` selects the files
+///       that it lacks.
 pub fn restore(
     saved: &Arc<Configuration>,
     now: Span,
@@ -78,8 +83,8 @@ pub fn restore(
     Ok(state.store(next, saved.signing_context(), target))
 }
 
-/// Ends the leases among the present replacements, and moves each key above `floor`. The new version of a key follows from an
-/// unsigned request in the name of its author, as after an expiry.
+/// Ends the leases among the present replacements, and moves each key above `floor`. The new
+/// version of a key follows from an unsigned request in the name of its author, as after an expiry.
 fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64) {
     for id in std::mem::take(&mut state.swapped) {
         let Some(swap) = state.last_take(&id).cloned() else {

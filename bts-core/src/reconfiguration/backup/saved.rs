@@ -1,4 +1,5 @@
-//! Reads the state in a backup: its decisions, the files that it needs, and the tuples that refer to them.
+//! Reads the state in a backup: its decisions, the files that it needs, and the tuples
+//! that refer to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +49,8 @@ impl SavedState {
         })
     }
 
-    /// Returns the files that stored anchors name. Each comes with the parents of these anchors, as version 0 of their entries.
+    /// Returns the files that stored anchors name. Each comes with the parents of these anchors, as
+    /// version 0 of their entries.
     pub fn stored_files(&self) -> BTreeMap<FileRef, BTreeSet<VersionId>> {
         let mut files = BTreeMap::<_, BTreeSet<_>>::new();
         let present = self.decisions.swapped.iter();
@@ -109,7 +111,8 @@ impl SavedState {
         Ok(tuples)
     }
 
-    /// Passes each present tuple to `visit`, with version 0 of its entry. Reads all chunks of the state.
+    /// Passes each present tuple to `visit`, with version 0 of its entry. Reads all chunks of the
+    /// state.
     pub fn for_each_tuple(
         &self,
         files: &dyn Files,

@@ -10,7 +10,8 @@ use crate::reconfiguration::change::Transition;
 use crate::reconfiguration::transition::start::{LogSummary, LogWriter};
 use crate::replica::Record;
 
-/// The data directory of a stopped replica, which may have been faulty. The methods return what can still be read, unverified.
+/// The data directory of a stopped replica, which may have been faulty. The methods return what can
+/// still be read, unverified.
 pub trait DataDirectory {
     fn transitions(&self) -> Vec<Transition>;
 
@@ -20,7 +21,8 @@ pub trait DataDirectory {
     /// Returns whether all checksums of the log are right, so that a replica would start with it.
     fn is_intact(&self) -> bool;
 
-    /// Returns whether the replica has stopped because too many of its peers had lost records.
+    /// Returns whether the replica has stopped because too many of its peers had lost records
+    ///
     fn dissents(&self) -> bool;
 
     /// Returns the records of the log, in the order of their numbers.
@@ -36,12 +38,14 @@ pub trait DataDirectory {
 /// A directory, and what the operator knows about its origin.
 #[derive(Clone, Copy)]
 pub struct SourcedDirectory<'a> {
-    /// The name of the replica whose owner has supplied the directory. The directory itself can claim any name.
+    /// The name of the replica whose owner has supplied the directory. The directory itself can
+    /// claim any name.
     pub source: Option<&'a str>,
     pub directory: &'a dyn DataDirectory,
 }
 
-/// What a rescue has found in a directory. The files of large values are taken from all directories, whatever their logs.
+/// What a rescue has found in a directory. The files of large values are taken from all
+/// directories, whatever their logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The log is intact, and no directory knows of later records of its replica.
@@ -51,13 +55,15 @@ pub enum Finding {
     Invalid(u64),
     /// Another directory knows of records that this one lacks.
     OlderCopy,
-    /// The replica has written to this log after it had lost records that another directory knows of.
+    /// The replica has written to this log after it had lost records that another directory knows
+    /// of.
     RolledBack,
     /// The replica has never served with this log.
     Unaccepted,
     /// The operator has named no source, so the log is no witness.
     UnknownSource,
-    /// The log names another replica than its source, or the source was no member. So the log is no witness.
+    /// The log names another replica than its source, or the source was no member. So the log is no
+    /// witness.
     OtherSource,
     /// The log is from before the last full change or checkpoint.
     Behind,
@@ -117,7 +123,8 @@ impl fmt::Debug for SourcedDirectory<'_> {
     }
 }
 
-/// Returns the replica for which a directory from this source testifies. Otherwise returns why the directory is no witness.
+/// Returns the replica for which a directory from this source testifies. Otherwise returns why the
+/// directory is no witness.
 pub(super) fn witness_of(
     directory: &dyn DataDirectory,
     source: Option<PublicKey>,
@@ -139,7 +146,8 @@ pub(super) fn witness_of(
         .ok_or(Finding::OtherSource)
 }
 
-/// Judges the log of a witness, without its records. `all` are the writers of the logs of all directories.
+/// Judges the log of a witness, without its records. `all` are the writers of the logs of all
+/// directories.
 pub(super) fn judge(
     directory: &dyn DataDirectory,
     witness: ReplicaId,

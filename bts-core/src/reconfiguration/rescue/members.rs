@@ -30,7 +30,8 @@ pub enum Trust {
     Foreign,
 }
 
-/// The configurations that follow from a cluster file. If one of them is real, so are all later ones.
+/// The configurations that follow from a cluster file. If one of them is real, so are all later
+/// ones.
 pub(super) struct Lineage {
     /// The verified transitions, oldest first.
     pub(super) transitions: Vec<Transition>,
@@ -57,7 +58,8 @@ impl Lineage {
             let Ok(next) = transition.verify(&known) else {
                 return false;
             };
-            // Replicas keep only the latest checkpoints, so `known` may be much older than the configuration that has ended.
+            // Replicas keep only the latest checkpoints, so `known` may be much older than the
+            // configuration that has ended.
             let ended = known.at(transition.generation - 1, transition.ended);
             configurations.push(std::mem::replace(&mut known, Arc::new(next)));
             configurations.push(Arc::new(ended));
@@ -79,9 +81,11 @@ impl Lineage {
         }
     }
 
-    /// Drops the configurations before the first one that enough witnesses have reached. Returns `None` if there is none.
+    /// Drops the configurations before the first one that enough witnesses have reached. Returns
+    /// `None` if there is none.
     ///
-    /// A forger also chooses `f`. So the witnesses must be at least two, and most of the named sources.
+    /// A forger also chooses `f`. So the witnesses must be at least two, and most of the named
+    /// sources.
     pub(super) fn confirmed(mut self, directories: &[SourcedDirectory<'_>]) -> Option<Self> {
         let with_logs = directories
             .iter()
@@ -119,7 +123,8 @@ impl Lineage {
         last
     }
 
-    /// Returns the transitions of a directory that lead beyond these configurations, or to others. They may be forged.
+    /// Returns the transitions of a directory that lead beyond these configurations, or to others.
+    /// They may be forged.
     pub(super) fn missed_transitions(&self, directory: &dyn DataDirectory) -> Vec<Transition> {
         let first = self.configurations[0].generation().number;
         let mut missed = directory.transitions();
@@ -132,7 +137,8 @@ impl Lineage {
         missed
     }
 
-    /// Returns whether a directory proves that one of these configurations has also ended in another way.
+    /// Returns whether a directory proves that one of these configurations has also ended in
+    /// another way.
     pub(super) fn is_forked_by(&self, directory: &dyn DataDirectory) -> bool {
         self.missed_transitions(directory).iter().any(|other| {
             let mut configurations = self.configurations.iter();
@@ -154,7 +160,8 @@ impl Lineage {
         full.any(|known| Some(known.ended_since()) == began)
     }
 
-    /// Returns the dissent with which the replica of a directory would answer the transition that ends its log.
+    /// Returns the dissent with which the replica of a directory would answer the transition that
+    /// ends its log.
     pub(super) fn dissent_of(&self, directory: &dyn DataDirectory) -> Option<Dissent> {
         let log = directory.log()?;
         let LogWriter { key, context, .. } = *log.writer.as_ref()?;
@@ -166,7 +173,8 @@ impl Lineage {
     }
 }
 
-/// Returns whether a directory is that of its source, and this is the newest configuration that it knows.
+/// Returns whether a directory is that of its source, and this is the newest configuration that it
+/// knows.
 fn has_stopped_in(
     directory: &dyn DataDirectory,
     source: PublicKey,

@@ -1,7 +1,8 @@
 //! Rescues: turns the data directories of stopped replicas into the state of a backup.
 //!
-//! Each directory is the statement of one replica, which may lie. Signed records prove themselves. Everything else needs
-//! *witnesses*: the replicas that the operator names as the sources of the directories, each counted once.
+//! Each directory is the statement of one replica, which may lie. Signed records prove themselves.
+//! Everything else needs *witnesses*: the replicas that the operator names as the sources of the
+//! directories, each counted once.
 
 mod directory;
 mod members;
@@ -40,7 +41,8 @@ use crate::verified::Verifier;
 pub struct Rescue {
     /// What each directory was good for, in the order of the directories.
     pub findings: Vec<Finding>,
-    /// The indexes of the directories which claim that the cluster went on after more than `f` replicas had lost records.
+    /// The indexes of the directories which claim that the cluster went on after more than `f`
+    /// replicas had lost records.
     pub dissenters: Vec<usize>,
     pub state: Result<RescuedState, NoState>,
 }
@@ -65,8 +67,8 @@ pub struct RescuedState {
     pub transitions: Vec<Transition>,
     /// Names the stored state, like the genesis of a backup.
     pub genesis: Genesis,
-    /// No write is missing that ended before this time, in milliseconds since 1970 by the clocks of the replicas. `None` if the
-    /// directories prove no such time.
+    /// No write is missing that ended before this time, in milliseconds since 1970 by the clocks of
+    /// the replicas. `None` if the directories prove no such time.
     pub complete_until_ms: Option<u64>,
     /// `None` if `n-f` logs are whole, and no directory knows of later records.
     pub doubts: Option<Doubts>,
@@ -88,8 +90,8 @@ pub enum RescueError {
     Merge(#[from] MergeError),
 }
 
-/// Stores the newest state that the directories prove in `files`. Verifies each signature and hash. The result does not depend on
-/// the order of the directories.
+/// Stores the newest state that the directories prove in `files`. Verifies each signature and hash.
+/// The result does not depend on the order of the directories.
 pub fn rescue(
     file: &ClusterFile,
     directories: &[SourcedDirectory<'_>],
@@ -220,7 +222,8 @@ impl<'a> Logs<'a> {
             }
             logs.findings.push(finding);
         }
-        // A few witnesses could omit entries of the initial state. But a dissenter may hold a state that it has refused.
+        // A few witnesses could omit entries of the initial state. But a dissenter may hold a state
+        // that it has refused.
         let mut stored = directories
             .iter()
             .flat_map(|given| given.directory.transitions());
@@ -266,7 +269,8 @@ impl<'a> Logs<'a> {
         finding
     }
 
-    /// Adds a log that may lack records. Each log begins with the initial state, so the archive is a second copy of that part.
+    /// Adds a log that may lack records. Each log begins with the initial state, so the archive is
+    /// a second copy of that part.
     fn add_partial(
         &mut self,
         finding: Finding,
@@ -311,7 +315,8 @@ impl<'a> Logs<'a> {
         witnesses.len() >= self.verifier.configuration().size().weak_quorum()
     }
 
-    /// Returns whether the logs of other generations may have data that these logs have never had, or hide.
+    /// Returns whether the logs of other generations may have data that these logs have never had,
+    /// or hide.
     fn may_displace_data(
         &self,
         dissenters: &[usize],
@@ -345,14 +350,16 @@ impl<'a> Logs<'a> {
         ))
     }
 
-    /// Returns the time that the logs of `n-f` witnesses reach. A correct one of them has stored each earlier write.
+    /// Returns the time that the logs of `n-f` witnesses reach. A correct one of them has stored
+    /// each earlier write.
     fn complete_until_ms(&self) -> Option<u64> {
         let needed = self.verifier.configuration().size().all_but_f();
         reached_by(needed, self.written_at_ms.values().copied())
     }
 }
 
-/// Stores an archive in `files`, with each chunk from any directory that has it undamaged. Returns `None` if none has one of them.
+/// Stores an archive in `files`, with each chunk from any directory that has it undamaged. Returns
+/// `None` if none has one of them.
 fn copy_archive(
     archive: FileId,
     directories: &[SourcedDirectory<'_>],

@@ -1,5 +1,5 @@
-//! Unites logs. The union has each write and each decision that one of the logs proves. In doubt it keeps an entry, because
-//! a task that runs twice does less harm than one that is lost.
+//! Unites logs. The union has each write and each decision that one of the logs proves. In
+//! doubt it keeps an entry, because a task that runs twice does less harm than one that is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,19 +20,23 @@ use crate::verified::{Verified, Verifier};
 /// Why a rescued state may lack the last writes, and may have tuples that were taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Doubts {
-    /// The number of witnesses with whole logs. With at most `f`, a faulty replica among them could also have hidden older data.
+    /// The number of witnesses with whole logs. With at most `f`, a faulty replica among them could
+    /// also have hidden older data.
     pub whole: usize,
     /// The size of the cluster that has written the logs.
     pub size: ClusterSize,
     /// The entries that are kept although they may have been removed.
     pub disputed: u64,
-    /// The entries that are left out because nothing shows that their creators had the right to write them.
+    /// The entries that are left out because nothing shows that their creators had the right to
+    /// write them.
     pub unauthorized: u64,
     /// Whether other logs have writes or decisions that all whole logs lack.
     pub has_later_records: bool,
-    /// Whether the cluster may have gone on after a change or a checkpoint, with data that no usable directory has.
+    /// Whether the cluster may have gone on after a change or a checkpoint, with data that no
+    /// usable directory has.
     pub may_lack_a_change: bool,
-    /// Whether the cluster may have gone on after more than `f` replicas had lost records, so that it has two histories.
+    /// Whether the cluster may have gone on after more than `f` replicas had lost records, so that
+    /// it has two histories.
     pub has_forked: bool,
 }
 
@@ -54,7 +58,8 @@ impl Doubts {
     }
 }
 
-/// Returns the union of logs. `initial` is the state with which they began. The rescue has logs from this many `sources`.
+/// Returns the union of logs. `initial` is the state with which they began. The rescue has logs
+/// from this many `sources`.
 pub(super) fn unite(
     verifier: &Verifier,
     logs: &BTreeSet<Log>,
@@ -105,7 +110,8 @@ pub(super) fn unite(
 /// A log with its contents.
 type ReadLog<'a> = (&'a Log, &'a Snapshot);
 
-/// Returns the entries whose decisions were collected. A tombstone has no signature, so it counts only with the `needed` witnesses.
+/// Returns the entries whose decisions were collected. A tombstone has no signature, so it counts
+/// only with the `needed` witnesses.
 fn find_removed(
     logs: &[ReadLog<'_>],
     initial: Option<&SavedState>,
@@ -132,7 +138,8 @@ fn find_removed(
     removed
 }
 
-/// Returns a state with the decisions about the entries that are not removed, and with the take requests that have probably won.
+/// Returns a state with the decisions about the entries that are not removed, and with the take
+/// requests that have probably won.
 fn find_winners(logs: &[ReadLog<'_>], removed: &RemovedRanges, size: ClusterSize) -> MergedState {
     let mut merged = MergedState::default();
     let snapshots = logs.iter().map(|(_, snapshot)| *snapshot);
@@ -159,9 +166,10 @@ fn find_winners(logs: &[ReadLog<'_>], removed: &RemovedRanges, size: ClusterSize
     merged
 }
 
-/// Returns the take request with the highest prepared certificate, or else the one with the most first votes, if these are from
-/// `f+1` witnesses. In both cases a correct replica has checked the rights of its client. With `n-f` whole logs, this is the decided
-/// request if there is one.
+/// Returns the take request with the highest prepared certificate, or else the one with the most
+/// first votes, if these are from `f+1` witnesses. In both cases a correct replica has checked the
+/// rights of its client. With `n-f` whole logs, this is the decided request if there is one
+///
 fn probable_winner(logs: &[ReadLog<'_>], id: &VersionId, size: ClusterSize) -> Option<TakeHash> {
     let prepared = logs
         .iter()

@@ -1,9 +1,10 @@
-//! Archives: the form of snapshots and initial states. An archive has four lists of items. Each list is cut into *chunks*, and a
-//! *manifest* names the chunks. The hash of the manifest identifies the archive.
+//! Archives: the form of snapshots and initial states. An archive has four lists of items. Each
+//! list is cut into *chunks*, and a *manifest* names the chunks. The hash of the manifest
+//! identifies the archive.
 //!
-//! The items themselves determine where chunks end (content-defined chunking, as in Muthitacharoen, Chen and Mazières, "A
-//! low-bandwidth network file system", 2001). So archives that differ in a few items share most of their chunks, and a replica
-//! stores and fetches each chunk once.
+//! The items themselves determine where chunks end (content-defined chunking, as in Muthitacharoen,
+//! Chen and Mazières, "A low-bandwidth network file system", 2001). So archives that differ in a
+//! few items share most of their chunks, and a replica stores and fetches each chunk once.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -35,8 +36,8 @@ pub enum List {
     Winners,
     /// [`Note`]s. They are apart from the other lists, because they differ between replicas.
     Notes,
-    /// The certificates of the winners, in the same order. Each replica has other ones, and a merge needs few of them. So they are
-    /// fetched only on demand. An initial state has none.
+    /// The certificates of the winners, in the same order. Each replica has other ones, and a merge
+    /// needs few of them. So they are fetched only on demand. An initial state has none.
     Certificates,
 }
 
@@ -49,10 +50,12 @@ impl List {
     ];
 }
 
-/// What a replica knows besides entries and winners. An initial state has only `Removed` and `Settled`.
+/// What a replica knows besides entries and winners. An initial state has only `Removed` and
+/// `Settled`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note {
-    /// The next chunk of certificates begins with the one about this version. The first chunk has no such note.
+    /// The next chunk of certificates begins with the one about this version. The first chunk has
+    /// no such note.
     CertificatesFrom(VersionId),
     /// The replica's first vote went to this take request.
     FirstVote(SignedBytes),
@@ -105,8 +108,9 @@ impl Manifest {
         })
     }
 
-    /// Returns whether a correct replica could have written these chunks: none is repeated or too long, and only the last one of
-    /// each list is short. So a limit on bytes also bounds the number of files, and the memory for one of them.
+    /// Returns whether a correct replica could have written these chunks: none is repeated or too
+    /// long, and only the last one of each list is short. So a limit on bytes also bounds the
+    /// number of files, and the memory for one of them.
     pub(in crate::reconfiguration) fn is_well_formed(&self) -> bool {
         let distinct: BTreeSet<_> = self.all().map(|chunk| chunk.hash).collect();
         let short = self.all().filter(|chunk| chunk.length < CHUNK_BYTES_MIN);
@@ -148,7 +152,8 @@ impl<'a> ArchiveWriter<'a> {
         }
     }
 
-    /// Adds an entry from a stored chunk with these bytes. A merge mostly writes the same chunk again, which then needs no hash.
+    /// Adds an entry from a stored chunk with these bytes. A merge mostly writes the same chunk
+    /// again, which then needs no hash.
     pub(in crate::reconfiguration) fn copy_entry(
         &mut self,
         entry: &[u8],
@@ -225,7 +230,8 @@ impl std::fmt::Debug for ArchiveWriter<'_> {
     }
 }
 
-/// An archive that a replica fetches: first its manifest, then the chunks that the replica lacks, except for certificates.
+/// An archive that a replica fetches: first its manifest, then the chunks that the replica lacks,
+/// except for certificates.
 #[derive(Debug)]
 pub(in crate::reconfiguration) struct Fetch {
     pub(in crate::reconfiguration) archive: FileId,
@@ -286,7 +292,8 @@ impl Fetch {
     }
 }
 
-/// Returns the operation that deletes all files except those of these archives, if their manifests can be read.
+/// Returns the operation that deletes all files except those of these archives, if their manifests
+/// can be read.
 pub(in crate::reconfiguration) fn keep_only(
     archives: impl IntoIterator<Item = FileId>,
     files: &dyn Files,
@@ -349,7 +356,8 @@ fn store(bytes: &[u8], files: &dyn Files) -> FileId {
     file
 }
 
-/// Returns a cheap hash (Fibonacci hashing of each word). Whoever influences it can only make chunks as short or long as allowed.
+/// Returns a cheap hash (Fibonacci hashing of each word). Whoever influences it can only make
+/// chunks as short or long as allowed.
 fn fingerprint(bytes: &[u8]) -> u64 {
     let mix = |hash: u64, word: &[u8; 8]| {
         let mixed = (hash ^ u64::from_le_bytes(*word)).wrapping_mul(0x9e37_79b9_7f4a_7c15);

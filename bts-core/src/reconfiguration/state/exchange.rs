@@ -1,7 +1,7 @@
 //! The snapshots that a stopped replica or an operator fetches, and their limits.
 //!
-//! A chunk is *rare* if at most `f` snapshots have it. Only rare chunks can be the invention of faulty replicas, so the limits
-//! count their bytes.
+//! A chunk is *rare* if at most `f` snapshots have it. Only rare chunks can be the invention of
+//! faulty replicas, so the limits count their bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,7 +77,8 @@ impl Snapshots {
         }
     }
 
-    /// Notes a header from a status or a proposal. Returns its signer, unless the header is invalid or the snapshot is discarded.
+    /// Notes a header from a status or a proposal. Returns its signer, unless the header is invalid
+    /// or the snapshot is discarded.
     pub(in crate::reconfiguration) fn announce(
         &mut self,
         header: &SignedBytes,
@@ -112,7 +113,8 @@ impl Snapshots {
         self.admit();
     }
 
-    /// Returns the headers of the discarded snapshots. Peers then discard a replica that has shown them another one.
+    /// Returns the headers of the discarded snapshots. Peers then discard a replica that has shown
+    /// them another one.
     pub(in crate::reconfiguration) fn discarded_headers(&self) -> Vec<SignedBytes> {
         let of_discarded = self
             .discarded
@@ -141,7 +143,8 @@ impl Snapshots {
         }
     }
 
-    /// Raises the limits if they exclude a snapshot. It may be that of a correct replica which has fallen behind.
+    /// Raises the limits if they exclude a snapshot. It may be that of a correct replica which has
+    /// fallen behind.
     pub(in crate::reconfiguration) fn raise_limits(&mut self) {
         if self
             .announced
@@ -181,7 +184,8 @@ impl Snapshots {
         is_allowed.then(|| fetch.next(files, underway))?
     }
 
-    /// Returns the replicas whose snapshots have arrived and are within the limits, the cheapest first.
+    /// Returns the replicas whose snapshots have arrived and are within the limits, the cheapest
+    /// first.
     pub(in crate::reconfiguration) fn usable(&self) -> Vec<ReplicaId> {
         let costs =
             self.announced
@@ -236,7 +240,8 @@ impl Snapshots {
         })
     }
 
-    /// Returns the limit on the length of an initial state. A store may exceed its limit, for example after the limit was lowered.
+    /// Returns the limit on the length of an initial state. A store may exceed its limit, for
+    /// example after the limit was lowered.
     pub(in crate::reconfiguration) fn state_bytes_max(&self) -> u64 {
         self.store_bytes.max(self.own_length())
     }
@@ -263,7 +268,8 @@ impl Snapshots {
         for list in List::ALL {
             let faults = self.size().faults();
             let rare = bytes_held_by_at_most(faults, &manifests, list);
-            // A faulty replica can make chunks look common by naming them, but it cannot hide that `f+1` snapshots lack them.
+            // A faulty replica can make chunks look common by naming them, but it cannot hide that
+            // `f+1` snapshots lack them.
             let missed = bytes_held_by_at_most(manifests.len() - faults - 1, &manifests, list);
             let limit = with_margin(self.usual(missed.into_values())).saturating_mul(self.growth);
             for (replica, bytes) in rare {
@@ -286,7 +292,8 @@ impl Snapshots {
         }
     }
 
-    /// Returns the `(f+1)`-th largest length, which faulty replicas cannot raise above those of all correct ones.
+    /// Returns the `(f+1)`-th largest length, which faulty replicas cannot raise above those of all
+    /// correct ones.
     fn usual(&self, lengths: impl Iterator<Item = u64>) -> u64 {
         reached_by(self.size().weak_quorum(), lengths).unwrap_or(0)
     }
@@ -300,7 +307,8 @@ fn with_margin(usual: u64) -> u64 {
     usual.saturating_add(MARGIN_BYTES).saturating_mul(2)
 }
 
-/// Returns for each snapshot the length of those chunks in one list that at most `most` snapshots have.
+/// Returns for each snapshot the length of those chunks in one list that at most `most` snapshots
+/// have.
 fn bytes_held_by_at_most(
     most: usize,
     manifests: &BTreeMap<ReplicaId, &Manifest>,

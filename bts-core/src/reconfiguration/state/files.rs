@@ -1,5 +1,5 @@
-//! The files of a reconfiguration. Those of [archives](super::archive) are named by their hash, so a replica can fetch them from
-//! anybody.
+//! The files of a reconfiguration. Those of [archives](super::archive) are named by their hash, so
+//! a replica can fetch them from anybody.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,8 @@ use thiserror::Error;
 use crate::hash::{Digest, FileId};
 use crate::time::Span;
 
-/// The least and the greatest length of a part in which a file is fetched. The last part may be shorter.
+/// The least and the greatest length of a part in which a file is fetched. The last part may be
+/// shorter.
 pub(in crate::reconfiguration) const PART_BYTES_MIN: u64 = 16 << 10;
 pub(in crate::reconfiguration) const PART_BYTES_MAX: u64 = 1 << 20;
 /// A part should take about this long, because votes wait behind it.
@@ -39,14 +40,17 @@ pub enum FileOp {
     KeepOnly(BTreeSet<Digest>),
 }
 
-/// The stored manifests and chunks. Archives are too large for memory, so the state machine reads and writes them piece by piece.
+/// The stored manifests and chunks. Archives are too large for memory, so the state machine reads
+/// and writes them piece by piece.
 pub trait Files {
     fn has(&self, file: FileId) -> bool;
 
-    /// Returns the bytes of a file, if they have its hash. A damaged file is deleted, so that the replica fetches it again.
+    /// Returns the bytes of a file, if they have its hash. A damaged file is deleted, so that the
+    /// replica fetches it again.
     fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable>;
 
-    /// Stores a file durably, if the disk has room. Afterwards [`has`](Self::has) tells whether it had.
+    /// Stores a file durably, if the disk has room. Afterwards [`has`](Self::has) tells whether it
+    /// had.
     fn write(&self, file: FileId, bytes: &[u8]);
 
     fn delete(&self, file: FileId);

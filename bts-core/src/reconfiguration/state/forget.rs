@@ -1,4 +1,5 @@
-//! Removes from a merged state what operators have dropped, and what the next generation need not know.
+//! Removes from a merged state what operators have dropped, and what the next generation
+//! need not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use crate::tombstones::{CreatorSession, RemovedRanges};
 use crate::verified::{Verified, Verifier};
 
 impl MergedState {
-    /// Turns the state of the configuration that ends into that of the next generation, and returns this generation.
+    /// Turns the state of the configuration that ends into that of the next generation, and returns
+    /// this generation.
     pub fn forget(&mut self, ending: &Verifier, drops: &[Selection]) -> Generation {
         let mut next = ending.configuration().generation();
         next.number += 1;
@@ -33,7 +35,8 @@ impl MergedState {
         next
     }
 
-    /// Removes the selected replacements of tuples and values of logs, and deletes the selected keys as if they had expired.
+    /// Removes the selected replacements of tuples and values of logs, and deletes the selected
+    /// keys as if they had expired.
     pub(in crate::reconfiguration) fn drop_selected(
         &mut self,
         ending: &Verifier,
@@ -64,7 +67,8 @@ impl MergedState {
                 removed.insert(&id);
                 continue;
             };
-            // The deletion is as old as the value, so nothing remains of a key that was written long ago.
+            // The deletion is as old as the value, so nothing remains of a key that was written
+            // long ago.
             let content = ContentHash(swap.hash().0);
             let expiry = TakeRequest::expiry(
                 swap.client,
@@ -79,8 +83,9 @@ impl MergedState {
         self.removed = removed.into_ranges().collect();
     }
 
-    /// Forgets the deleted keys whose take requests are all old, and raises the floor above their versions. A key stays while its
-    /// name has one with a higher index, because clients search such keys only up to the first unwritten one.
+    /// Forgets the deleted keys whose take requests are all old, and raises the floor above their
+    /// versions. A key stays while its name has one with a higher index, because clients search
+    /// such keys only up to the first unwritten one.
     fn forget_keys(&mut self, next: &mut Generation) {
         let mut forgotten = Vec::new();
         let mut kept_name = None;
@@ -100,8 +105,8 @@ impl MergedState {
         }
     }
 
-    /// Forgets the decisions of old take requests, unless they prove a present replacement. A tuple that such a decision has
-    /// ended gets a tombstone.
+    /// Forgets the decisions of old take requests, unless they prove a present replacement. A tuple
+    /// that such a decision has ended gets a tombstone.
     fn forget_decisions(&mut self, next: Generation, removed: &mut RemovedRanges) {
         let swapped = &self.swapped;
         let mut is_kept = |take: &TakeRequest| {
@@ -115,7 +120,8 @@ impl MergedState {
         self.recovered.retain(|_, take| is_kept(take));
     }
 
-    /// Returns the tombstones of recent tuples, of logs, and of old tuples that a kept swap would otherwise make present.
+    /// Returns the tombstones of recent tuples, of logs, and of old tuples that a kept swap would
+    /// otherwise make present.
     fn needed_tombstones(
         &self,
         next: Generation,

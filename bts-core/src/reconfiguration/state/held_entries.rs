@@ -1,5 +1,5 @@
-//! Reads the entries of several snapshots side by side, as in a merge sort. It holds one chunk of each snapshot in memory. Snapshots
-//! agree on most entries, and of these it decodes only the ids.
+//! Reads the entries of several snapshots side by side, as in a merge sort. It holds one chunk of
+//! each snapshot in memory. Snapshots agree on most entries, and of these it decodes only the ids.
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
@@ -111,7 +111,8 @@ impl<'a> HeldEntries<'a> {
         }
         let trusting = &self.trusting;
         let heads = self.cursors.iter().filter_map(Cursor::head);
-        // Only items with the least id are compared further. Long items of faulty replicas may wait behind all others.
+        // Only items with the least id are compared further. Long items of faulty replicas may wait
+        // behind all others.
         let id = heads.clone().map(Item::id).min();
         let heads = heads.filter(|head| Some(head.id()) == id);
         let Some(least) = heads.min_by(|a, b| compare(trusting, a, b)).cloned() else {
@@ -144,7 +145,8 @@ impl<'a> HeldEntries<'a> {
         entry.decode(&self.trusting)
     }
 
-    /// Returns a copy of a content whose signature is valid. The copies can differ only in their signatures.
+    /// Returns a copy of a content whose signature is valid. The copies can differ only in their
+    /// signatures.
     fn valid_copy<'b>(&self, copies: &'b [Item]) -> Result<&'b Item, MergeError> {
         let weak_quorum = self.checking.configuration().size().weak_quorum();
         let is_confirmed = |copy: &&Item| {

@@ -1,7 +1,7 @@
-//! The initial state of the next configuration: an [archive](super::archive), from which each replica fills its new
-//! write-ahead log. Votes of the old configuration are not valid in the next one. Instead, each decision contains a path in a
-//! Merkle tree whose root is part of the new configuration. So replicas can verify old decisions without knowing earlier
-//! configurations.
+//! The initial state of the next configuration: an [archive](super::archive), from which
+//! each replica fills its new write-ahead log. Votes of the old configuration are not valid in the
+//! next one. Instead, each decision contains a path in a Merkle tree whose root is part of the new
+//! configuration. So replicas can verify old decisions without knowing earlier configurations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ impl MergedState {
         self.store(generation, ending.configuration().signing_context(), files)
     }
 
-    /// Stores this state as the initial state of a generation. The result depends only on the state, and on the cluster in `context`.
+    /// Stores this state as the initial state of a generation. The result depends only on the
+    /// state, and on the cluster in `context`.
     pub fn store(
         self,
         generation: Generation,
@@ -62,8 +63,8 @@ impl MergedState {
     }
 }
 
-/// Passes the first records of a configuration's write-ahead log to `log`, each as the encoding of a [`Record`]. `files` must have
-/// the initial state of its genesis.
+/// Passes the first records of a configuration's write-ahead log to `log`, each as the encoding of
+/// a [`Record`]. `files` must have the initial state of its genesis.
 pub fn read_initial_state<E: From<Unreadable>>(
     configuration: &Arc<Configuration>,
     files: &dyn Files,
@@ -117,7 +118,8 @@ fn merkle_tree<'a>(
     Tree::new(takes.into_iter().map(leaf).collect())
 }
 
-/// Returns the payload of the votes for a take request. Their ballot and generation do not matter any more.
+/// Returns the payload of the votes for a take request. Their ballot and generation do not matter
+/// any more.
 fn statement_of(take: &Verified<TakeRequest>) -> Vec<u8> {
     let statement = Statement {
         id: take.id.clone(),

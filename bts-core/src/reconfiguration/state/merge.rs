@@ -1,4 +1,5 @@
-//! Merges snapshots into one state, which depends only on the snapshots. docs/protocol-extensions.md has the rules.
+//! Merges snapshots into one state, which depends only on the snapshots.
+//! docs/protocol-extensions.md has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +19,18 @@ use crate::verified::{Verified, Verifier};
 /// The state with which the next configuration begins.
 #[derive(Clone, Debug, Default)]
 pub struct MergedState {
-    /// Tombstones: removed entries whose decisions were garbage-collected, as ranges of their counters within a session.
+    /// Tombstones: removed entries whose decisions were garbage-collected, as ranges of their
+    /// counters within a session.
     pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
     /// Take requests that win because a snapshot has their decision.
     pub decided: BTreeMap<VersionId, Verified<TakeRequest>>,
-    /// Take requests that win because the votes in the snapshots determine them. They have no certificate.
+    /// Take requests that win because the votes in the snapshots determine them. They have no
+    /// certificate.
     pub recovered: BTreeMap<VersionId, Verified<TakeRequest>>,
     /// The stored chunks with the present contents of version 0.
     pub written: Manifest,
-    /// The later versions that are present. Each is the replacement of a swap in `decided` or `recovered`.
+    /// The later versions that are present. Each is the replacement of a swap in `decided` or
+    /// `recovered`.
     pub swapped: BTreeSet<VersionId>,
     /// The settled watermark of each session with a take request in `decided` or `recovered`.
     pub settled: BTreeMap<ClientId, TakeNumber>,
@@ -38,7 +42,8 @@ impl MergedState {
         self.decided.iter().chain(&self.recovered)
     }
 
-    /// Returns the next version of each entry whose last take request is a swap. It is present, unless the entry was removed.
+    /// Returns the next version of each entry whose last take request is a swap. It is present,
+    /// unless the entry was removed.
     pub(in crate::reconfiguration) fn replacements(&self) -> impl Iterator<Item = VersionId> {
         let swaps = self.takes().filter(|(_, take)| take.replacement.is_some());
         let last = swaps.filter(|(id, _)| self.last_take(id).is_some_and(|last| last.id == **id));
@@ -66,8 +71,8 @@ impl MergedState {
     }
 }
 
-/// Merges the snapshots of at least `P` replicas of the configuration that ends. Stores the present contents of version 0 in
-/// `files`, except those that `drops` select.
+/// Merges the snapshots of at least `P` replicas of the configuration that ends. Stores the present
+/// contents of version 0 in `files`, except those that `drops` select.
 pub fn merge(
     ending: &Verifier,
     snapshots: &[&Snapshot],
@@ -105,8 +110,8 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// Returns whether `f+1` replicas report that the entry was removed and that they have collected the decision. Up to `f`
-    /// reports may all be lies.
+    /// Returns whether `f+1` replicas report that the entry was removed and that they have
+    /// collected the decision. Up to `f` reports may all be lies.
     fn is_removed(&self, id: &VersionId) -> bool {
         let reports = self
             .snapshots
@@ -148,8 +153,9 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Applies to exactly `P` of the snapshots, as if they were promises for a ballot above all others. Snapshots are as
-    /// binding as promises, because stopped replicas do not vote any more.
+    /// Applies to exactly `P` of the snapshots, as if they were promises for a ballot above
+    /// all others. Snapshots are as binding as promises, because stopped replicas do not vote any
+    /// more.
     fn recover(&mut self, id: &VersionId) -> Result<(), MergeError> {
         let asked = self.size.all_but_f();
         let promises = self.snapshots.iter().take(asked);
@@ -167,8 +173,8 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Keeps a content of version 0 if it is recent and the policy allows it, or if `f+1` snapshots hold it. The second case
-    /// preserves old entries, and those of excluded clients.
+    /// Keeps a content of version 0 if it is recent and the policy allows it, or if `f+1` snapshots
+    /// hold it. The second case preserves old entries, and those of excluded clients.
     fn keep_written(
         &mut self,
         ending: &Verifier,
@@ -214,8 +220,8 @@ impl Merge<'_> {
         self.merged.swapped = present.filter(|id| !self.is_removed(id)).collect();
     }
 
-    /// Finds the settled watermark of each winner. It is the highest number that `f+1` snapshots confirm, because one of these is
-    /// from a correct replica.
+    /// Finds the settled watermark of each winner. It is the highest number that `f+1` snapshots
+    /// confirm, because one of these is from a correct replica.
     fn find_settled(&mut self) {
         let winners: BTreeSet<_> = self.merged.takes().map(|(_, take)| take.taker()).collect();
         for winner in winners {
@@ -230,8 +236,8 @@ impl Merge<'_> {
         }
     }
 
-    /// Finds the entries that `f+1` snapshots report as removed. Fails if a removal report is neither confirmed nor refuted
-    ///
+    /// Finds the entries that `f+1` snapshots report as removed. Fails if a removal report is
+    /// neither confirmed nor refuted.
     fn find_removed(&self) -> Result<RemovedRanges, MergeError> {
         let reports: Vec<_> = self
             .snapshots
@@ -240,8 +246,8 @@ impl Merge<'_> {
             .collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &reports);
         let mut confirmed = removed.clone();
-        // A recovered take request does not confirm a removal report. A replica that has collected the decision has dropped its
-        // votes too, so the remaining votes may favor the loser.
+        // A recovered take request does not confirm a removal report. A replica that has collected
+        // the decision has dropped its votes too, so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
         for (id, _) in decided.filter(|decided| decided.1.replacement.is_none()) {
             confirmed.insert(id);

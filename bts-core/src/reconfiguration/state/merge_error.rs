@@ -20,13 +20,14 @@ pub enum MergeError {
     /// The snapshots do not show whether this entry was removed. The merge needs further snapshots.
     #[error("too few snapshots show whether entry {0} was removed")]
     UnconfirmedRemoval(VersionId),
-    /// There are two decisions about one version of an entry, or a prepared certificate without its take request. So more than `f`
-    /// replicas are faulty.
+    /// There are two decisions about one version of an entry, or a prepared certificate without its
+    /// take request. So more than `f` replicas are faulty.
     #[error(
         "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
     )]
     TooManyFaults(VersionId),
-    /// The merge needs these chunks of each replica's [certificates](crate::reconfiguration::List::Certificates).
+    /// The merge needs these chunks of each replica's
+    /// [certificates](crate::reconfiguration::List::Certificates).
     #[error("the merge needs further certificates")]
     LacksCertificates(BTreeMap<ReplicaId, Vec<FileId>>),
     /// This replica's disk has lost a file of a snapshot.

@@ -1,4 +1,5 @@
-//! The state that passes from one generation to the next: snapshots, their merge, and the initial state.
+//! The state that passes from one generation to the next: snapshots, their merge, and the initial
+//! state.
 
 pub(super) mod archive;
 pub(super) mod exchange;

@@ -1,8 +1,10 @@
-//! Snapshots: the durable state of a stopped replica, as an [archive](super::archive) under one signature. A faulty replica
-//! can leave out items. It can also lie about its votes, about removed entries, and about settled watermarks. It cannot forge
-//! entries, the take requests of clients, or decisions: the first invalid item that a merge meets discards the snapshot.
+//! Snapshots: the durable state of a stopped replica, as an [archive](super::archive) under
+//! one signature. A faulty replica can leave out items. It can also lie about its votes, about
+//! removed entries, and about settled watermarks. It cannot forge entries, the take requests of
+//! clients, or decisions: the first invalid item that a merge meets discards the snapshot.
 //!
-//! What `f+1` snapshots contain needs no check of signatures, because a correct replica has checked them.
+//! What `f+1` snapshots contain needs no check of signatures, because a correct replica has checked
+//! them.
 
 use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
@@ -26,7 +28,8 @@ use crate::replica::Record;
 use crate::tombstones::RemovedRanges;
 use crate::verified::{Verified, Verifier};
 
-/// Stores the snapshot of a replica with these [live records](crate::replica::Replica::live_records). Returns its manifest.
+/// Stores the snapshot of a replica with these [live
+/// records](crate::replica::Replica::live_records). Returns its manifest.
 pub fn write_snapshot(records: impl IntoIterator<Item = Record>, files: &dyn Files) -> FileId {
     let mut archive = ArchiveWriter::after(Manifest::default(), files);
     for record in records {
@@ -54,7 +57,8 @@ pub fn write_snapshot(records: impl IntoIterator<Item = Record>, files: &dyn Fil
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     pub manifest: FileId,
-    /// The log from which the snapshot was made, so that absent peers can notice a loss. `None` for a backup.
+    /// The log from which the snapshot was made, so that absent peers can notice a loss.
+    /// `None` for a backup.
     pub wal: Option<WalHistory>,
 }
 
@@ -73,7 +77,8 @@ pub struct Snapshot {
     pub(in crate::reconfiguration) manifest: Manifest,
     /// The winners of the decisions that the replica kept.
     pub(in crate::reconfiguration) decided: Vec<Verified<TakeRequest>>,
-    /// The entries that the replica reports as removed, and whose last decisions it has garbage-collected.
+    /// The entries that the replica reports as removed, and whose last decisions it has
+    /// garbage-collected.
     pub(in crate::reconfiguration) removed: RemovedRanges,
     /// The versions of such entries whose decisions it still has.
     decided_before_removal: BTreeSet<VersionId>,
@@ -85,7 +90,8 @@ pub struct Snapshot {
     certificates_from: Vec<VersionId>,
 }
 
-/// The chunks of winners in the last merge. Most merges run twice, because the first run finds out which certificates it needs.
+/// The chunks of winners in the last merge. Most merges run twice, because the first run finds out
+/// which certificates it needs.
 pub(in crate::reconfiguration) type DecodedWinners = BTreeMap<FileId, Vec<Verified<TakeRequest>>>;
 
 #[derive(Clone, Debug, Default)]
@@ -164,7 +170,8 @@ impl Snapshot {
         Ok(snapshots)
     }
 
-    /// Returns whether the replica reports that the entry was removed, without a decision about this version.
+    /// Returns whether the replica reports that the entry was removed, without a decision about
+    /// this version.
     pub(in crate::reconfiguration) fn reports_removed(&self, id: &VersionId) -> bool {
         self.removed.contains(id) && !self.decided_before_removal.contains(id)
     }
@@ -188,7 +195,8 @@ impl Snapshot {
         self.settled.get(session).copied().unwrap_or(TakeNumber(0))
     }
 
-    /// Returns a take request for which the replica voted, or for which it holds a prepared certificate.
+    /// Returns a take request for which the replica voted, or for which it holds a prepared
+    /// certificate.
     pub(in crate::reconfiguration) fn take(
         &self,
         id: &VersionId,
@@ -252,7 +260,8 @@ impl Snapshot {
         Some(())
     }
 
-    /// A tombstone replaces the decision that ended its entry, so that no entry is both taken and removed.
+    /// A tombstone replaces the decision that ended its entry, so that no entry is both taken and
+    /// removed.
     fn apply_tombstones(&mut self) {
         self.decided.retain(|take| {
             let is_removed = self.removed.contains(&take.id);
@@ -264,8 +273,8 @@ impl Snapshot {
     }
 }
 
-/// Returns the winners in the order of their versions, each with the replicas that name it in exactly this form. Signatures are
-/// not checked yet.
+/// Returns the winners in the order of their versions, each with the replicas that name it in
+/// exactly this form. Signatures are not checked yet.
 fn named_winners(
     ending: &Verifier,
     snapshots: &[Snapshot],
@@ -310,7 +319,8 @@ fn compare_forms(one: &Verified<TakeRequest>, other: &Verified<TakeRequest>) -> 
     order.then_with(|| one.signed().signature.cmp(&other.signed().signature))
 }
 
-/// Passes the items in a chunk of a replica's snapshot to `add`, which returns `None` for an invalid one.
+/// Passes the items in a chunk of a replica's snapshot to `add`, which returns `None` for an
+/// invalid one.
 fn read_chunk<T: codec::Payload>(
     of: ReplicaId,
     chunk: FileId,

@@ -1,5 +1,6 @@
-//! Runs the [`Instance`] in which stopped replicas decide how their stop ends. There is no ballot 0, and only a prepared
-//! certificate restricts the proposer. Replicas poll each other's [`Ballots`] instead of sending messages.
+//! Runs the [`Instance`] in which stopped replicas decide how their stop ends. There is no
+//! ballot 0, and only a prepared certificate restricts the proposer. Replicas poll each other's
+//! [`Ballots`] instead of sending messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +60,8 @@ pub trait Values {
     fn merge_time(&self) -> Span;
     /// Returns whether the replica may vote for a value.
     fn accept(&mut self, outcome: &StopOutcome) -> bool;
-    /// Returns whether a value depends on a replica that has proved faulty, so that waiting for votes is pointless.
+    /// Returns whether a value depends on a replica that has proved faulty, so that waiting for
+    /// votes is pointless.
     fn is_refuted(&mut self, _outcome: &StopOutcome) -> bool {
         false
     }
@@ -80,7 +82,8 @@ pub struct Agreement {
     reached_at: Option<Time>,
     /// The replicas that have shown their ballots, so they have stopped too.
     stopped: ReplicaSet,
-    /// The first justified proposal of the current ballot, and whether a prepared certificate forces its value.
+    /// The first justified proposal of the current ballot, and whether a prepared certificate
+    /// forces its value.
     proposed: Option<(StopOutcome, bool)>,
     instance: Instance<StopOutcome>,
     /// The value of each replica's last commit vote.
@@ -105,8 +108,8 @@ impl Value for StopOutcome {
 }
 
 impl Agreement {
-    /// Returns the id that the votes name. No such version needs to exist. The votes cannot pass for votes about a version, because
-    /// they are signed for [`Configuration::for_stop`].
+    /// Returns the id that the votes name. No such version needs to exist. The votes cannot pass
+    /// for votes about a version, because they are signed for [`Configuration::for_stop`].
     pub fn id() -> VersionId {
         let space = SpaceName::new("cluster").expect("a legal name");
         key::id(&space, "successor", 0)
@@ -188,7 +191,8 @@ impl Agreement {
         self.reached_at.is_some()
     }
 
-    /// Returns the proposed value if `replica` is the proposer and no prepared certificate forces the value.
+    /// Returns the proposed value if `replica` is the proposer and no prepared certificate forces
+    /// the value.
     pub(in crate::reconfiguration) fn proposed_by(
         &self,
         replica: ReplicaId,
@@ -203,7 +207,8 @@ impl Agreement {
         doublings.min(DOUBLINGS_MAX)
     }
 
-    /// Keeps a valid promise, with the value of its prepared certificate. A proposer may have to propose this value.
+    /// Keeps a valid promise, with the value of its prepared certificate. A proposer may have to
+    /// propose this value.
     fn on_promise(&mut self, signed: SignedBytes, value: Option<StopOutcome>) {
         let signed = self.verifier.signed_promise(signed).ok();
         let signed = signed.filter(|signed| signed.promise.id == Self::id());
@@ -217,7 +222,8 @@ impl Agreement {
         }
     }
 
-    /// Verifies the promises of a proposal. Returns its value, and whether a prepared certificate forces that value.
+    /// Verifies the promises of a proposal. Returns its value, and whether a prepared certificate
+    /// forces that value.
     fn justify(&self, proposal: StopProposal) -> Option<(StopOutcome, bool)> {
         let (statement, none) = (self.statement(&proposal.outcome), BTreeMap::new());
         let justified = justify(&self.verifier, statement, &proposal.promises, &none, |_| {
@@ -227,7 +233,8 @@ impl Agreement {
         Some((proposal.outcome, matches!(choice, Choice::Forced(_))))
     }
 
-    /// Only a proposer that has stopped gets the time for a merge. Often a change replaces a replica that is down.
+    /// Only a proposer that has stopped gets the time for a merge. Often a change replaces a
+    /// replica that is down.
     fn change_ballot(&mut self, now: Time, values: &mut impl Values) {
         let first_timeout = if self.stopped.contains(self.proposer()) {
             BALLOT_TIMEOUT.max(values.merge_time())
@@ -338,8 +345,8 @@ impl Agreement {
         self.acceptor.promised()
     }
 
-    /// Returns the proposer of a ballot. The first proposer rotates with generations and stops, so that a
-    /// crashed replica does not delay every change.
+    /// Returns the proposer of a ballot. The first proposer rotates with generations and stops, so
+    /// that a crashed replica does not delay every change.
     pub fn proposer_of(turn: u64, size: ClusterSize, ballot: Ballot) -> ReplicaId {
         let turn = turn.wrapping_add(ballot.0.into());
         ReplicaId((turn % size.replicas() as u64) as u16)

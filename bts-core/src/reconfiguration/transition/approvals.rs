@@ -1,4 +1,5 @@
-//! Collects the approvals of operators until they suffice for a change. A restart loses them, and their senders repeat them.
+//! Collects the approvals of operators until they suffice for a change. A restart loses
+//! them, and their senders repeat them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,8 @@ impl Approvals {
             return Ok(Count::TooFew(all.approvals.len()));
         }
         let is_new = self.known.insert(all.change.hash());
-        // Otherwise a faulty replica could displace a change by repeating an earlier one that cannot finish.
+        // Otherwise a faulty replica could displace a change by repeating an earlier one that
+        // cannot finish.
         if is_new || policy.operators.contains(&from) {
             self.approved = Some(all);
         }
@@ -62,7 +64,8 @@ impl Approvals {
         received: SignedChange,
     ) -> Result<SignedChange, InvalidChange> {
         received.operators(current)?;
-        // Stores only the sender's own approval. Otherwise a replayed approval could displace a newer one.
+        // Stores only the sender's own approval. Otherwise a replayed approval could displace a
+        // newer one.
         if let Some(own) = received
             .approvals
             .iter()

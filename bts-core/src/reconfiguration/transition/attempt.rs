@@ -1,4 +1,5 @@
-//! What a stopped replica proposes and accepts: the merge of some snapshots, or giving up.
+//! What a stopped replica proposes and accepts: the merge of some snapshots, or giving up
+//!
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,11 +19,13 @@ use crate::reconfiguration::state::snapshot::DecodedWinners;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
-/// The least time for which a replica tries to complete a stop. It is half of the clients' default timeout.
+/// The least time for which a replica tries to complete a stop. It is half of the clients' default
+/// timeout.
 pub const STOP_BUDGET_MIN: Span = Span::from_millis(15_000);
 /// The budget doubles with each stop of a generation, at most this many times.
 const DOUBLINGS_MAX: u64 = 6;
-/// The assumed speeds of fetching and merging. Rare bytes take longer, because their signatures need checks.
+/// The assumed speeds of fetching and merging. Rare bytes take longer, because their signatures
+/// need checks.
 const BYTES_PER_MICROSECOND: u64 = 20;
 const RARE_BYTES_PER_MICROSECOND: u64 = 3;
 const MICROSECONDS_PER_CHECK: u64 = 50;
@@ -46,17 +49,20 @@ pub(in crate::reconfiguration) struct MergeAttempt {
     doublings: u32,
     /// Why the replica fetches and merges nothing any more.
     given_up: Option<Obstacle>,
-    /// The choices with which no proposal was possible, and whether one of them gave too large a state.
+    /// The choices with which no proposal was possible, and whether one of them gave too large a
+    /// state.
     failed: BTreeSet<Choice>,
     was_too_large: bool,
     /// The value for which the last merge was, unless it was for an own proposal.
     checking: Option<TakeHash>,
     /// The last value that has failed the check.
     invalid: Option<TakeHash>,
-    /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
+    /// The last valid value. The replica proposes it again, so replicas that have checked it need
+    /// not merge again.
     valid: Option<Successor>,
     decoded: DecodedWinners,
-    /// The choice of the last merge if it was interrupted, and the number of signature checks that it was allowed.
+    /// The choice of the last merge if it was interrupted, and the number of signature checks that
+    /// it was allowed.
     interrupted: Option<(Choice, u64)>,
 }
 
@@ -107,7 +113,8 @@ impl MergeAttempt {
             self.was_too_large = false;
         }
         self.snapshots.update(files);
-        // A valid value is no reason to keep the limits, because peers may have discarded one of its snapshots.
+        // A valid value is no reason to keep the limits, because peers may have discarded one of
+        // its snapshots.
         if agreement.doublings() > self.doublings.max(1) {
             self.snapshots.raise_limits();
         }
@@ -145,7 +152,8 @@ impl MergeAttempt {
         now.since(self.began.unwrap_or(now))
     }
 
-    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
+    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the
+    /// value that it has proposed.
     pub(in crate::reconfiguration) fn file_to_fetch(
         &mut self,
         from: ReplicaId,
@@ -165,7 +173,8 @@ impl MergeAttempt {
         wanted.find_map(|of| self.snapshots.file_to_fetch(of, files, underway))
     }
 
-    /// Returns the snapshots of a value, unless one of its headers is invalid, repeated or discarded.
+    /// Returns the snapshots of a value, unless one of its headers is invalid, repeated or
+    /// discarded.
     fn choice_of(&mut self, successor: &Successor) -> Option<Choice> {
         let signers = successor
             .snapshots
@@ -201,7 +210,8 @@ impl MergeAttempt {
             .times(1 << self.stop.min(DOUBLINGS_MAX))
     }
 
-    /// The budget covers the ballots of `f+1` proposers several times, so faulty ones cannot use it up.
+    /// The budget covers the ballots of `f+1` proposers several times, so faulty ones cannot use it
+    /// up.
     fn merges_per_budget(&self) -> u64 {
         4 * self.size().weak_quorum() as u64
     }
@@ -210,14 +220,16 @@ impl MergeAttempt {
         Span::from_micros(self.snapshots.own_length() / BYTES_PER_MICROSECOND)
     }
 
-    /// Returns whether the replica may vote for giving up. Faulty replicas must not be able to bring this about.
+    /// Returns whether the replica may vote for giving up. Faulty replicas must not be able to
+    /// bring this about.
     fn may_resume(&self) -> bool {
         let settled = self.snapshots.usable().len() + self.snapshots.discarded.len();
         let has_tried_all = settled == self.size().replicas() && self.next_choice().is_none();
         self.has_given_up() || (self.was_too_large && has_tried_all && self.valid.is_none())
     }
 
-    /// Returns the snapshots to merge next: the `n-f` cheapest, then more of them, and then all but one.
+    /// Returns the snapshots to merge next: the `n-f` cheapest, then more of them, and then all but
+    /// one.
     fn next_choice(&self) -> Option<Choice> {
         let usable = self.snapshots.usable();
         let least = self.size().all_but_f();
@@ -274,7 +286,8 @@ impl MergeAttempt {
         }
         let is_approved = successor.verify(&self.ending).is_ok();
         if successor.is_light() {
-            // A faulty proposer could put a backup in the place of every full change. A light change happens only once.
+            // A faulty proposer could put a backup in the place of every full change. A light
+            // change happens only once.
             return is_approved && !successor.is_backup();
         }
         let Some(choice) = self.choice_of(successor).filter(|_| is_approved) else {
@@ -282,7 +295,8 @@ impl MergeAttempt {
             return false;
         };
         if self.checking.replace(hash) != Some(hash) {
-            // Other merges may have wanted certificates that this one does not need, and that nobody supplies.
+            // Other merges may have wanted certificates that this one does not need, and that
+            // nobody supplies.
             self.snapshots.start_over(files);
         }
         let usable = self.snapshots.usable();
@@ -352,8 +366,9 @@ impl MergeAttempt {
         Merged::Failed
     }
 
-    /// Returns how many signatures a merge may check before it is interrupted. The first run has time for correct snapshots, and
-    /// each repetition doubles this. So an expensive choice cannot hold up the replica for long after its ballot has ended.
+    /// Returns how many signatures a merge may check before it is interrupted. The first run has
+    /// time for correct snapshots, and each repetition doubles this. So an expensive choice cannot
+    /// hold up the replica for long after its ballot has ended.
     fn checks_for(&self, choice: &Choice) -> u64 {
         if let Some((_, checks)) = self
             .interrupted

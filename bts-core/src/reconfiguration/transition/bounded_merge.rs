@@ -1,4 +1,5 @@
-//! Runs a merge within limits on its disk space and on its signature checks. A merge that fails leaves no file behind.
+//! Runs a merge within limits on its disk space and on its signature checks. A merge that
+//! fails leaves no file behind.
 
 use std::cell::{Cell, RefCell};
 
@@ -22,7 +23,8 @@ pub(in crate::reconfiguration) enum Failure {
     OtherResult,
 }
 
-/// One merge. It accesses the files through this value, which refuses to read the next chunk once the disk space is used up.
+/// One merge. It accesses the files through this value, which refuses to read the next chunk once
+/// the disk space is used up.
 pub(in crate::reconfiguration) struct BoundedMerge<'a> {
     ending: &'a Verifier,
     files: &'a dyn Files,

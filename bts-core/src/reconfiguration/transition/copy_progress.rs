@@ -7,20 +7,22 @@ use crate::configuration::Configuration;
 use crate::file::{FileReport, FileSummary};
 use crate::ids::PublicKey;
 
-/// Decides when the replicas have copied their files after a full change. Only then may operators erase a further disk.
+/// Decides when the replicas have copied their files after a full change. Only then may
+/// operators erase a further disk.
 #[derive(Clone, Debug)]
 pub struct CopyProgress {
     next: Arc<Configuration>,
     /// The replicas that must have copied their files, besides a quorum.
     required: BTreeSet<PublicKey>,
-    /// A repair ends only when the cluster tolerates the next one. So each replica that answers is required.
+    /// A repair ends only when the cluster tolerates the next one. So each replica that answers is
+    /// required.
     is_repair: bool,
     reports: BTreeMap<PublicKey, Option<FileReport>>,
 }
 
 impl CopyProgress {
-    /// Begins to wait after the change that has led from `ended` to `next`, and was to give the `repaired` replicas a new copy of the
-    /// data. Returns `None` if it was not about replicas.
+    /// Begins to wait after the change that has led from `ended` to `next`, and was to give the
+    /// `repaired` replicas a new copy of the data. Returns `None` if it was not about replicas.
     pub fn after(
         ended: &Configuration,
         next: Arc<Configuration>,
@@ -51,8 +53,8 @@ impl CopyProgress {
         self.reports.insert(replica, report);
     }
 
-    /// Returns the replicas that may still lack the initial state, or its files. Except in a repair, there are none if a quorum
-    /// knows no stored file.
+    /// Returns the replicas that may still lack the initial state, or its files. Except in a
+    /// repair, there are none if a quorum knows no stored file.
     pub fn behind(&self) -> Vec<PublicKey> {
         let keys = self.next.keys().iter();
         let summaries = keys.clone().filter_map(|key| self.summary_of(key));

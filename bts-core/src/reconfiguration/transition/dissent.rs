@@ -1,5 +1,6 @@
-//! Dissent. If more than `f` replicas have lost records, their quorums prove nothing, and a replica that still has the
-//! records may hold the last copy. Such a replica stops for good, keeps its data, and tells the operators.
+//! Dissent. If more than `f` replicas have lost records, their quorums prove nothing, and
+//! a replica that still has the records may hold the last copy. Such a replica stops for good,
+//! keeps its data, and tells the operators.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +39,9 @@ impl Dissent {
         Self::against(view.lost.iter().copied().collect(), current)
     }
 
-    /// Returns the dissent of the replica `me`, if it must not follow this verified transition. Its disk may have been
-    /// away while others decided it, perhaps with an older copy of this very disk.
+    /// Returns the dissent of the replica `me`, if it must not follow this verified transition. Its
+    /// disk may have been away while others decided it, perhaps with an older copy of this very
+    /// disk.
     pub(in crate::reconfiguration) fn from_transition(
         transition: &Transition,
         me: PublicKey,
@@ -61,7 +63,8 @@ impl Dissent {
             let merged = transition.successor.snapshots.iter();
             return Self::against(merged.filter_map(has_lost).collect(), current);
         }
-        // The replica may have missed checkpoints, but none that began a generation through which it has lived.
+        // The replica may have missed checkpoints, but none that began a generation through which
+        // it has lived.
         let began = transition.ended_since();
         let is_fork = began <= current.generation().number;
         let voters = transition.certificate.votes.iter().map(|(voter, _)| *voter);

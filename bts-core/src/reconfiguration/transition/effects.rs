@@ -1,7 +1,7 @@
 //! The messages, inputs and outputs of the [`Reconfigurer`](crate::reconfiguration::Reconfigurer).
 //!
-//! Replicas and operators poll. Each request has one reply, and the sender may repeat any request. So a lost or duplicated message
-//! is harmless.
+//! Replicas and operators poll. Each request has one reply, and the sender may repeat any request.
+//! So a lost or duplicated message is harmless.
 
 use std::collections::BTreeSet;
 
@@ -24,26 +24,30 @@ use crate::reconfiguration::state::files::FileOp;
 pub enum ChangeRequest {
     /// Asks whether the replica serves this configuration, has stopped, or has moved on.
     Status(ConfigurationId),
-    /// An operator sends approvals of a change. The replica replies `Approved`, or as it does to `Status`.
+    /// An operator sends approvals of a change. The replica replies `Approved`, or as it does to
+    /// `Status`.
     Approve(ConfigurationId, Box<SignedChange>),
-    /// Requests up to `length` bytes of a manifest or of a chunk. The replica replies `Part`. Only replicas and operators may send
-    /// this.
+    /// Requests up to `length` bytes of a manifest or of a chunk. The replica replies `Part`. Only
+    /// replicas and operators may send this.
     Fetch {
         file: Digest,
         offset: u64,
         length: u64,
     },
-    /// An operator asks the replica to end this generation for a backup. The replica replies as it does to `Status`.
+    /// An operator asks the replica to end this generation for a backup. The replica
+    /// replies as it does to `Status`.
     Backup(ConfigurationId),
-    /// A replica wishes for a stop, or has stopped. The receiver replies `Resumed`, or as it does to `Status`.
-    Wish(ConfigurationId, Box<Wishes>),
-    /// An operator asks for the snapshot of the backup with which this generation began. The replica replies `Snapshot`, or as it
-    /// does to `Status`.
-    Snapshot(ConfigurationId),
-    /// An operator asks for the last approval of the operator with this public key. The replica replies `Approval`, or as it does
+    /// A replica wishes for a stop, or has stopped. The receiver replies `Resumed`, or as it does
     /// to `Status`.
+    Wish(ConfigurationId, Box<Wishes>),
+    /// An operator asks for the snapshot of the backup with which this generation began. The
+    /// replica replies `Snapshot`, or as it does to `Status`.
+    Snapshot(ConfigurationId),
+    /// An operator asks for the last approval of the operator with this public key. The replica
+    /// replies `Approval`, or as it does to `Status`.
     Approval(ConfigurationId, PublicKey),
-    /// An operator asks how long a full change would take. The process measures its links, and replies `Estimate`.
+    /// An operator asks how long a full change would take. The process measures its links, and
+    /// replies `Estimate`.
     Estimate,
     /// A replica that measures a link asks for a `Part` of up to this many bytes.
     Padding(u64),
@@ -54,7 +58,8 @@ pub enum ChangeRequest {
 pub enum Wish {
     /// A stop, for a full change or a checkpoint.
     Full,
-    /// The agreement of that stop, while the replicas keep serving: for a light change or a backup.
+    /// The agreement of that stop, while the replicas keep serving: for a light change or a backup
+    ///
     Light,
 }
 
@@ -113,11 +118,13 @@ pub enum ChangeReply {
         /// Whether it has the disk space for a change.
         has_capacity: bool,
     },
-    /// The replica has stopped. Only its peers get the details, and also while it agrees on a light change.
+    /// The replica has stopped. Only its peers get the details, and also while it agrees on a light
+    /// change.
     Stopped(Option<Box<StoppedStatus>>),
     /// The configuration has ended with this transition.
     Ended(Box<Transition>),
-    /// The replica does not know the configuration, does not belong to it, or is still fetching its initial state.
+    /// The replica does not know the configuration, does not belong to it, or is still fetching its
+    /// initial state.
     Waiting,
     /// A part of a file. It is empty if the replica lacks the file.
     Part {
@@ -128,7 +135,8 @@ pub enum ChangeReply {
     },
     /// The replica refuses the request for this reason.
     Refused(String),
-    /// The change has enough approvals, but the replica still serves. It names what has prevented the change so far.
+    /// The change has enough approvals, but the replica still serves. It names what has prevented
+    /// the change so far.
     Approved(Option<Obstacle>),
     /// The replicas have given up the stop.
     Resumed(Resumption),
@@ -147,7 +155,8 @@ pub enum ChangeReply {
     },
 }
 
-/// Everything that a replica tells its peers in the agreement. The replica stores it before it sends it.
+/// Everything that a replica tells its peers in the agreement. The replica stores it before it
+/// sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedStatus {
     /// Why the replica takes part. It has stopped if these are full wishes.
@@ -188,18 +197,21 @@ impl StoppedStatus {
 /// An event that the reconfigurer handles.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A request from the holder of this public key. The outputs contain one [`Action::Reply`] or [`Action::ReplyPart`].
+    /// A request from the holder of this public key. The outputs contain one [`Action::Reply`] or
+    /// [`Action::ReplyPart`].
     Request(PublicKey, ChangeRequest),
     /// A reply of the replica with this public key.
     Reply(PublicKey, ChangeReply),
     /// The answer to [`Action::Stop`].
     Stopped {
-        /// The snapshot that the driver has [stored](crate::reconfiguration::write_snapshot), or `None` if this has failed.
+        /// The snapshot that the driver has [stored](crate::reconfiguration::write_snapshot), or
+        /// `None` if this has failed.
         snapshot: Option<FileId>,
         /// The limit of the store.
         store_bytes: u64,
     },
-    /// The answer to [`Action::Continue`] for a backup: the stored snapshot, or `None` if this has failed.
+    /// The answer to [`Action::Continue`] for a backup: the stored snapshot, or `None` if this has
+    /// failed.
     Saved(Option<FileId>),
     /// The driver reports the condition of the running replica.
     Condition(Condition),
@@ -210,18 +222,21 @@ pub enum Input {
 /// The condition of the running replica, as the driver sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
-    /// Its peers have rejected its write-ahead log. It then takes no part in a change, because its snapshot could lack
-    /// votes that it has given.
+    /// Its peers have rejected its write-ahead log. It then takes no part in a change,
+    /// because its snapshot could lack votes that it has given.
     pub has_lost_records: bool,
-    /// The replica lacks disk space for a change. It wishes for no stop, but obeys the wishes of others.
+    /// The replica lacks disk space for a change. It wishes for no stop, but obeys the wishes of
+    /// others.
     pub lacks_capacity: bool,
-    /// The replica has yet to copy files that it has inherited. It wishes for no change of the replicas.
+    /// The replica has yet to copy files that it has inherited. It wishes for no change of the
+    /// replicas.
     pub is_copying_files: bool,
     /// The generation has lasted long enough, and a checkpoint would free enough bytes.
     pub wants_checkpoint: bool,
     /// The replica runs, and operations of the previous generation have had time to end.
     pub allows_stop: bool,
-    /// The replica [is catching up](crate::replica::Replica::is_catching_up). It delays its wish for a stop, for at most a minute.
+    /// The replica [is catching up](crate::replica::Replica::is_catching_up). It delays its wish
+    /// for a stop, for at most a minute.
     pub is_catching_up: bool,
 }
 
@@ -241,17 +256,19 @@ pub enum Action {
     Stop,
     /// Stops the replica for good, because it dissents.
     Halt,
-    /// Moves on to the configuration after this verified transition. The replica stops if it still runs.
+    /// Moves on to the configuration after this verified transition. The replica stops if it still
+    /// runs.
     Enter(Box<Transition>),
-    /// Moves on to the configuration after this verified light transition. In one step, the running replica closes all its
-    /// connections, copies its live records if `saves` is set, and gets the input `Reconfigured`. If `saves` is set, the driver
-    /// then stores the copy as a snapshot, and passes [`Input::Saved`].
+    /// Moves on to the configuration after this verified light transition. In one step, the running
+    /// replica closes all its connections, copies its live records if `saves` is set, and gets the
+    /// input `Reconfigured`. If `saves` is set, the driver then stores the copy as a snapshot, and
+    /// passes [`Input::Saved`].
     Continue {
         transition: Box<Transition>,
         saves: bool,
     },
-    /// Creates a write-ahead log for the current configuration from its [initial state](crate::reconfiguration::read_initial_state), and starts
-    /// the replica.
+    /// Creates a write-ahead log for the current configuration from its [initial
+    /// state](crate::reconfiguration::read_initial_state), and starts the replica.
     Start,
     /// Starts the stopped replica again, with its write-ahead log.
     Resume,
@@ -265,8 +282,8 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Passes each file operation to `store`, which makes it durable, and then returns the actions. So no vote leaves the
-    /// replica before it is durable.
+    /// Passes each file operation to `store`, which makes it durable, and then returns the actions.
+    /// So no vote leaves the replica before it is durable.
     pub fn persist<E>(self, store: impl FnMut(FileOp) -> Result<(), E>) -> Result<Vec<Action>, E> {
         self.files.into_iter().try_for_each(store)?;
         Ok(self.actions)

@@ -10,8 +10,8 @@ pub(in crate::reconfiguration) struct LightValues<'a> {
     pub(in crate::reconfiguration) ending: &'a Verifier,
     /// The approved change, if it is light.
     pub(in crate::reconfiguration) change: Option<&'a SignedChange>,
-    /// Whether the replica gives its peers time to join its wish for a stop. Otherwise one operator and one faulty proposer could
-    /// put backups in the place of every full change.
+    /// Whether the replica gives its peers time to join its wish for a stop. Otherwise one operator
+    /// and one faulty proposer could put backups in the place of every full change.
     pub(in crate::reconfiguration) expects_stop: bool,
 }
 

@@ -1,4 +1,5 @@
-//! How running replicas end a generation. `reconfigurer` is the state machine, and the other modules are its parts.
+//! How running replicas end a generation. `reconfigurer` is the state machine, and
+//! the other modules are its parts.
 
 pub(super) mod agreement;
 pub(super) mod approvals;

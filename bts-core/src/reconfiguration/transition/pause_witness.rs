@@ -4,7 +4,8 @@ use crate::message::{Attestation, Idle};
 use crate::reconfiguration::Reconfigurer;
 use crate::time::Time;
 
-/// Knows since when a replica has not served. It lasts as long as the process, and so outlives replicas and generations.
+/// Knows since when a replica has not served. It lasts as long as the process, and so outlives
+/// replicas and generations.
 #[derive(Clone, Copy, Debug)]
 pub struct PauseWitness {
     /// Distinguishes this process from earlier ones.
@@ -29,7 +30,8 @@ impl PauseWitness {
         }
     }
 
-    /// Call this after each input of the reconfigurer, before any of its outputs leaves the process.
+    /// Call this after each input of the reconfigurer, before any of its outputs leaves the
+    /// process.
     pub fn follow(&mut self, reconfigurer: &Reconfigurer) {
         self.attested = reconfigurer.attested_generation();
     }
@@ -45,7 +47,8 @@ impl PauseWitness {
         self.stopped_at.get_or_insert(now);
     }
 
-    /// Returns the answer to a question that arrived at `asked_at`, unless the replica can promise nothing.
+    /// Returns the answer to a question that arrived at `asked_at`, unless the replica can promise
+    /// nothing.
     pub fn attest(&self, asked_at: Time, now: Time) -> Option<Attestation> {
         let initial_generation = self.attested?;
         let idle = if self.served < Some(initial_generation) {

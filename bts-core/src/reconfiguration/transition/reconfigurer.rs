@@ -7,7 +7,8 @@
 //!                                Standby                                 otherwise
 //! ```
 //!
-//! A replica joins the agreement when it has stopped. After light wishes it joins earlier, and keeps serving.
+//! A replica joins the agreement when it has stopped. After light wishes it joins earlier, and
+//! keeps serving.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,11 +45,14 @@ use crate::reconfiguration::state::snapshot::sign_snapshot;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
-/// Pause between a reply and the next request. It is short, because clients wait until the change is complete.
+/// Pause between a reply and the next request. It is short, because clients wait until the change
+/// is complete.
 const POLL_PAUSE: Span = Span::from_millis(20);
-/// A replica gives up if it starts more often during one stop. The merge may be what kills it, and each start renews the budget.
+/// A replica gives up if it starts more often during one stop. The merge may be what kills it, and
+/// each start renews the budget.
 const STARTS_MAX: u8 = 3;
-/// A replica that is catching up delays its wish at most this long, so that nobody can prevent a change by slowing it down.
+/// A replica that is catching up delays its wish at most this long, so that nobody can prevent a
+/// change by slowing it down.
 const CATCH_UP_MAX: Span = Span::from_millis(60_000);
 
 /// Moves one replica through the configurations of its cluster.
@@ -66,7 +70,8 @@ pub struct Reconfigurer {
     part: Option<Box<Part>>,
     /// Whether an operator has asked to end the current generation for a backup.
     is_backup_requested: bool,
-    /// The header of the snapshot for the last backup, and the configuration that began with it. Light changes keep it.
+    /// The header of the snapshot for the last backup, and the configuration that began with it.
+    /// Light changes keep it.
     saved: Option<(ConfigurationId, SignedBytes)>,
     condition: Condition,
     /// Since when the replica has had a reason to stop.
@@ -88,7 +93,8 @@ enum Phase {
     Stopped(Box<MergeAttempt>),
     /// The replica fetches the initial state.
     Fetching(Fetch),
-    /// The replica abstains, or does not belong to the configuration. In that case it passes on transitions and files.
+    /// The replica abstains, or does not belong to the configuration. In that case it passes on
+    /// transitions and files.
     Standby,
 }
 
@@ -101,8 +107,8 @@ struct Part {
 }
 
 impl Reconfigurer {
-    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition. Fails if the
-    /// stored data does not fit this configuration (R-9.18).
+    /// Starts in the newest configuration that is known: `given`, or the one after the last stored
+    /// transition. Fails if the stored data does not fit this configuration (R-9.18).
     pub fn new(
         key: SigningKey,
         given: Arc<Configuration>,
@@ -180,7 +186,8 @@ impl Reconfigurer {
         matches!(self.phase, Phase::Serving)
     }
 
-    /// Returns whether the reconfigurer has asked the driver to stop the replica, and waits for the snapshot.
+    /// Returns whether the reconfigurer has asked the driver to stop the replica, and waits for the
+    /// snapshot.
     pub fn is_stopping(&self) -> bool {
         matches!(self.phase, Phase::Stopping)
     }
@@ -203,8 +210,8 @@ impl Reconfigurer {
         })
     }
 
-    /// Returns the initial generation whose pause the replica may attest. After its commit vote, the replicas of the successor
-    /// may start without its knowledge (R-8.20).
+    /// Returns the initial generation whose pause the replica may attest. After its commit vote,
+    /// the replicas of the successor may start without its knowledge (R-8.20).
     pub(in crate::reconfiguration) fn attested_generation(&self) -> Option<u64> {
         let commit = self
             .part
@@ -237,7 +244,8 @@ impl Reconfigurer {
         dissent.or(self.unrepaired_disk().map(Abstention::AwaitsRepair))
     }
 
-    /// Notes what the supervisor knows about the logs. The driver passes the latest view before each input.
+    /// Notes what the supervisor knows about the logs. The driver passes the latest view before
+    /// each input.
     pub fn observe(&mut self, wals: WalView) {
         self.wals = Some(wals);
     }
@@ -266,7 +274,8 @@ impl Reconfigurer {
             Input::Condition(condition) => self.condition = condition,
             Input::Tick => {}
         }
-        // A merge writes its files at once. A pending deletion, which was planned without them, would include them.
+        // A merge writes its files at once. A pending deletion, which was planned without them,
+        // would include them.
         if !out.files.iter().any(|op| matches!(op, FileOp::KeepOnly(_))) {
             self.agree(now, files, out);
         }
@@ -312,7 +321,8 @@ impl Reconfigurer {
             .filter(|wals| wals.generation == generation)
     }
 
-    /// Returns the id of a disk that no change has named yet. The replica may have voted in any generation before that change.
+    /// Returns the id of a disk that no change has named yet. The replica may have voted in any
+    /// generation before that change.
     fn unrepaired_disk(&self) -> Option<DiskId> {
         let mut changes = self.transitions.iter().filter_map(Transition::change);
         self.prepared_disk
@@ -493,7 +503,8 @@ impl Reconfigurer {
         approved.filter(|approved| approved.change.is_light(self.configuration()))
     }
 
-    /// Returns whether the approved change could cut the replicas off from the last ones that have a file (R-8.16).
+    /// Returns whether the approved change could cut the replicas off from the last ones that have
+    /// a file (R-8.16).
     fn waits_for_files(&self) -> bool {
         let has_other_replicas = |approved: &SignedChange| {
             let next = approved.change.replicas.iter().map(|replica| &replica.key);
@@ -554,7 +565,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Returns the status with which the replica joins the agreement. It keeps the votes that it gave while it served.
+    /// Returns the status with which the replica joins the agreement. It keeps the votes that it
+    /// gave while it served.
     fn new_status(&self, snapshot: Option<FileId>, store_bytes: u64) -> StoppedStatus {
         let signer = self.stop.signer(&self.key);
         let wal = self.current_wals().map(|wals| wals.own.clone());
@@ -569,7 +581,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Offers the snapshot of a backup to operators, and deletes that of the previous backup (R-9.12).
+    /// Offers the snapshot of a backup to operators, and deletes that of the previous backup
+    /// (R-9.12).
     fn on_saved(&mut self, snapshot: Option<FileId>, files: &dyn Files, out: &mut Outputs) {
         let context = *self.configuration().for_backup().signing_context();
         let signer = Signer::new(self.key.clone(), context);
@@ -593,7 +606,8 @@ impl Reconfigurer {
         out.files.extend(keep_only(kept, files));
     }
 
-    /// Moves on to the next stop, and lets a stopped replica serve again (R-9.14). Ignores old and invalid resumptions.
+    /// Moves on to the next stop, and lets a stopped replica serve again (R-9.14). Ignores old and
+    /// invalid resumptions.
     fn on_resumption(
         &mut self,
         now: Time,
@@ -756,8 +770,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Moves on to the next configuration (R-9.5). Returns false if the transition is invalid, if it does not end the current
-    /// configuration, or if the replica cannot trust it.
+    /// Moves on to the next configuration (R-9.5). Returns false if the transition is invalid, if
+    /// it does not end the current configuration, or if the replica cannot trust it.
     fn on_transition(
         &mut self,
         transition: Transition,
@@ -778,7 +792,8 @@ impl Reconfigurer {
             self.begin_dissent(dissent, out);
             return false;
         }
-        // Only the transition that has ended the log shows whether the cluster still has its records (R-9.19).
+        // Only the transition that has ended the log shows whether the cluster still has its
+        // records (R-9.19).
         if self.has_log() && transition.ended != self.configuration().genesis() {
             return false;
         }
@@ -875,7 +890,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Takes the steps of the agreement with the values of the current phase. Returns the decision, if there is one.
+    /// Takes the steps of the agreement with the values of the current phase. Returns the decision,
+    /// if there is one.
     fn advance(
         &mut self,
         now: Time,
@@ -925,8 +941,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Enters a configuration. The phase becomes `Fetching` if the configuration has an initial state and contains this replica,
-    /// and otherwise `Standby`.
+    /// Enters a configuration. The phase becomes `Fetching` if the configuration has an initial
+    /// state and contains this replica, and otherwise `Standby`.
     fn enter(&mut self, next: Arc<Configuration>) {
         let previous = Arc::clone(self.configuration());
         self.begin_generation(&next);

@@ -1,18 +1,21 @@
-//! The requests to one replica that the reconfigurer polls: for its status, and for the parts of one file at a time.
+//! The requests to one replica that the reconfigurer polls: for its status, and for the parts of
+//! one file at a time.
 
 use super::effects::ChangeRequest;
 use crate::hash::{Digest, FileId};
 use crate::reconfiguration::state::files::{Download, DownloadProgress, PartLength};
 use crate::time::{Span, Time};
 
-/// Time after which an unanswered request is repeated. During a download, the status is also requested at this interval.
+/// Time after which an unanswered request is repeated. During a download, the status is also
+/// requested at this interval.
 pub(in crate::reconfiguration) const REPEAT_AFTER: Span = Span::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(in crate::reconfiguration) struct Source {
     /// When the next request is due.
     pub(in crate::reconfiguration) due: Time,
-    /// When the status goes before the next part, so that a long download does not hold up the agreement.
+    /// When the status goes before the next part, so that a long download does not hold up the
+    /// agreement.
     status_due: Time,
     download: Option<Download>,
     /// When the next part was first requested.
@@ -26,7 +29,8 @@ impl Source {
         self.download.as_ref().map(|download| download.file)
     }
 
-    /// Plans the next request: for this file at once, or else for the status after a pause. A download of the same file continues.
+    /// Plans the next request: for this file at once, or else for the status after a pause. A
+    /// download of the same file continues.
     pub(in crate::reconfiguration) fn plan(
         &mut self,
         now: Time,

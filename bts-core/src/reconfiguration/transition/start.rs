@@ -1,7 +1,7 @@
 //! What a data directory holds, and whether a replica may start with it.
 //!
-//! A replica that has lost its write-ahead log cannot tell so from an empty disk. So only an operator's command lets it begin a
-//! log, and only the votes of its peers let it replace one.
+//! A replica that has lost its write-ahead log cannot tell so from an empty disk. So only an
+//! operator's command lets it begin a log, and only the votes of its peers let it replace one.
 
 use thiserror::Error;
 
@@ -38,9 +38,11 @@ pub enum LogState {
 /// The purpose for which a command has prepared an empty directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preparation {
-    /// The replica has never voted, because it founds or joins a cluster, or the cluster was just restored.
+    /// The replica has never voted, because it founds or joins a cluster, or the cluster was just
+    /// restored.
     FirstStart,
-    /// The replica has lost its log. It begins another one only after a change that names this disk.
+    /// The replica has lost its log. It begins another one only after a change that names this
+    /// disk.
     Repair(DiskId),
 }
 
@@ -59,7 +61,8 @@ pub struct LogWriter {
     pub key: PublicKey,
     /// What the replica's votes have signed.
     pub context: SigningContext,
-    /// The number and the [terms](Configuration::terms) of the configuration in which the log began.
+    /// The number and the [terms](Configuration::terms) of the configuration in which the log
+    /// began.
     pub terms: (u64, Digest),
     pub wal: WalHistory,
     /// When the replica last wrote to the log, by its own clock, in milliseconds since 1970.
@@ -122,7 +125,8 @@ impl Stored {
         }
     }
 
-    /// Checks that the replica with the key `me` may start. `current` follows from its cluster file and the stored transitions.
+    /// Checks that the replica with the key `me` may start. `current` follows from its cluster file
+    /// and the stored transitions.
     pub fn check(&self, me: PublicKey, current: &Configuration) -> Result<(), StartError> {
         let log = match &self.log {
             LogState::Missing => return Err(StartError::NoData),
@@ -144,8 +148,9 @@ impl Stored {
         fits.then_some(()).ok_or(StartError::OtherClusterFile)
     }
 
-    /// Returns whether the last stored transition begins this configuration. The replica has verified each transition that it has
-    /// stored, so these prove that the generation of its log has ended. A cluster file proves nothing.
+    /// Returns whether the last stored transition begins this configuration. The replica has
+    /// verified each transition that it has stored, so these prove that the generation of its log
+    /// has ended. A cluster file proves nothing.
     fn leads_to(&self, current: &Configuration) -> bool {
         let Some(last) = self.transitions.last() else {
             return false;

@@ -1,4 +1,5 @@
-//! The number of the next stop, the wishes for it, and the pause after a stop that was given up.
+//! The number of the next stop, the wishes for it, and the pause after a stop that was
+//! given up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use crate::reconfiguration::change::{Resumption, SignedChange};
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
-/// The pause after the first stop that was given up. It doubles with each further one, up to about four hours.
+/// The pause after the first stop that was given up. It doubles with each further one, up to about
+/// four hours.
 const BACKOFF: Span = Span::from_millis(15_000);
 const DOUBLINGS_MAX: u64 = 10;
 

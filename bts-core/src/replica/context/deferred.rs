@@ -1,16 +1,17 @@
-//! Deferred messages: those that the replica cannot handle yet. It keeps each of them in one of two queues, and later passes it
-//! to its handler again.
+//! Deferred messages: those that the replica cannot handle yet. It keeps each of them in one of two
+//! queues, and later passes it to its handler again.
 //!
 //! | queue | the message waits until | above the sender's limit |
 //! |---|---|---|
 //! | [`DeferredForVersion`] | a version arrives or is removed | the oldest message is dropped, because the sender repeats it |
 //! | `DeferredForIndex` | the index for its template is built | the new read is refused |
 //!
-//! In the first queue, another message ends the wait, and the replica handles all woken messages at once. In the second, the wait
-//! ends only when the replica has built the index. So this queue also schedules that work, fairly among client keys.
+//! In the first queue, another message ends the wait, and the replica handles all woken messages at
+//! once. In the second, the wait ends only when the replica has built the index. So this queue also
+//! schedules that work, fairly among client keys.
 //!
-//! A blocked `rd` or `in` that the replica has answered is not deferred. The replica keeps only a subscription to new matches, a
-//! *waiter* (`reads/waiters.rs`).
+//! A blocked `rd` or `in` that the replica has answered is not deferred. The replica keeps only a
+//! subscription to new matches, a *waiter* (`reads/waiters.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -52,14 +53,16 @@ pub(in crate::replica) enum Deferred {
     Get(ClientId, RequestId, VersionId),
 }
 
-/// The event that a deferred message waits for. It determines what the replica fetches, and whether the instance becomes urgent.
+/// The event that a deferred message waits for. It determines what the replica fetches, and whether
+/// the instance becomes urgent.
 #[derive(Debug)]
 pub(in crate::replica) enum Need {
     /// The end of the version's instance, in which this replica takes part (R-4.2d).
     Votes,
     /// The decision about the version, which is known to exist.
     Decision,
-    /// The decision about the version, which may still be pending. The replica first waits for the votes.
+    /// The decision about the version, which may still be pending. The replica first waits for the
+    /// votes.
     VotesThenDecision,
     /// These contents of the version.
     Contents(Vec<ContentHash>),
@@ -68,8 +71,8 @@ pub(in crate::replica) enum Need {
 }
 
 impl Context {
-    /// Defers a message until the version `id` arrives or is removed. Fetches what the message needs, or marks the instance as
-    /// urgent.
+    /// Defers a message until the version `id` arrives or is removed. Fetches what the message
+    /// needs, or marks the instance as urgent.
     pub(in crate::replica) fn defer(&mut self, id: &VersionId, need: Need, message: Deferred) {
         let by = message.sender();
         self.deferred_for_version.keep(id, message);
@@ -109,7 +112,8 @@ impl Deferred {
     }
 }
 
-/// The deferred messages that wait for a version. Their number and their bytes are limited for each sender.
+/// The deferred messages that wait for a version. Their number and their bytes are limited for each
+/// sender.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct DeferredForVersion {
     /// The messages that wait for each version, by sender.
@@ -144,8 +148,8 @@ impl From<Principal> for SenderKey {
 }
 
 impl DeferredForVersion {
-    /// Keeps a message until [`Self::wake`] is called for `id`. A repetition is not kept twice. Above the sender's limit, drops its
-    /// oldest messages.
+    /// Keeps a message until [`Self::wake`] is called for `id`. A repetition is not kept twice.
+    /// Above the sender's limit, drops its oldest messages.
     fn keep(&mut self, id: &VersionId, message: Deferred) {
         let sender = message.sender();
         let waiting = self.waiting.entry(id.clone()).or_default();

@@ -1,5 +1,5 @@
-//! Fetches: requests to peers for what this replica lacks. Each fetch counts against the limit of the client or peer whose
-//! message made it necessary.
+//! Fetches: requests to peers for what this replica lacks. Each fetch counts against the
+//! limit of the client or peer whose message made it necessary.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,15 @@ use crate::replica::outputs::Principal;
 use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 
-/// How long the replica waits for the votes of a decision that others have reported, before it fetches the decision.
+/// How long the replica waits for the votes of a decision that others have reported, before it
+/// fetches the decision.
 pub(in crate::replica) const EXPECT_WITHIN: Span = Span::from_millis(50);
 /// Time until a fetch is repeated. It doubles with each repetition.
 const FETCH_AGAIN: Span = Span::from_millis(100);
 /// Paused streams resume this long after a fetch ended, so that several fetches can end first.
 const RESUME_AFTER: Span = Span::from_millis(10);
-/// Number of timeouts after which the replica gives up a fetch. The exception is the fetch of a decision that a replica has
-/// mentioned: this fetch continues, and its delay stops doubling.
+/// Number of timeouts after which the replica gives up a fetch. The exception is the fetch of a
+/// decision that a replica has mentioned: this fetch continues, and its delay stops doubling.
 const FETCH_TRIES: u32 = 9;
 /// Number of fetches that one step repeats to a peer that has connected.
 const REPEATED_AT_ONCE: usize = 64;
@@ -76,8 +77,9 @@ pub(in crate::replica) enum FetchOutcome {
 }
 
 impl Context {
-    /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later. If no peer mentioned it, asks
-    /// all peers at once. Opens no fetch if `by` has reached its limit.
+    /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later.
+    /// If no peer mentioned it, asks all peers at once. Opens no fetch if `by` has reached its
+    /// limit.
     pub(in crate::replica) fn fetch(&mut self, target: FetchTarget, by: Principal) {
         if self.fetch_after(target.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
             return;
@@ -114,8 +116,9 @@ impl Context {
         if let Some(open) = self.fetches.open.get_mut(&target) {
             let is_for_a_client = matches!(open.by, Principal::Client(_));
             if !is_for_a_client || matches!(by, Principal::Client(_)) {
-                // Another peer names the same item, so the fetch becomes due earlier. Otherwise a faulty peer could name the item
-                // before it exists, and the backoff would delay the fetch.
+                // Another peer names the same item, so the fetch becomes due earlier. Otherwise a
+                // faulty peer could name the item before it exists, and the backoff would delay the
+                // fetch.
                 if open.by != by && matches!(by, Principal::Replica(_)) && open.again_at > again_at
                 {
                     open.again_at = again_at;
@@ -191,8 +194,8 @@ impl Context {
         }
     }
 
-    /// Repeats a fetch if it is due. Closes the fetch instead if the item has arrived, or if the replica gives up
-    /// ([`FETCH_TRIES`]).
+    /// Repeats a fetch if it is due. Closes the fetch instead if the item has arrived, or if the
+    /// replica gives up ([`FETCH_TRIES`]).
     pub(in crate::replica) fn on_fetch_timer(&mut self, target: &FetchTarget, has_fetched: bool) {
         let Some(fetch) = self.fetches.open.get_mut(target) else {
             return;
@@ -202,8 +205,8 @@ impl Context {
             return self.effects.arm(Timer::Fetch(target.clone()), at);
         }
         fetch.tries = (fetch.tries + 1).min(FETCH_TRIES);
-        // Peers announce a decision only once, so the replica repeats the fetch until it has the decision. Other fetches can end,
-        // because the messages that caused them are repeated.
+        // Peers announce a decision only once, so the replica repeats the fetch until it has the
+        // decision. Other fetches can end, because the messages that caused them are repeated.
         let by_peer = matches!(fetch.by, Principal::Replica(_));
         let is_unlimited = by_peer && matches!(target, FetchTarget::Decision(_));
         if has_fetched || (fetch.tries == FETCH_TRIES && !is_unlimited) {

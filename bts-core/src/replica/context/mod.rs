@@ -1,10 +1,12 @@
-//! The context that each handler of the replica receives. It contains only what several components need:
+//! The context that each handler of the replica receives. It contains only what several components
+//! need:
 //!
-//! - facts: the options, the time, the connected peers, the sessions (`sessions.rs`), the disk, and the
-//!   load (`backlog.rs`);
+//! - facts: the options, the time, the connected peers, the sessions (`sessions.rs`), the disk, and
+//!   the load (`backlog.rs`);
 //! - the kernel, which holds the durable state and sends all messages, and the used quotas;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
-//! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages (`deferred.rs`), and urgent instances.
+//! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages
+//!   (`deferred.rs`), and urgent instances.
 
 mod backlog;
 mod deferred;
@@ -44,8 +46,9 @@ pub enum DiskState {
     Normal,
     /// Only the headroom is left. Operations must not store more than they remove.
     Low(String),
-    /// Nothing can be stored, so the replica logs no more records. All records that it logged before must be durable. If they are
-    /// not, the driver must first restore the replica from its write-ahead log.
+    /// Nothing can be stored, so the replica logs no more records. All records that it logged
+    /// before must be durable. If they are not, the driver must first restore the replica from its
+    /// write-ahead log.
     Full(String),
 }
 
@@ -86,8 +89,8 @@ pub(super) struct Context {
     pub(super) fetches: Fetches,
     /// Deferred messages that wait until a version arrives or is removed.
     pub(super) deferred_for_version: DeferredForVersion,
-    /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
-    /// for their timers.
+    /// Instances that a client or a read waits for. The replica continues them before it handles
+    /// the next input, without waiting for their timers.
     pub(super) urgent: Vec<VersionId>,
 }
 
@@ -114,7 +117,8 @@ impl Context {
         }
     }
 
-    /// Continues after a light change. The accounts need no update, because the zones stay the same.
+    /// Continues after a light change. The accounts need no update, because the zones stay
+    /// the same.
     pub(super) fn enter(&mut self, next: Arc<Configuration>) {
         self.kernel.enter(&next);
         self.verifier.enter(&next);
@@ -167,8 +171,8 @@ impl Context {
         self.effects.count(what, 1);
     }
 
-    /// Notes that a client or a read waits for the end of this instance. Does nothing if the disk is full, because the replica
-    /// cannot vote then.
+    /// Notes that a client or a read waits for the end of this instance. Does nothing if the disk
+    /// is full, because the replica cannot vote then.
     pub(super) fn mark_urgent(&mut self, id: &VersionId) {
         if self.can_log() {
             self.urgent.push(id.clone());

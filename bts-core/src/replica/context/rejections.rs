@@ -1,5 +1,5 @@
-//! Refused requests, invalid messages and equivocations. The replica reports each of them as an event, and counts them for its
-//! [`StatusReport`](crate::message::StatusReport).
+//! Refused requests, invalid messages and equivocations. The replica reports each of them as an
+//! event, and counts them for its [`StatusReport`](crate::message::StatusReport).
 
 use std::collections::BTreeMap;
 
@@ -36,9 +36,10 @@ impl Context {
         self.reply(to, request, ReplyBody::Refused(why));
     }
 
-    /// Returns whether `id` is a version of a key (a named entry, R-8.1) that the client may not read. Such a client must not even
-    /// learn which versions are removed. Any client can compute the id of a key, and the version number may reveal the value of a
-    /// counter that the key stores.
+    /// Returns whether `id` is a version of a key (a named entry, R-8.1) that the client may not
+    /// read. Such a client must not even learn which versions are removed. Any client can compute
+    /// the id of a key, and the version number may reveal the value of a counter that the key
+    /// stores.
     pub(in crate::replica) fn hides_key(&self, to: &ClientId, id: &VersionId) -> bool {
         id.is_key()
             && !self

@@ -1,4 +1,5 @@
-//! The sessions that may still need their reported watermarks: those that are connected, and those that have just closed.
+//! The sessions that may still need their reported watermarks: those that are connected, and those
+//! that have just closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -10,8 +11,8 @@ use crate::time::Time;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Sessions {
     connected: BTreeSet<ClientId>,
-    /// The sessions that have sent their last watermark, and until when it waits for decisions. A client can know that it has won
-    /// before this replica does.
+    /// The sessions that have sent their last watermark, and until when it waits for decisions. A
+    /// client can know that it has won before this replica does.
     closed: BTreeMap<ClientId, Time>,
 }
 
@@ -24,8 +25,8 @@ impl Sessions {
         self.connected.remove(&client);
     }
 
-    /// Notes that a session has sent its last watermark. If its client key has too many closed sessions, drops and returns the
-    /// oldest.
+    /// Notes that a session has sent its last watermark. If its client key has too many closed
+    /// sessions, drops and returns the oldest.
     pub(in crate::replica) fn close(&mut self, client: ClientId, until: Time) -> Option<ClientId> {
         self.closed.insert(client, until);
         let mut of_key = self.closed.range(all_of(client.key));

@@ -1,6 +1,7 @@
-//! Back pressure on expiries. A replica has only a *window* of announced contents of one lane that are still present. As in
-//! LEDBAT (RFC 6817), the window grows while expiries take hardly longer than at best, and shrinks when they cause queues. So
-//! expiries use the time that requests leave, and at least `WINDOW_MIN` at a time.
+//! Back pressure on expiries. A replica has only a *window* of announced contents of one
+//! lane that are still present. As in LEDBAT (RFC 6817), the window grows while expiries take
+//! hardly longer than at best, and shrinks when they cause queues. So expiries use the time that
+//! requests leave, and at least `WINDOW_MIN` at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,8 +77,8 @@ impl Lane {
         };
     }
 
-    /// Returns a content that has stayed in the window for too long, and halves the window. Peers may lack the content, or their
-    /// timers may have started later.
+    /// Returns a content that has stayed in the window for too long, and halves the window. Peers
+    /// may lack the content, or their timers may have started later.
     pub(super) fn next_stale(&mut self, now: Time) -> Option<Timed> {
         let (oldest, _) = self.announced.first_key_value()?;
         let stale = (oldest.0 + REPEAT_AFTER <= now).then(|| oldest.clone())?;
@@ -91,8 +92,9 @@ impl Lane {
         first.filter(|(due, ..)| *due <= now).cloned()
     }
 
-    /// Returns whether to announce an expired content before its turn, because a peer has announced it. Replicas may have filled
-    /// their windows with different contents. The peer may be faulty, so there is a limit.
+    /// Returns whether to announce an expired content before its turn, because a peer has announced
+    /// it. Replicas may have filled their windows with different contents. The peer may be faulty,
+    /// so there is a limit.
     pub(super) fn may_follow(&self, content: &Timed, now: Time) -> bool {
         content.0 <= now && self.used < 2 * self.window && self.waiting.contains(content)
     }

@@ -1,6 +1,7 @@
-//! The timers of contents with a TTL. When a timer runs out, the replica announces the expiry to its peers. The
-//! kernel counts the announcements. After `q` of them, each replica votes for the same take request. If a replica voted by its own
-//! clock instead, the version would be contested there until the other clocks catch up.
+//! The timers of contents with a TTL. When a timer runs out, the replica announces
+//! the expiry to its peers. The kernel counts the announcements. After `q` of them, each replica
+//! votes for the same take request. If a replica voted by its own clock instead, the version would
+//! be contested there until the other clocks catch up.
 //!
 //! In its [grace], a lease is not announced. Its holder relies on that after a pause.
 
@@ -22,7 +23,8 @@ use crate::verified::Verified;
 
 use lane::Lane;
 
-/// Maximum number of one lane's contents that a tick announces, and of children whose timers it starts.
+/// Maximum number of one lane's contents that a tick announces, and of children whose timers it
+/// starts.
 const BATCH_MAX: usize = 64;
 /// Pause after a batch of children.
 const BATCH_PAUSE: Span = Span::from_millis(10);
@@ -35,8 +37,8 @@ pub(super) struct Expiries {
     /// A version has several contents only if its creator is faulty.
     of_version: BTreeMap<VersionId, Vec<ExpiryState>>,
     lanes: BTreeMap<ExpiryLane, Lane>,
-    /// The contents whose timers have not started, by parent. A *parent* is a version of another entry that must be removed before
-    /// the timer starts.
+    /// The contents whose timers have not started, by parent. A *parent* is a version of another
+    /// entry that must be removed before the timer starts.
     children: BTreeMap<VersionId, BTreeSet<(VersionId, ContentHash)>>,
     /// When the replica last began to serve.
     serving_since: Time,
@@ -56,7 +58,8 @@ struct ExpiryState {
     is_lease: bool,
 }
 
-/// The time that each running timer had left when a replica stopped. The process passes it to its replica of the next generation.
+/// The time that each running timer had left when a replica stopped. The process passes it to its
+/// replica of the next generation.
 #[derive(Clone, Debug, Default)]
 pub struct RemainingTtls(Vec<(VersionId, ContentHash, Span)>);
 
@@ -84,13 +87,14 @@ impl Expiries {
         RemainingTtls(running)
     }
 
-    /// Returns whether a lease has outlived its TTL by its grace, and will be gone in a moment. A stop would give it another grace.
+    /// Returns whether a lease has outlived its TTL by its grace, and will be gone in a moment. A
+    /// stop would give it another grace.
     pub(super) fn has_overdue_lease(&self, now: Time) -> bool {
         !self.overdue.is_empty() && now < self.serving_since + GRACE_MAX.plus(AGREEMENT_TIME)
     }
 
-    /// Begins the grace, and continues the timers from before a pause. The pause does not count, but the wall clock still bounds a
-    /// long TTL.
+    /// Begins the grace, and continues the timers from before a pause. The pause does not count,
+    /// but the wall clock still bounds a long TTL.
     pub(super) fn resume(&mut self, ctx: &mut Context, ttls: RemainingTtls) {
         self.serving_since = ctx.now;
         for (id, hash, left) in ttls.0 {
@@ -101,7 +105,8 @@ impl Expiries {
         }
     }
 
-    /// Notes a content that has become present. If it has a TTL, starts its timer, but not before its parent is removed.
+    /// Notes a content that has become present. If it has a TTL, starts its timer, but not before
+    /// its parent is removed.
     pub(super) fn track(&mut self, ctx: &mut Context, content: &HeldContent) {
         let attributes = content.attributes.as_ref();
         let Some(expiry) = attributes.and_then(|attributes| attributes.expiry.as_ref()) else {
@@ -152,7 +157,8 @@ impl Expiries {
         self.start_timers_of_orphans(ctx, id);
     }
 
-    /// Announces the contents of a lane that have expired by this replica's clock, as far as its window allows.
+    /// Announces the contents of a lane that have expired by this replica's clock, as far as its
+    /// window allows.
     pub(super) fn on_timer(
         &mut self,
         ctx: &mut Context,
@@ -206,7 +212,8 @@ impl Expiries {
         waiting.is_some_and(|(at, lane)| lane.may_follow(&(at, id.clone(), hash), ctx.now))
     }
 
-    /// Returns the earliest time for announcing a content. Repeating an announcement tells nobody anything new.
+    /// Returns the earliest time for announcing a content. Repeating an announcement tells nobody
+    /// anything new.
     fn end_of_grace(&self, ctx: &Context, id: &VersionId, hash: ContentHash) -> Time {
         let mut contents = self.of_version.get(id).into_iter().flatten();
         match contents.find(|state| state.hash == hash) {
@@ -237,8 +244,8 @@ impl Expiries {
         self.on_expired(ctx, instances, ctx.options.id, id, hash);
     }
 
-    /// Starts the timers of the contents whose parents are removed versions of this entry. Any client can name any parent,
-    /// so the removal starts only one batch.
+    /// Starts the timers of the contents whose parents are removed versions of this entry.
+    /// Any client can name any parent, so the removal starts only one batch.
     pub(super) fn start_timers_of_orphans(&mut self, ctx: &mut Context, of: &VersionId) {
         for _ in 0..BATCH_MAX {
             // The versions of an entry are removed in ascending order.
@@ -272,7 +279,8 @@ impl Expiries {
         }
     }
 
-    /// Takes a content out of its lane, and notes the time with which the caller adds it again. Returns the lane and the weight.
+    /// Takes a content out of its lane, and notes the time with which the caller adds it again.
+    /// Returns the lane and the weight.
     fn set_time(
         &mut self,
         id: &VersionId,

@@ -1,4 +1,5 @@
-//! Garbage collection: checks the conditions of, and deletes decisions. `collector.rs` decides when to check.
+//! Garbage collection: checks the conditions of, and deletes decisions. `collector.rs`
+//! decides when to check.
 
 use std::ops::Range;
 
@@ -28,8 +29,9 @@ pub(crate) struct Collectable {
 }
 
 impl Kernel {
-    /// Notes that a peer has logged a decision for the take request `hash`. Returns whether this replica keeps the same decision. A
-    /// restart loses this note, which only delays garbage collection.
+    /// Notes that a peer has logged a decision for the take request `hash`. Returns whether this
+    /// replica keeps the same decision. A restart loses this note, which only delays garbage
+    /// collection.
     pub(crate) fn note_applied_by(
         &mut self,
         id: &VersionId,
@@ -43,7 +45,8 @@ impl Kernel {
         same.map(|kept| kept.applied.insert(peer)).is_some()
     }
 
-    /// Notes that a peer has logged and then collected a kept decision. A restart loses this note too.
+    /// Notes that a peer has logged and then collected a kept decision. A restart loses this note
+    /// too.
     pub(crate) fn note_collected_by(&mut self, id: &VersionId, peer: ReplicaId) {
         if let Some(kept) = self.state.kept_mut(id) {
             kept.applied.insert(peer);
@@ -51,8 +54,8 @@ impl Kernel {
         }
     }
 
-    /// Notes that a client knows the outcomes of its take requests with numbers below `below`. Returns the numbers that
-    /// this newly settles.
+    /// Notes that a client knows the outcomes of its take requests with numbers below `below`
+    /// . Returns the numbers that this newly settles.
     pub(crate) fn note_settled(
         &mut self,
         client: ClientId,
@@ -69,7 +72,8 @@ impl Kernel {
         watermark.copied().unwrap_or_default()
     }
 
-    /// Logs the reported watermark of a client if it settles a kept decision, because the client may never report it again.
+    /// Logs the reported watermark of a client if it settles a kept decision, because the client
+    /// may never report it again.
     pub(crate) fn log_watermark(&mut self, client: ClientId) {
         let reported = self.reported_watermark(&client);
         let won = || self.state.won_between(&client, TakeNumber(0)..reported);
@@ -78,7 +82,8 @@ impl Kernel {
         }
     }
 
-    /// Drops the reported watermark of a disconnected client, unless the replica keeps a decision that the client has won.
+    /// Drops the reported watermark of a disconnected client, unless the replica keeps a decision
+    /// that the client has won.
     pub(crate) fn drop_reported_watermark(&mut self, client: &ClientId) {
         if !self.state.has_won(client) {
             self.reported_watermarks.remove(client);
@@ -100,7 +105,8 @@ impl Kernel {
         let settled = self
             .reported_watermark(&winner)
             .max(self.state.settled(&winner));
-        // No client waits for the outcome of an expiry, and an excluded client cannot ask for an outcome.
+        // No client waits for the outcome of an expiry, and an excluded client cannot ask for an
+        // outcome.
         let is_excluded = !self.configuration().policy().admits(&winner.key);
         let needs_no_outcome = take.is_expiry() || is_excluded;
         let is_settled = take.number < settled || needs_no_outcome;
@@ -117,8 +123,8 @@ impl Kernel {
         })
     }
 
-    /// Collects decisions. If a decision ended its entry, logs that the entry stays removed. Collecting a swap needs no record,
-    /// because a later version shows that the swap happened.
+    /// Collects decisions. If a decision ended its entry, logs that the entry stays removed.
+    /// Collecting a swap needs no record, because a later version shows that the swap happened.
     pub(crate) fn collect(&mut self, decisions: Vec<Collectable>, observer: &mut dyn Observer) {
         let mut removed = RemovedRanges::default();
         for Collectable { id, is_swap } in decisions {
@@ -138,7 +144,8 @@ impl Kernel {
         }
     }
 
-    /// Drops the logged watermarks of those sessions that have won no kept decision, and releases all obsolete records.
+    /// Drops the logged watermarks of those sessions that have won no kept decision, and releases
+    /// all obsolete records.
     pub(crate) fn drop_unused_watermarks(&mut self, sessions: impl IntoIterator<Item = ClientId>) {
         for session in sessions {
             self.state.drop_unused_watermark(&session);

@@ -1,6 +1,7 @@
-//! Agreement on expiries, as in Bracha's reliable broadcast. An *expiry request* is the take request that removes
-//! or replaces an expired content. It has no signature, so anybody can make one. It gets a vote only after `q` replicas have
-//! announced that its content has expired, and only if it equals the request that the replica computes from the content.
+//! Agreement on expiries, as in Bracha's reliable broadcast. An *expiry request* is
+//! the take request that removes or replaces an expired content. It has no signature, so anybody
+//! can make one. It gets a vote only after `q` replicas have announced that its content has
+//! expired, and only if it equals the request that the replica computes from the content.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +17,14 @@ pub(crate) enum ExpiryStep {
     Wait,
     /// `f+1` replicas have announced the expiry, so this replica announces it too.
     Echo,
-    /// `q` replicas have announced the expiry, so this replica may vote for this request from now on.
+    /// `q` replicas have announced the expiry, so this replica may vote for this request from now
+    /// on.
     Vote(Verified<TakeRequest>),
 }
 
 impl Kernel {
-    /// Counts a replica's announcement that a content has expired. Ignores it unless the content is present and has a TTL.
+    /// Counts a replica's announcement that a content has expired. Ignores it unless the content is
+    /// present and has a TTL.
     pub(crate) fn count_expiry(
         &mut self,
         from: ReplicaId,
@@ -57,12 +60,14 @@ pub(super) struct ExpiryTallies(BTreeMap<VersionId, Vec<Tally>>);
 struct Tally {
     hash: ContentHash,
     announced_by: ReplicaSet,
-    /// The hash of the content's expiry request, once `q` replicas have announced the expiry, in this run or before a restart.
+    /// The hash of the content's expiry request, once `q` replicas have announced the expiry, in
+    /// this run or before a restart.
     agreed: Option<TakeHash>,
 }
 
 impl ExpiryTallies {
-    /// Restores the agreed expiries after a restart. A logged expiry request proves that the replicas had agreed on the expiry.
+    /// Restores the agreed expiries after a restart. A logged expiry request proves that the
+    /// replicas had agreed on the expiry.
     pub(super) fn logged_in(state: &DurableState, verifier: &Verifier) -> Self {
         let mut tallies = Self::default();
         let acceptors = state.instances().filter_map(|id| state.acceptor_state(id));
@@ -83,13 +88,15 @@ impl ExpiryTallies {
         self.0.remove(id);
     }
 
-    /// Returns whether this is the expiry request of a present content whose expiry `q` replicas have announced.
+    /// Returns whether this is the expiry request of a present content whose expiry `q` replicas
+    /// have announced.
     pub(super) fn is_agreed(&self, take: &Verified<TakeRequest>) -> bool {
         let mut tallies = self.0.get(&take.id).into_iter().flatten();
         tallies.any(|tally| tally.agreed == Some(take.hash()))
     }
 
-    /// Returns the tally of a content, and creates it if necessary. Returns `None` unless the content is present and has a TTL.
+    /// Returns the tally of a content, and creates it if necessary. Returns `None` unless the
+    /// content is present and has a TTL.
     fn open(
         &mut self,
         state: &DurableState,

@@ -1,6 +1,7 @@
-//! The safety kernel of the replica. It holds the private key and the durable state, and it alone appends to the write-ahead log.
-//! Its fields are private, so handlers can read the state, but can vote, sign and mutate only through the methods of [`Kernel`].
-//! The reconfigurer also holds the private key, and signs the snapshots, promises and votes of a change.
+//! The safety kernel of the replica. It holds the private key and the durable state, and it alone
+//! appends to the write-ahead log. Its fields are private, so handlers can read the state, but can
+//! vote, sign and mutate only through the methods of [`Kernel`]. The reconfigurer also holds the
+//! private key, and signs the snapshots, promises and votes of a change.
 //!
 //! | file | guarantee |
 //! |---|---|
@@ -13,12 +14,14 @@
 //! | `record.rs`, `restore.rs`, `state/` | A restart restores all that was logged. |
 //! | `salvage.rs` | A rescue believes only the records of a log that it can verify. |
 //!
-//! The kernel deletes three things without a record: swap decisions that it collects, unused watermarks, and votes about versions
-//! that were removed without a decision. If a replay restores them, the replica deletes them again.
+//! The kernel deletes three things without a record: swap decisions that it collects, unused
+//! watermarks, and votes about versions that were removed without a decision. If a replay restores
+//! them, the replica deletes them again.
 //!
-//! The kernel counts unsigned messages itself, and accepts the votes of others only as verified certificates. It trusts its
-//! callers to report correctly who sent an unsigned message, and which records are synced. It also trusts `replica/expiry/` to
-//! announce an expiry only after the TTL has elapsed, or after `f+1` peers have announced it.
+//! The kernel counts unsigned messages itself, and accepts the votes of others only as verified
+//! certificates. It trusts its callers to report correctly who sent an unsigned message, and which
+//! records are synced. It also trusts `replica/expiry/` to announce an expiry only after the TTL
+//! has elapsed, or after `f+1` peers have announced it.
 
 mod collect;
 mod expiry;
@@ -68,7 +71,8 @@ pub(crate) struct Kernel {
     verifier: Verifier,
     state: DurableState,
     outbox: Outbox,
-    // The following fields hold what others have said without a signature. A restart loses them, which only causes delays.
+    // The following fields hold what others have said without a signature. A restart loses them,
+    // which only causes delays.
     expiry_tallies: ExpiryTallies,
     collected_reports: CollectedReports,
     reported_watermarks: BTreeMap<ClientId, TakeNumber>,
@@ -101,7 +105,8 @@ impl Kernel {
         }
     }
 
-    /// Continues after a light change. Panics after any other, because the votes would be void.
+    /// Continues after a light change. Panics after any other, because the votes would be
+    /// void.
     pub(crate) fn enter(&mut self, next: &Arc<Configuration>) {
         let context = self.configuration().signing_context();
         assert_eq!(context, next.signing_context(), "the change is not light");
@@ -119,7 +124,8 @@ impl Kernel {
         all.filter(|replica| *replica != self.me).collect()
     }
 
-    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed.
+    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry
+    /// was removed.
     pub(crate) fn insert(
         &mut self,
         content: HeldContent,
@@ -134,7 +140,8 @@ impl Kernel {
         self.log_observed(mutation, &mut ());
     }
 
-    /// Logs and applies a mutation. While the replica runs, all logged mutations pass through this function.
+    /// Logs and applies a mutation. While the replica runs, all logged mutations pass through this
+    /// function.
     fn log_observed(&mut self, mutation: &Mutation, observer: &mut dyn Observer) {
         let lsn = self.outbox.log(mutation);
         self.state.apply(lsn, mutation, observer);

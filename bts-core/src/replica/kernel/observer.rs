@@ -15,8 +15,9 @@ pub(crate) trait Observer {
     /// The record `lsn` removed a content.
     fn on_removed(&mut self, _lsn: Lsn, _held: &Arc<PresentContent>) {}
 
-    /// The record `lsn` removes a version without its decision, although the replica has voted for a swap of this version. The swap
-    /// may have won, so its replacement may have existed in this space without ever being present here.
+    /// The record `lsn` removes a version without its decision, although the replica has voted for
+    /// a swap of this version. The swap may have won, so its replacement may have existed in this
+    /// space without ever being present here.
     fn on_swap_skipped(&mut self, _lsn: Lsn, _space: &SpaceName) {}
 
     /// The replica keeps this decision.

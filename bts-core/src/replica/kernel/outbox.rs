@@ -1,6 +1,6 @@
-//! The durability barrier: no message leaves before the records that it depends on are durable. `message/properties.rs`
-//! says which messages wait, and `send_matches` makes one exception. All records and messages of the replica pass through this
-//! file.
+//! The durability barrier: no message leaves before the records that it depends on are
+//! durable. `message/properties.rs` says which messages wait, and `send_matches` makes one
+//! exception. All records and messages of the replica pass through this file.
 
 use std::collections::VecDeque;
 
@@ -106,7 +106,8 @@ impl Outbox {
         (self.last, self.synced) = (lsn, lsn);
     }
 
-    /// Appends the record of a mutation, and returns its number. A vote is released when its record is durable.
+    /// Appends the record of a mutation, and returns its number. A vote is released when its record
+    /// is durable.
     pub(super) fn log(&mut self, mutation: &Mutation) -> Lsn {
         self.last = Lsn(self.last.0 + 1);
         if let Some((kind, statement)) = mutation.vote() {
@@ -145,8 +146,9 @@ impl Outbox {
         }
     }
 
-    /// Keeps a message or vote until the last record is durable. Reads cause no records, so a slow disk does not slow them down.
-    /// Their replies could fill the memory. So replies are dropped above a limit, and clients repeat their requests.
+    /// Keeps a message or vote until the last record is durable. Reads cause no records, so a slow
+    /// disk does not slow them down. Their replies could fill the memory. So replies are dropped
+    /// above a limit, and clients repeat their requests.
     fn keep(&mut self, held: Unsynced) {
         if let Some((key, bytes)) = held.charge() {
             if self.held_bytes.of(&key) >= UNSYNCED_BYTES_PER_CLIENT_MAX {
@@ -182,9 +184,9 @@ impl Kernel {
         }
     }
 
-    /// Replies to a read with versions. For an `in` or `inp`, the reply is only a hint, and does not wait for the
-    /// disk. This holds for both `NewMatch` and `Found`, so that they stay in order: the client would drop a new match if
-    /// an older `Found` arrived after it.
+    /// Replies to a read with versions. For an `in` or `inp`, the reply is only a hint, and does
+    /// not wait for the disk. This holds for both `NewMatch` and `Found`, so that they stay
+    /// in order: the client would drop a new match if an older `Found` arrived after it.
     pub(crate) fn send_matches(&mut self, to: ReplyTo, mode: ReadMode, reply: MatchReply) {
         let body = match reply {
             MatchReply::Found(candidates) => ReplyBody::Found {
@@ -201,7 +203,8 @@ impl Kernel {
         }
     }
 
-    /// Notes that all records up to this one are durable. Releases the messages and votes that waited only for these records.
+    /// Notes that all records up to this one are durable. Releases the messages and votes that
+    /// waited only for these records.
     pub(crate) fn on_synced(&mut self, lsn: Lsn) {
         let (last, outbox) = (self.last_lsn(), &mut self.outbox);
         assert!(lsn <= last, "{lsn} was never logged, the last was {last}");

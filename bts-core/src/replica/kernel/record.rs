@@ -13,8 +13,8 @@ use crate::invalid::InvalidMessage;
 use crate::tombstones::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
-/// One mutation of a replica's durable state, as it is stored. Add new variants at the end, so that the encoding of the others
-/// stays the same.
+/// One mutation of a replica's durable state, as it is stored. Add new variants at the end, so that
+/// the encoding of the others stays the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// A content of an entry, and the client key whose copy quota it uses, if any.
@@ -29,7 +29,8 @@ pub enum Record {
     CommitVote(QuorumCertificate, SignedBytes),
     /// A version was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
-    /// Tombstones: the entries in these inclusive ranges of counters are removed, and their last decisions are garbage-collected.
+    /// Tombstones: the entries in these inclusive ranges of counters are removed, and their last
+    /// decisions are garbage-collected.
     Collected(CreatorSession, Vec<(u64, u64)>),
     /// All take requests of the session below this number are settled.
     Settled(ClientId, TakeNumber),
@@ -59,7 +60,8 @@ impl Record {
     }
 }
 
-/// One verified step of the durable state. Only the kernel can name this type, so only the kernel can log or apply a mutation.
+/// One verified step of the durable state. Only the kernel can name this type, so only the kernel
+/// can log or apply a mutation.
 #[derive(Clone, Debug)]
 pub(super) enum Mutation {
     /// A content that `out` wrote. Replacements become present with their decisions.

@@ -1,4 +1,5 @@
-//! The two ways to remove a version: by its decision, or because `f+1` peers have garbage-collected it.
+//! The two ways to remove a version: by its decision, or because `f+1` peers have
+//! garbage-collected it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,22 +24,26 @@ pub(crate) enum DecisionOrder {
     Early,
 }
 
-/// A decision that may be applied now. Each earlier version is removed here, or `f+1` peers have collected its decision.
+/// A decision that may be applied now. Each earlier version is removed here, or `f+1` peers have
+/// collected its decision.
 pub(crate) struct NextDecision(Arc<DecidedTake>);
 
 impl Kernel {
-    /// Notes that a peer says it has collected the decisions about the versions in `id.version()..until`.
+    /// Notes that a peer says it has collected the decisions about the versions in
+    /// `id.version()..until`.
     pub(crate) fn note_collected_range(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
         let reports = self.collected_reports.entry(id.clone()).or_default();
         reports.insert(from, until);
     }
 
-    /// Drops the peers' reports that they have collected a decision, once the replica no longer fetches it.
+    /// Drops the peers' reports that they have collected a decision, once the replica no longer
+    /// fetches it.
     pub(crate) fn drop_collected_reports(&mut self, id: &VersionId) {
         self.collected_reports.remove(id);
     }
 
-    /// Returns whether `f+1` peers have collected all decisions from this version on, including the one that ended the entry.
+    /// Returns whether `f+1` peers have collected all decisions from this version on, including the
+    /// one that ended the entry.
     pub(crate) fn peers_collected_entry(&self, id: &VersionId) -> bool {
         self.collected_until(id) == Some(u64::MAX)
     }
@@ -66,7 +71,8 @@ impl Kernel {
         }
     }
 
-    /// Removes the current version of an entry, and inserts the replacement of a swap in the same logged step.
+    /// Removes the current version of an entry, and inserts the replacement of a swap in the same
+    /// logged step.
     pub(crate) fn decide(
         &mut self,
         NextDecision(decided): NextDecision,
@@ -78,7 +84,8 @@ impl Kernel {
         self.log_observed(&Mutation::Decided(decided), observer);
     }
 
-    /// Removes an entry without a decision. Panics unless `f+1` peers have collected all decisions from its current version on.
+    /// Removes an entry without a decision. Panics unless `f+1` peers have collected all decisions
+    /// from its current version on.
     pub(crate) fn remove_without_decision(&mut self, id: &VersionId, observer: &mut dyn Observer) {
         let current = self.state.current(id);
         let is_collected = self.peers_collected_entry(&current);
@@ -94,14 +101,15 @@ impl Kernel {
         );
     }
 
-    /// Drops the votes and promises about versions that were removed without a decision. This is not logged, because a restart
-    /// drops them too.
+    /// Drops the votes and promises about versions that were removed without a decision. This is
+    /// not logged, because a restart drops them too.
     pub(crate) fn drop_stale_votes(&mut self) {
         self.state.drop_stale_votes();
     }
 
-    /// Returns the highest `until` such that `f+1` peers have collected the decisions in `id.version()..until`. One of these peers
-    /// is correct, so the decisions exist, and no client still needs them.
+    /// Returns the highest `until` such that `f+1` peers have collected the decisions in
+    /// `id.version()..until`. One of these peers is correct, so the decisions exist, and no client
+    /// still needs them.
     fn collected_until(&self, id: &VersionId) -> Option<u64> {
         let size = self.configuration().size();
         let reports = self.collected_reports.get(id)?;

@@ -1,5 +1,5 @@
-//! Restores the kernel from its write-ahead log. The replica never contradicts a message that it sent before the restart,
-//! because the records behind the message were durable.
+//! Restores the kernel from its write-ahead log. The replica never contradicts a message
+//! that it sent before the restart, because the records behind the message were durable.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::replica::options::Options;
 use crate::tombstones::CreatorSession;
 use crate::verified::Verifier;
 
-/// The reason why a write-ahead log cannot be replayed. The WAL belongs to another configuration, or it is damaged.
+/// The reason why a write-ahead log cannot be replayed. The WAL belongs to another configuration,
+/// or it is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("record {lsn} of the write-ahead log cannot be replayed: {why}")]
 pub struct Unreplayable {
@@ -40,8 +41,9 @@ pub enum BadRecord {
     Contradicts(&'static str),
 }
 
-/// Reads the records of a WAL, which is most of the work of a replay. Skips the signature checks, because the replica verified the
-/// signatures before it wrote the records. Each record can be read on its own, so several threads can share the work.
+/// Reads the records of a WAL, which is most of the work of a replay. Skips the signature checks,
+/// because the replica verified the signatures before it wrote the records. Each record can be read
+/// on its own, so several threads can share the work.
 #[derive(Debug)]
 pub struct WalReader {
     verifier: Verifier,
@@ -72,7 +74,8 @@ impl WalReader {
 }
 
 impl Kernel {
-    /// Restores a kernel from durable records. Also returns the record number and the version of each decision.
+    /// Restores a kernel from durable records. Also returns the record number and the version of
+    /// each decision.
     pub(crate) fn restore(
         options: &Options,
         log: impl IntoIterator<Item = (Lsn, DecodedRecord)>,

@@ -1,5 +1,5 @@
-//! Replays the write-ahead log of another process, for a rescue. Unlike a restart, it verifies each signature, and skips the
-//! records that are wrong.
+//! Replays the write-ahead log of another process, for a rescue. Unlike a restart, it
+//! verifies each signature, and skips the records that are wrong.
 
 use super::record::Record;
 use super::state::{DurableState, VerifiedRecord};

@@ -1,6 +1,7 @@
-//! The unsigned messages on which others rely when they finish a write, read a key, or remove an entry. A bug in one of them would
-//! affect every replica, and could lose an entry or remove it twice. So the kernel builds them from its own state, and
-//! [`Kernel::send`] panics if other code passes one. `message/properties.rs` lists them.
+//! The unsigned messages on which others rely when they finish a write, read a key, or remove an
+//! entry. A bug in one of them would affect every replica, and could lose an entry or remove it
+//! twice. So the kernel builds them from its own state, and [`Kernel::send`] panics if other code
+//! passes one. `message/properties.rs` lists them.
 
 use super::Kernel;
 use super::outbox::{Outgoing, ReplyTo};
@@ -21,8 +22,9 @@ impl Kernel {
         self.reply(to, ReplyBody::Ack);
     }
 
-    /// Answers a write-back (R-4.2b). Returns false and sends nothing while the version is contested, because it may be taken
-    /// already. Does the same while the replica does not hold the content.
+    /// Answers a write-back (R-4.2b). Returns false and sends nothing while the version is
+    /// contested, because it may be taken already. Does the same while the replica does not hold
+    /// the content.
     #[must_use]
     pub(crate) fn answer_write_back(
         &mut self,
@@ -40,8 +42,9 @@ impl Kernel {
         true
     }
 
-    /// Sends the current version of a key. `at_arrival` was current when the request arrived. Returns false and sends
-    /// nothing while that version is contested, because a client may already know that it has replaced the version.
+    /// Sends the current version of a key. `at_arrival` was current when the request
+    /// arrived. Returns false and sends nothing while that version is contested, because a client
+    /// may already know that it has replaced the version.
     #[must_use]
     pub(crate) fn answer_get(
         &mut self,
@@ -64,7 +67,8 @@ impl Kernel {
         true
     }
 
-    /// Acknowledges the last watermark of a session. Logs it first if a kept decision needs it.
+    /// Acknowledges the last watermark of a session. Logs it first if a kept decision needs
+    /// it.
     pub(crate) fn acknowledge_watermark(&mut self, to: ReplyTo) {
         self.log_watermark(to.0);
         self.reply(to, ReplyBody::Ack);
@@ -91,9 +95,9 @@ impl Kernel {
         self.reply(to, ReplyBody::Removed { id: id.clone() });
     }
 
-    /// Tells a peer how a version was removed (R-5.1d). If that decision is garbage-collected, sends `Collected` and the next kept
-    /// decision. If the entry ended before this version, sends the decision that ended it. Omits a decision that the peer is known
-    /// to have logged.
+    /// Tells a peer how a version was removed (R-5.1d). If that decision is garbage-collected,
+    /// sends `Collected` and the next kept decision. If the entry ended before this version, sends
+    /// the decision that ended it. Omits a decision that the peer is known to have logged.
     pub(crate) fn send_outcome(&mut self, to: ReplicaId, id: &VersionId) {
         self.assert_removed(id);
         if to == self.me {
@@ -121,8 +125,9 @@ impl Kernel {
         }
     }
 
-    /// Sends a peer the next part of this replica's stream: at most `count` kept decisions that follow the record `after`.
-    /// Returns the number of decisions sent, and the record of the last one. Sends nothing if there is no such decision.
+    /// Sends a peer the next part of this replica's stream: at most `count` kept decisions that
+    /// follow the record `after`. Returns the number of decisions sent, and the record of
+    /// the last one. Sends nothing if there is no such decision.
     pub(crate) fn send_applied(
         &mut self,
         to: ReplicaId,
@@ -138,12 +143,14 @@ impl Kernel {
         Some(sent)
     }
 
-    /// Tells peers that this replica's stream ends at the record `last`, and how long its write-ahead log is.
+    /// Tells peers that this replica's stream ends at the record `last`, and how long its
+    /// write-ahead log is.
     pub(crate) fn send_position(&mut self, to: ReplicaSet, last: Lsn) {
         self.send_to(to, &self.applied(last, Vec::new()));
     }
 
-    /// Tells all peers that a content has expired. Logs this first, because peers count the announcement.
+    /// Tells all peers that a content has expired. Logs this first, because peers count the
+    /// announcement.
     pub(crate) fn announce_expiry(&mut self, id: &VersionId, hash: ContentHash) {
         if !self.state.has_announced_expiry(id, &hash) {
             self.log(&Mutation::Expired(id.clone(), hash));

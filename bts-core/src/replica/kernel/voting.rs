@@ -1,5 +1,5 @@
-//! Gives and signs the votes and promises in the instances of versions. The reconfigurer signs its own. The types
-//! of the arguments express most preconditions:
+//! Gives and signs the votes and promises in the instances of versions. The reconfigurer
+//! signs its own. The types of the arguments express most preconditions:
 //!
 //! | step | needs |
 //! |---|---|
@@ -8,7 +8,8 @@
 //! | prepare vote | a [`JustifiedProposal`], and its [`VotableTake`] |
 //! | commit vote | a prepared certificate, and its [`VotableTake`] |
 //!
-//! `instances` decides when to take these steps. An error there can delay a decision, but cannot cause a second one.
+//! `instances` decides when to take these steps. An error there can delay a decision, but cannot
+//! cause a second one.
 
 use std::ops::Deref;
 
@@ -26,9 +27,9 @@ use crate::message::PeerMessage;
 use crate::verified::Verified;
 use crate::{codec, file};
 
-/// A take request whose content the replica holds. If it is an expiry request, `q` replicas have announced the expiry,
-/// and the replica has computed the same request. A verified request is not enough for a vote, because anybody can make an
-/// expiry request.
+/// A take request whose content the replica holds. If it is an expiry request, `q` replicas have
+/// announced the expiry, and the replica has computed the same request. A verified
+/// request is not enough for a vote, because anybody can make an expiry request.
 pub(crate) struct VotableTake(Verified<TakeRequest>);
 
 /// A [`VotableTake`] that the policy and the rules for anchors allow.
@@ -58,9 +59,10 @@ impl Kernel {
         FirstVoteOutcome::New
     }
 
-    /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the first
-    /// vote and the prepared certificate. It omits expiry requests with fewer than `q` announcements, because after a restart the
-    /// replica assumes that every logged expiry request had `q`.
+    /// Enters a higher ballot, and returns the promise with the take requests that it names
+    /// (R-5.1b). The promise reports the first vote and the prepared certificate. It omits expiry
+    /// requests with fewer than `q` announcements, because after a restart the replica assumes that
+    /// every logged expiry request had `q`.
     pub(crate) fn promise(
         &mut self,
         id: &VersionId,
@@ -81,7 +83,8 @@ impl Kernel {
         (signed, takes)
     }
 
-    /// Gives a prepare vote, if the acceptor may do so. The replica must have entered the ballot.
+    /// Gives a prepare vote, if the acceptor may do so. The replica must have entered the
+    /// ballot.
     pub(crate) fn prepare_vote(&mut self, proposal: &JustifiedProposal, take: &VotableTake) {
         let statement = proposal.statement();
         let (ballot, hash) = (statement.ballot, statement.hash);
@@ -95,14 +98,16 @@ impl Kernel {
         }
     }
 
-    /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.
+    /// Stores a prepared certificate, and gives a commit vote. The replica must have
+    /// entered the ballot.
     pub(crate) fn commit_vote(&mut self, certificate: ValidQuorumCertificate, take: VotableTake) {
         let prepared = PreparedTake::new(certificate, take.0);
         let prepared = prepared.expect("the certificate names this take request");
         self.log(&Mutation::CommitVote(prepared));
     }
 
-    /// Signs votes together, and sends them to all peers. Returns them, so that the replica can count its own votes.
+    /// Signs votes together, and sends them to all peers. Returns them, so that the replica can
+    /// count its own votes.
     pub(crate) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
         let votes = votes.into_iter().map(DurableVote::into_parts).collect();
         let generation = self.configuration().generation().number;
@@ -139,7 +144,8 @@ impl Kernel {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
-    /// Returns the proof that the replica may give its first vote to this take request, or `None` if it may not.
+    /// Returns the proof that the replica may give its first vote to this take request, or `None`
+    /// if it may not.
     pub(crate) fn first_votable(&self, take: &Verified<TakeRequest>) -> Option<FirstVotableTake> {
         self.is_first_votable(take)
             .then(|| FirstVotableTake(take.clone()))
@@ -160,7 +166,8 @@ impl Kernel {
             && file::allows_swap(&self.verifier, take, replaced)
     }
 
-    /// Returns whether this is a request for an expiry that fewer than `q` replicas have announced, or a forged expiry request.
+    /// Returns whether this is a request for an expiry that fewer than `q` replicas have announced,
+    /// or a forged expiry request.
     pub(crate) fn is_unagreed_expiry(&self, take: &Verified<TakeRequest>) -> bool {
         take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }

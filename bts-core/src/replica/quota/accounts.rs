@@ -1,7 +1,8 @@
 //! How many bytes each client key has stored in each space.
 //!
-//! The unit of isolation is the *zone*: a space that the policy names, or all other spaces together. Rights are the same throughout
-//! a zone, so a client without rights in a zone cannot change any number of that zone.
+//! The unit of isolation is the *zone*: a space that the policy names, or all other spaces
+//! together. Rights are the same throughout a zone, so a client without rights in a zone cannot
+//! change any number of that zone.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +21,14 @@ use crate::replica::options::Limits;
 use crate::replica::quota::{charge_of_decision, charge_of_replacement};
 use crate::tombstones::CreatorSession;
 
-/// A checkpoint is due when this part of a quota has become forgettable, long before a client is locked out.
+/// A checkpoint is due when this part of a quota has become forgettable, long before a client is
+/// locked out.
 const QUOTA_FRACTION: u64 = 8;
-/// This smaller part suffices if it belongs to a client near its quota, whose live data may leave no room for more.
+/// This smaller part suffices if it belongs to a client near its quota, whose live data may leave
+/// no room for more.
 const QUOTA_FRACTION_NEAR_LIMIT: u64 = 128;
-/// It is also due after more bytes than the log has, and at least this many. So its cost is amortized.
+/// It is also due after more bytes than the log has, and at least this many. So its cost is
+/// amortized.
 const FORGETTABLE_BYTES_MIN: u64 = 8 << 20;
 
 /// A kind of bytes in an account.
@@ -34,23 +38,27 @@ pub(in crate::replica) enum Charge {
     Stored,
     /// The tombstone ranges of its entries.
     Ranges,
-    /// One range for each kept decision that another client key has won about its entries. That client keeps two ranges apart, and
-    /// has paid for it with the decision.
+    /// One range for each kept decision that another client key has won about its entries. That
+    /// client keeps two ranges apart, and has paid for it with the decision.
     Gaps,
-    /// Entries that did not fit into their creator's quota. A client pays for an entry that it sends in a write-back or with a take
-    /// request. The creator pays for one that comes from a peer.
+    /// Entries that did not fit into their creator's quota. A client pays for an entry that it
+    /// sends in a write-back or with a take request. The creator pays for one that comes from a
+    /// peer.
     Copies,
     /// The part of `Stored` that the decisions of its takes use. Swaps and expiries do not count.
     Takes,
-    /// The replacements in the kept decisions about the expiries of its contents, whether present or removed.
+    /// The replacements in the kept decisions about the expiries of its contents, whether present
+    /// or removed.
     Patched,
-    /// The tombstone ranges of its tuples, and its kept decisions, except those that prove a tuple or a value.
+    /// The tombstone ranges of its tuples, and its kept decisions, except those that prove a tuple
+    /// or a value.
     Forgettable,
     /// Its removed replacements that kept decisions still contain.
     Replaced,
 }
 
-/// The charges of one client key in one zone. A replay can release `Replaced` before it charges it, so the numbers have signs.
+/// The charges of one client key in one zone. A replay can release `Replaced` before it charges it,
+/// so the numbers have signs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::replica) struct Account([i64; Charge::Replaced as usize + 1]);
 
@@ -105,7 +113,8 @@ pub(in crate::replica) struct Accounts {
     copies: BTreeMap<ContentHash, PublicKey>,
     /// The sum of all [`Charge::Forgettable`].
     forgettable: i64,
-    /// The part of this sum that the replica had at its start. Usually it is from the previous generation.
+    /// The part of this sum that the replica had at its start. Usually it is from the previous
+    /// generation.
     inherited: i64,
 }
 
@@ -146,8 +155,9 @@ impl Accounts {
         self.inherited = self.forgettable;
     }
 
-    /// Bytes are forgotten at the second checkpoint after they arise. If the inherited ones counted like new ones, each checkpoint
-    /// would cause another, which would leave nothing for the third to forget.
+    /// Bytes are forgotten at the second checkpoint after they arise. If the inherited ones counted
+    /// like new ones, each checkpoint would cause another, which would leave nothing for the third
+    /// to forget.
     pub(in crate::replica) fn checkpoint_helps(&self, log_bytes: u64) -> bool {
         let amortized = log_bytes.max(FORGETTABLE_BYTES_MIN);
         let enough = amortized.min(self.quota_bytes / QUOTA_FRACTION);
@@ -209,7 +219,8 @@ impl Accounts {
         spaces.map(|(name, _)| name)
     }
 
-    /// Returns the usage of a space, with the bytes of the client key `only`, or else of those that use the most.
+    /// Returns the usage of a space, with the bytes of the client key `only`, or else of those that
+    /// use the most.
     pub(in crate::replica) fn usage_of(
         &self,
         name: &SpaceName,
@@ -308,7 +319,8 @@ impl Accounts {
 }
 
 impl Observer for Accounts {
-    /// Charges a content that became present: as a copy of `copy_quota_of` if that is set, and otherwise to its author.
+    /// Charges a content that became present: as a copy of `copy_quota_of` if that is set, and
+    /// otherwise to its author.
     fn on_inserted(&mut self, held: &Arc<PresentContent>, copy_quota_of: Option<PublicKey>) {
         let (key, charge) = payer(held, copy_quota_of);
         let copy = copy_quota_of.map(|key| (held.hash(), key));
@@ -359,7 +371,8 @@ impl Observer for Accounts {
     }
 }
 
-/// Returns the bytes of the decision that must stay while this content is present. A deleted key goes with its decision.
+/// Returns the bytes of the decision that must stay while this content is present. A deleted key
+/// goes with its decision.
 fn needed_as_proof(held: &PresentContent) -> i64 {
     if held.is_replacement() && !held.is_deleted_key() {
         (DECISION_BYTES + held.charge()).cast_signed()

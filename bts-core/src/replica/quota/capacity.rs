@@ -1,8 +1,9 @@
 //! Refuses data that does not fit on the disk, or in the quota of a client.
 //!
-//! When only the headroom of the disk is left, the replica refuses operations that store more than they remove. When nothing can be
-//! logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat the
-//! dropped messages. Meanwhile the cluster needs a quorum without this replica.
+//! When only the headroom of the disk is left, the replica refuses operations that store more than
+//! they remove. When nothing can be logged, it answers only requests that mutate nothing, and
+//! refuses or drops all other messages. Clients and peers repeat the dropped messages. Meanwhile
+//! the cluster needs a quorum without this replica.
 
 use crate::content::{ContentProof, HeldContent, TakeRequest};
 use crate::ids::{ClientId, PublicKey, RequestId, SpaceName};
@@ -15,12 +16,15 @@ use crate::replica::quota::{
 };
 use crate::verified::Verified;
 
-/// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
+/// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle
+/// path in a batch of 65,536.
 const PADDING_MAX: usize = 16 * 33;
-/// Swaps of a client key's own tuples, and the anchors of large values, may exceed its quota by this part.
+/// Swaps of a client key's own tuples, and the anchors of large values, may exceed its quota by
+/// this part.
 const OVERDRAFT_DIVISOR: u64 = 2;
 
-/// In a full zone, a client key may swap only while kept decisions contain at most this many bytes of its replaced tuples.
+/// In a full zone, a client key may swap only while kept decisions contain at most this many bytes
+/// of its replaced tuples.
 const REPLACED_IN_FULL_ZONE_MAX: u64 = 1 << 20;
 
 impl Context {
@@ -35,7 +39,8 @@ impl Context {
         !self.disk.is_full()
     }
 
-    /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
+    /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether
+    /// it did.
     pub(in crate::replica) fn refuse_if_disk_full(
         &mut self,
         from: ClientId,
@@ -56,13 +61,15 @@ impl Context {
         true
     }
 
-    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica only answers fetches and digests.
+    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica only
+    /// answers fetches and digests.
     pub(in crate::replica) fn drop_if_disk_full(&self, message: &PeerMessage) -> bool {
         let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
         !self.can_log() && !is_request
     }
 
-    /// Returns a refusal if the disk is low, or if `bytes` more would use the share of another zone.
+    /// Returns a refusal if the disk is low, or if `bytes` more would use the share of another
+    /// zone.
     fn check_disk(&self, space: &SpaceName, bytes: u64) -> Option<Refused> {
         if let DiskState::Low(why) = &self.disk {
             return Some(Refused::DiskFull(why.clone()));
@@ -73,7 +80,8 @@ impl Context {
         })
     }
 
-    /// Returns a refusal if `bytes` more do not fit in a client key's quota for this kind of charge.
+    /// Returns a refusal if `bytes` more do not fit in a client key's quota for this kind of
+    /// charge.
     fn check_quota(
         &self,
         key: PublicKey,
@@ -113,11 +121,12 @@ impl Context {
         })
     }
 
-    /// Finds a quota for an entry that did not arrive by an `out`. Returns `None` if it fits in its creator's own quota, and
-    /// otherwise `sender`, whose copy quota pays.
+    /// Finds a quota for an entry that did not arrive by an `out`. Returns `None` if it fits in its
+    /// creator's own quota, and otherwise `sender`, whose copy quota pays.
     ///
-    /// The take of a copy frees the copy quota, and leaves a decision and a range that cannot be refused. So the replica refuses
-    /// copies while the tombstone ranges or the takes of their creator alone exceed their limit.
+    /// The take of a copy frees the copy quota, and leaves a decision and a range that cannot be
+    /// refused. So the replica refuses copies while the tombstone ranges or the takes of their
+    /// creator alone exceed their limit.
     pub(in crate::replica) fn copy_quota_for(
         &self,
         entry: &HeldContent,
@@ -135,7 +144,8 @@ impl Context {
         if check(creator, Charge::Stored, bytes).is_ok() {
             return Ok(None);
         }
-        // A new generation charges all entries to their creators. That must not make room for further copies.
+        // A new generation charges all entries to their creators. That must not make room for
+        // further copies.
         let quota = self.accounts.quota_bytes();
         let with_overdraft = quota.saturating_add(quota / OVERDRAFT_DIVISOR);
         let overdraft = self
@@ -149,15 +159,17 @@ impl Context {
         Ok(Some(sender))
     }
 
-    /// Returns a refusal if an entry has a patch, and the replacements that expiries wrote for its creator exceed a quota. An
-    /// expiry cannot be refused, and frees the quota of the entry. So the replica refuses further entries with patches.
+    /// Returns a refusal if an entry has a patch, and the replacements that expiries wrote for its
+    /// creator exceed a quota. An expiry cannot be refused, and frees the quota of the entry. So
+    /// the replica refuses further entries with patches.
     fn check_patch(&self, entry: &HeldContent) -> Option<Refused> {
         entry.attributes.as_ref()?.patch.as_ref()?;
         self.check_quota(entry.author(), entry.id.space(), Charge::Patched, 0)
     }
 
-    /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves the replica with too many
-    /// decisions or earlier replacements. A full quota or disk never stops a request without a replacement, because it frees space.
+    /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves
+    /// the replica with too many decisions or earlier replacements. A full quota or disk never
+    /// stops a request without a replacement, because it frees space.
     pub(in crate::replica) fn check_take_fits(
         &self,
         take: &Verified<TakeRequest>,
@@ -187,8 +199,9 @@ impl Context {
         {
             return self.check_disk(space, stored);
         }
-        // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
-        // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
+        // The replacement counts against the swapping client. So it must fit into that client's
+        // quota, unless the old content used the same quota. Otherwise two clients could store
+        // without limit: one writes tuples, and the other swaps them.
         let is_exempt = frees_own && padding_of(take) <= PADDING_MAX;
         refused.filter(|_| !is_exempt)
     }
@@ -201,7 +214,8 @@ impl Context {
             .or_else(|| self.check_patch(entry))
     }
 
-    /// Checks a client key's own quota. The *overdraft* lets a client work off a backlog that has filled its quota.
+    /// Checks a client key's own quota. The *overdraft* lets a client work off a backlog that has
+    /// filled its quota.
     fn check_own(
         &self,
         key: PublicKey,
@@ -216,8 +230,9 @@ impl Context {
         (needed > limit.saturating_add(overdraft)).then_some(refused)
     }
 
-    /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,
-    /// replicas do not vote for such a request. So a faulty proposer cannot use up the headroom.
+    /// Returns whether a take request stores more than it removes while only the headroom is left.
+    /// If a recovery is free to choose, replicas do not vote for such a request. So a faulty
+    /// proposer cannot use up the headroom.
     pub(in crate::replica) fn needs_headroom(&self, take: &TakeRequest) -> bool {
         matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
     }

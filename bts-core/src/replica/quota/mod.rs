@@ -17,8 +17,9 @@ use crate::verified::Verified;
 /// The number of votes that `DECISION_BYTES` covers.
 const DECISION_VOTES: usize = 4;
 
-/// Returns the bytes that are charged for a content: its encoded body, and an allowance for the write-ahead log and the indexes.
-/// A content with a patch costs more than its replacement, because each part of the replacement is a part of the content.
+/// Returns the bytes that are charged for a content: its encoded body, and an allowance for the
+/// write-ahead log and the indexes. A content with a patch costs more than its replacement, because
+/// each part of the replacement is a part of the content.
 pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
     let keys = attributes.map_or(0, |attributes| {
         let lists = [&attributes.read, &attributes.take];
@@ -50,7 +51,8 @@ pub(super) fn charge_of_decision(decided: &DecidedTake) -> u64 {
     DECISION_BYTES + (padding_of(decided.take()) + paths.sum::<usize>() + further_votes) as u64
 }
 
-/// Returns the bytes that a signer has added to the shortest form of a message, by a Merkle path or by a longer encoding.
+/// Returns the bytes that a signer has added to the shortest form of a message, by a Merkle path or
+/// by a longer encoding.
 pub(super) fn padding_of<T: codec::Payload>(message: &Verified<T>) -> usize {
     let signed = message.signed();
     let path = size_of_val(signed.signature.path.as_slice());
@@ -61,7 +63,8 @@ pub(super) fn padding_of<T: codec::Payload>(message: &Verified<T>) -> usize {
         .saturating_sub(codec::encoded_len(value))
 }
 
-/// Returns the bytes that are charged for a waiter, an absence check or a deferred read with this template.
+/// Returns the bytes that are charged for a waiter, an absence check or a deferred read with this
+/// template.
 pub(super) fn charge_of_template(template: &Template) -> usize {
     codec::encoded_len(template) + WAITER_OVERHEAD_BYTES
 }
@@ -112,8 +115,8 @@ pub(super) fn charge_of_replacement(take: &TakeRequest) -> u64 {
     })
 }
 
-/// Returns the extra charge for a content whose version already has other contents. The charge grows with their number, because a
-/// take must remove all of them in one step.
+/// Returns the extra charge for a content whose version already has other contents. The charge
+/// grows with their number, because a take must remove all of them in one step.
 pub(super) fn surcharge(other_contents: usize) -> u32 {
     let others = u32::try_from(other_contents).unwrap_or(u32::MAX);
     others.saturating_mul(FURTHER_CONTENT_BYTES)

@@ -1,5 +1,5 @@
-//! The replica's part in the proof that nothing matches (R-4.2c, R-4.2d). Round 1 begins an absence check. Round 2 asks whether
-//! a match has arrived since.
+//! The replica's part in the proof that nothing matches (R-4.2c, R-4.2d). Round 1 begins an absence
+//! check. Round 2 asks whether a match has arrived since.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -16,8 +16,9 @@ use crate::replica::context::Context;
 use crate::replica::quota::charge_of_template;
 use crate::template::{Provenance, Template};
 
-/// The absence checks of all clients. Clients never say that they are done with a check. So checks use only the memory that the
-/// waiters of their client key leave free, and the oldest check of the client key makes room for a new check or waiter.
+/// The absence checks of all clients. Clients never say that they are done with a check. So checks
+/// use only the memory that the waiters of their client key leave free, and the oldest check of the
+/// client key makes room for a new check or waiter.
 #[derive(Debug, Default)]
 pub(super) struct AbsenceChecks {
     all: BTreeMap<(PublicKey, AbsenceCheckId), AbsenceCheck>,
@@ -25,7 +26,8 @@ pub(super) struct AbsenceChecks {
     last: u64,
 }
 
-/// A template that matched nothing at a known instant. The client asks later whether anything has matched since.
+/// A template that matched nothing at a known instant. The client asks later whether anything has
+/// matched since.
 #[derive(Debug)]
 struct AbsenceCheck {
     session: Session,
@@ -61,7 +63,8 @@ impl Readers {
         ctx.reply(from, request, ReplyBody::Found { candidates, check });
     }
 
-    /// Tells the client whether nothing has matched since the absence check began (R-4.2c, round 2).
+    /// Tells the client whether nothing has matched since the absence check began (R-4.2c, round
+    /// 2).
     pub(in crate::replica) fn on_still_empty(
         &mut self,
         ctx: &mut Context,
@@ -91,7 +94,8 @@ impl Readers {
 }
 
 impl AbsenceCheck {
-    /// Returns whether a match may have arrived. If none has, the replica will not examine the arrivals up to now again.
+    /// Returns whether a match may have arrived. If none has, the replica will not examine the
+    /// arrivals up to now again.
     fn advance(&mut self, ctx: &Context, journal: &Journal, client: &ClientId) -> Since {
         let policy = ctx.options.configuration.policy();
         let (space, template, is_take) = (&self.space, &self.template, self.is_take);
@@ -168,8 +172,8 @@ fn all_of(key: PublicKey) -> RangeInclusive<(PublicKey, AbsenceCheckId)> {
     (key, AbsenceCheckId(0))..=(key, AbsenceCheckId(u64::MAX))
 }
 
-/// Returns an undecided swap whose replacement matches. Ignores instances in which this replica first voted or promised after
-/// `until`.
+/// Returns an undecided swap whose replacement matches. Ignores instances in which this replica
+/// first voted or promised after `until`.
 pub(super) fn undecided_swap(
     ctx: &Context,
     client: &ClientId,

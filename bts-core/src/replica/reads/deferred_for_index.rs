@@ -1,9 +1,11 @@
-//! Builds indexes for the [deferred](Deferred) reads that wait for them. If a read uses a new template shape in a large
-//! space, the replica first builds an index for this shape, in chunks, and handles other inputs in between. A late answer is still
-//! correct, because it describes the state at the time when it is given.
+//! Builds indexes for the [deferred](Deferred) reads that wait for them. If a read uses a new
+//! template shape in a large space, the replica first builds an index for this shape, in chunks,
+//! and handles other inputs in between. A late answer is still correct, because it describes the
+//! state at the time when it is given.
 //!
-//! Each client key has at most one build, and client keys take turns after each chunk. So a long build delays no other client
-//! key. A build continues if its reads are cancelled, so that a client with a short timeout succeeds at a later attempt.
+//! Each client key has at most one build, and client keys take turns after each chunk. So a long
+//! build delays no other client key. A build continues if its reads are cancelled, so that a client
+//! with a short timeout succeeds at a later attempt.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -19,10 +21,11 @@ use crate::time::{Span, Time};
 
 /// The pause between two chunks of an index, and between two batches of answers.
 const PAUSE: Span = Span::from_millis(1);
-/// How long a client key waits after its index has evicted another one, in pauses for each chunk of the index.
+/// How long a client key waits after its index has evicted another one, in pauses for each chunk of
+/// the index.
 const COOLDOWN_FACTOR: u64 = 15;
-/// Maximum number of waiting reads that are answered at once. Answers are large, so the driver must send them before the replica
-/// produces more.
+/// Maximum number of waiting reads that are answered at once. Answers are large, so the driver must
+/// send them before the replica produces more.
 const ANSWERS_AT_ONCE: usize = 16;
 
 type WaitingRead = (ClientId, RequestId);
@@ -50,15 +53,17 @@ struct Waiting {
 
 #[derive(Debug, Default)]
 struct Builder {
-    /// The index that is being built or whose reads are being answered, and the number of chunks so far.
+    /// The index that is being built or whose reads are being answered, and the number of chunks so
+    /// far.
     build: Option<(Wanted, u64)>,
     /// The earliest time for the next build.
     cooldown: Time,
 }
 
 impl DeferredForIndex {
-    /// Defers a read if the index for its template is not complete. Refuses the read instead if the waiting reads of its client key
-    /// use too much memory. Returns false if the caller can answer the read now.
+    /// Defers a read if the index for its template is not complete. Refuses the read instead if the
+    /// waiting reads of its client key use too much memory. Returns false if the caller can answer
+    /// the read now.
     pub(super) fn defer(
         &mut self,
         ctx: &mut Context,
@@ -95,7 +100,8 @@ impl DeferredForIndex {
         true
     }
 
-    /// Gives the next client key its turn, if the pause has ended. Returns the reads that the caller must answer now.
+    /// Gives the next client key its turn, if the pause has ended. Returns the reads that the
+    /// caller must answer now.
     pub(super) fn step(&mut self, indexes: &mut Indexes, now: Time) -> Vec<Deferred> {
         if self.due().is_none_or(|(due, _)| due > now) {
             return Vec::new();
@@ -119,9 +125,10 @@ impl DeferredForIndex {
         ready.iter().filter_map(|read| self.remove(read)).collect()
     }
 
-    /// Continues the build of a client key, or begins the index that its first waiting read needs. Returns some of its reads if the
-    /// index is complete. If the index has evicted another one, the client key must wait before its next build. Otherwise a client
-    /// with many template shapes could keep the replica busy.
+    /// Continues the build of a client key, or begins the index that its first waiting read needs.
+    /// Returns some of its reads if the index is complete. If the index has evicted another one,
+    /// the client key must wait before its next build. Otherwise a client with many template shapes
+    /// could keep the replica busy.
     fn build_chunk(
         &mut self,
         indexes: &mut Indexes,

@@ -1,5 +1,6 @@
-//! Disclosure of contents to clients. Replies hold contents as [`Disclosed`], and only this file makes them. The tuples in
-//! journal pages are the exception: `reads/watches.rs` checks the rights to them.
+//! Disclosure of contents to clients. Replies hold contents as [`Disclosed`], and only this
+//! file makes them. The tuples in journal pages are the exception: `reads/watches.rs` checks the
+//! rights to them.
 
 use crate::content::{Content, HeldContent};
 use crate::ids::ClientId;

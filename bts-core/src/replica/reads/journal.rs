@@ -1,6 +1,6 @@
-//! The journal: the contents that were written and removed in each space, in the order of the write-ahead log. It contains
-//! all present contents, and the latest removed ones. Watches and absence checks search it, so the replica needs no buffer for each
-//! reader.
+//! The journal: the contents that were written and removed in each space, in the order of
+//! the write-ahead log. It contains all present contents, and the latest removed ones. Watches and
+//! absence checks search it, so the replica needs no buffer for each reader.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -22,7 +22,8 @@ pub(crate) struct Journal {
     removed_bytes: usize,
     /// The `SpaceJournal::complete_after` of the spaces that are not in `spaces`.
     complete_after: Lsn,
-    /// Lower bound on `complete_after` of every space, after the replay of a compacted write-ahead log.
+    /// Lower bound on `complete_after` of every space, after the replay of a compacted write-ahead
+    /// log.
     replay_complete_after: Lsn,
     /// Whether a replay is running, and has found that records are missing.
     is_replay_incomplete: bool,
@@ -33,12 +34,14 @@ struct SpaceJournal {
     present: BTreeMap<Lsn, Arc<PresentContent>>,
     /// Each removed content occurs twice: where it was written, and where it was removed.
     removed: BTreeMap<Position, Removal>,
-    /// The records that have renewed a lease, as long as the journal has the contents that they wrote.
+    /// The records that have renewed a lease, as long as the journal has the contents that they
+    /// wrote.
     renewals: BTreeSet<Lsn>,
     /// The journal contains all contents that were removed after this record.
     complete_after: Lsn,
-    /// The last record that skipped a swap for which this replica had voted. If the space leaves the journal, `complete_after` of
-    /// the journal covers this record, because the record removed or wrote a content of the space.
+    /// The last record that skipped a swap for which this replica had voted. If the space leaves
+    /// the journal, `complete_after` of the journal covers this record, because the record removed
+    /// or wrote a content of the space.
     swap_skipped_at: Lsn,
 }
 
@@ -123,8 +126,8 @@ impl Journal {
         journal.is_some_and(|journal| journal.renewals.contains(&at))
     }
 
-    /// Checks whether the journal may lack events that follow this cursor. If so, returns the record after which the journal is
-    /// complete.
+    /// Checks whether the journal may lack events that follow this cursor. If so, returns the
+    /// record after which the journal is complete.
     pub(crate) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
         let complete_after = self
             .spaces
@@ -135,8 +138,9 @@ impl Journal {
             .then_some(complete_after)
     }
 
-    /// Returns true if nothing that matches and that the client may see has arrived after this record. Returns false if something
-    /// has, if the journal has a gap, if the replica has skipped a swap (R-4.2d), or if there were too many events to check.
+    /// Returns true if nothing that matches and that the client may see has arrived after this
+    /// record. Returns false if something has, if the journal has a gap, if the replica has skipped
+    /// a swap (R-4.2d), or if there were too many events to check.
     pub(crate) fn was_empty_since(
         &self,
         since: Lsn,
@@ -165,8 +169,9 @@ impl Journal {
         journal.is_some_and(|journal| journal.swap_skipped_at > since)
     }
 
-    /// Notes that the replacement of a swap may have existed, although the journal lacks it. This is no gap for watches, because
-    /// the replicas that voted to take the replacement report it.
+    /// Notes that the replacement of a swap may have existed, although the journal lacks it. This
+    /// is no gap for watches, because the replicas that voted to take the replacement report it
+    ///
     pub(super) fn on_swap_skipped(&mut self, at: Lsn, space: &SpaceName) {
         self.of(space).swap_skipped_at = at;
     }
@@ -223,9 +228,9 @@ impl Journal {
         self.replay_complete_after = lsn;
     }
 
-    /// Notes that a record may remove a version without containing the decision about that version. If the replay lacks earlier
-    /// records, it cannot tell which version this record removed before the restart. So the journal is complete only after this
-    /// record.
+    /// Notes that a record may remove a version without containing the decision about that version.
+    /// If the replay lacks earlier records, it cannot tell which version this record removed before
+    /// the restart. So the journal is complete only after this record.
     pub(super) fn on_indirect_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {
             self.replay_complete_after = lsn;

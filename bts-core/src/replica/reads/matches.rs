@@ -34,9 +34,10 @@ struct Matches {
 }
 
 impl Readers {
-    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a waiter. If an `rdp` or `inp` finds
-    /// no such version, begins an absence check. Defers the request instead if a contested version or the replacement of an
-    /// undecided swap matches (R-4.2d).
+    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a
+    /// waiter. If an `rdp` or `inp` finds no such version, begins an absence check. Defers the
+    /// request instead if a contested version or the replacement of an undecided swap matches
+    /// (R-4.2d).
     pub(super) fn answer_read(
         &mut self,
         ctx: &mut Context,
@@ -91,7 +92,8 @@ impl Readers {
         let mode = read.mode;
         if mode.waits() {
             let credit = match mode {
-                // A waiter that ignores its offer leaves the wait queue, until its client asks again.
+                // A waiter that ignores its offer leaves the wait queue, until its client asks
+                // again.
                 _ if is_queued => 1,
                 ReadMode::Reserve => limit_of(&read) as u32,
                 _ => NOTIFICATIONS_PER_WAITER_MAX,
@@ -111,8 +113,9 @@ impl Readers {
             .send_matches((from, request), mode, MatchReply::Found(candidates));
     }
 
-    /// Sends one page of all versions that match. The page waits for undecided swaps whose replacements match, if this
-    /// replica voted for them before the request arrived. The client of such a swap may already know that it has won.
+    /// Sends one page of all versions that match. The page waits for undecided swaps whose
+    /// replacements match, if this replica voted for them before the request arrived. The client of
+    /// such a swap may already know that it has won.
     pub(super) fn answer_list(
         &mut self,
         ctx: &mut Context,
@@ -151,8 +154,9 @@ impl Readers {
         ctx.reply(from, request, ReplyBody::Page { candidates, next });
     }
 
-    /// Sends one page of a count. Like a page of a listing, it waits for undecided swaps whose replacements match. It also
-    /// waits for those of the client's own key, which may remove a match.
+    /// Sends one page of a count. Like a page of a listing, it waits for undecided swaps
+    /// whose replacements match. It also waits for those of the client's own key, which may remove
+    /// a match.
     pub(super) fn answer_count(
         &mut self,
         ctx: &mut Context,
@@ -183,7 +187,8 @@ impl Readers {
         ctx.reply(from, request, ReplyBody::Counts(page));
     }
 
-    /// Converts versions to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
+    /// Converts versions to the candidates of a reply. With `full`, contents are included until
+    /// `reply_bytes` is reached.
     pub(super) fn candidates(
         &self,
         ctx: &Context,
@@ -287,8 +292,8 @@ impl Readers {
         }
     }
 
-    /// Reserves the first free version for the client, or all of them (R-4.3d). Versions that are reserved for others are
-    /// offered again when their reservations end.
+    /// Reserves the first free version for the client, or all of them (R-4.3d). Versions
+    /// that are reserved for others are offered again when their reservations end.
     fn reserve_found(
         &mut self,
         ctx: &mut Context,

@@ -1,8 +1,9 @@
 //! Reads, listings, counts and watches. `requests.rs` has the handlers with which a read begins.
 //!
-//! Waiters, absence checks and reservations end when their client disconnects. But if another client
-//! has asked for a reserved version, the replica remembers who held the reservation, so that the holder cannot get ahead by
-//! reconnecting. The memory of waiters and absence checks is charged to the client key.
+//! Waiters, absence checks and reservations end when their client disconnects. But if another
+//! client has asked for a reserved version, the replica remembers who held the reservation, so that
+//! the holder cannot get ahead by reconnecting. The memory of waiters and absence checks is charged
+//! to the client key.
 
 mod absence;
 mod admission;
@@ -44,10 +45,12 @@ use waiters::{Waiter, WaiterKey, Waiters};
 /// The reads, waiters and watches of connected clients.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// The indexes and the journal follow from the durable state. An error in them can make a read wrong, but no vote unsafe.
+    /// The indexes and the journal follow from the durable state. An error in them can make a read
+    /// wrong, but no vote unsafe.
     indexes: Indexes,
     journal: Journal,
-    /// Whether a replay is running. The indexes are built at its end, which is much faster than one content at a time.
+    /// Whether a replay is running. The indexes are built at its end, which is much faster than one
+    /// content at a time.
     is_replaying: bool,
     deferred_for_index: DeferredForIndex,
     /// The connected sessions, each with the versions that are reserved for it.
@@ -60,7 +63,8 @@ pub(super) struct Readers {
     reservations: IdMap<Reservation>,
     /// Versions that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
-    /// When to repeat these offers. Each author has its own queue, so that expensive offers do not delay those of other authors.
+    /// When to repeat these offers. Each author has its own queue, so that expensive offers do not
+    /// delay those of other authors.
     offer_queues: BTreeMap<PublicKey, Timers<HashedId>>,
     /// How long clients need to answer the offer of a version.
     answer_time: Estimate,
@@ -131,7 +135,8 @@ impl Readers {
         self.waiters.list(only, is_shown)
     }
 
-    /// Drops unused indexes, and continues to build new ones. Returns the reads that can be answered now.
+    /// Drops unused indexes, and continues to build new ones. Returns the reads that can be
+    /// answered now.
     pub(super) fn on_tick(&mut self, now: Time) -> Vec<Deferred> {
         self.indexes.drop_unused(now);
         self.deferred_for_index.step(&mut self.indexes, now)

@@ -1,5 +1,5 @@
-//! Notifies waiters of new matches in small rounds, because one version may match thousands of waiters. Other requests are handled
-//! in between, and client keys take turns.
+//! Notifies waiters of new matches in small rounds, because one version may match thousands of
+//! waiters. Other requests are handled in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -23,7 +23,8 @@ const NOTIFICATIONS_AT_ONCE: usize = 64;
 /// A new content that matches a waiter.
 pub(super) type Notification = Arc<(VersionId, ContentHash)>;
 
-/// The pending notifications. They are dropped with their waiter, so the limits on waiters also bound their number.
+/// The pending notifications. They are dropped with their waiter, so the limits on waiters also
+/// bound their number.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Notifications {
     pending: BTreeMap<WaiterKey, VecDeque<Notification>>,
@@ -94,8 +95,8 @@ impl Readers {
         self.notifications.was_full = !self.notifications.pending.is_empty();
     }
 
-    /// Sends the pending offers to an `in` that ends or is reissued, if other waiters of its session may use them. Its credit
-    /// limits their number.
+    /// Sends the pending offers to an `in` that ends or is reissued, if other waiters of its
+    /// session may use them. Its credit limits their number.
     pub(super) fn flush_offers(&mut self, ctx: &mut Context, waiter: WaiterKey) {
         let is_in = |waiter: &Waiter| waiter.kind == WaiterKind::In;
         if self.waiters.get(&waiter).is_some_and(is_in) && self.waiters.has_several(waiter.0) {
@@ -106,8 +107,8 @@ impl Readers {
         }
     }
 
-    /// Tells a waiter of a content, if both still exist, and returns the size of the candidate. A watch gets only `NewEvents`,
-    /// which counts as 0 bytes.
+    /// Tells a waiter of a content, if both still exist, and returns the size of the candidate. A
+    /// watch gets only `NewEvents`, which counts as 0 bytes.
     fn notify(&mut self, ctx: &mut Context, to: WaiterKey, named: &Notification) -> usize {
         if self
             .waiters

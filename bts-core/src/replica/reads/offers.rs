@@ -1,8 +1,10 @@
-//! Offers of versions to waiters. The replica sends a new version to all blocked `rd`s that match. Blocked `in`s
-//! compete for the version, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
-//! 16 others at a time. Client keys that ignored an offer come last, and get the penalty of.
+//! Offers of versions to waiters. The replica sends a new version to all blocked `rd`s that
+//! match. Blocked `in`s compete for the version, so it is first offered to one of them. As long as
+//! nobody takes it, it is offered to 1, 2, 4, 8 and then 16 others at a time. Client keys that
+//! ignored an offer come last, and get the penalty of.
 //!
-//! The waiters for a key form a *wait queue* instead: the one that has waited longest gets the offer.
+//! The waiters for a key form a *wait queue* instead: the one that has waited longest gets the
+//! offer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,11 +24,13 @@ use crate::time::Time;
 
 /// Maximum number of `in`s that are offered a version at once.
 const OFFERS_AT_ONCE: usize = 16;
-/// The work that one tick spends on the offers of one author, counted in queued versions. The last version may exceed the limit.
+/// The work that one tick spends on the offers of one author, counted in queued versions. The last
+/// version may exceed the limit.
 const WORK_AT_ONCE: usize = 256;
 /// The work of offering one content.
 const WORK_OF_CONTENT: usize = 15;
-/// If clients answer slowly, the time between two offers of a version grows to at most this many times the reservation time.
+/// If clients answer slowly, the time between two offers of a version grows to at most this many
+/// times the reservation time.
 const OFFER_STRETCH_MAX: u64 = 10;
 /// The time between two offers of a version also doubles with each round, this many times.
 const OFFER_DOUBLINGS_MAX: u32 = 3;
@@ -36,17 +40,19 @@ pub(super) struct Offers {
     rounds: u32,
     /// The client that was offered the version first, and when.
     first: Option<(ClientId, Time)>,
-    /// For each client key: how many of its waiters were offered the version, and which one was the last.
+    /// For each client key: how many of its waiters were offered the version, and which one was the
+    /// last.
     made: BTreeMap<PublicKey, (usize, Turn)>,
-    /// Whether a content arrived since the last offer. The replica then offers the version to all waiters again, because some may
-    /// match only the new content.
+    /// Whether a content arrived since the last offer. The replica then offers the version to all
+    /// waiters again, because some may match only the new content.
     has_new_content: bool,
     next_at: Time,
 }
 
 impl Readers {
-    /// Notifies the waiters that match a new content. Looks only at this content, because a creator could otherwise
-    /// cause much work by signing many contents for one id. If the version is being offered, the next offers include this content.
+    /// Notifies the waiters that match a new content. Looks only at this content, because a creator
+    /// could otherwise cause much work by signing many contents for one id. If the version is being
+    /// offered, the next offers include this content.
     pub(in crate::replica) fn on_present(&mut self, ctx: &mut Context, content: &HeldContent) {
         self.notify_all(ctx, WaiterKind::Rd, content);
         self.notify_all(ctx, WaiterKind::Watch, content);
@@ -56,7 +62,8 @@ impl Readers {
         }
     }
 
-    /// Queues a notification for each waiter of this kind that matches, may read the content, and has credit left.
+    /// Queues a notification for each waiter of this kind that matches, may read the content, and
+    /// has credit left.
     pub(super) fn notify_all(&mut self, ctx: &Context, kind: WaiterKind, content: &HeldContent) {
         let (space, configuration) = (content.id.space(), &ctx.options.configuration);
         if self.waiters.keys(space, kind).next().is_none() {
@@ -72,7 +79,8 @@ impl Readers {
         }
     }
 
-    /// Schedules an offer of the version to further `in`s for this time, unless one is already scheduled.
+    /// Schedules an offer of the version to further `in`s for this time, unless one is already
+    /// scheduled.
     pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
         let new = || Offers {
             next_at: at,
@@ -115,9 +123,10 @@ impl Readers {
         }
     }
 
-    /// Offers a version to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
-    /// version to the same client. The waiters of a client key take turns too, so that a stuck one cannot get all offers. The
-    /// offers end when every waiter had its turn, or when the version becomes contested.
+    /// Offers a version to the next `in`s. Client keys take turns, in an order that all replicas
+    /// share, so that a quorum offers the version to the same client. The waiters of a client key
+    /// take turns too, so that a stuck one cannot get all offers. The offers end when every waiter
+    /// had its turn, or when the version becomes contested.
     fn offer_next(&mut self, ctx: &mut Context, id: &VersionId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
         if ctx.state().is_contested(id) {
@@ -191,8 +200,9 @@ impl Readers {
         }
     }
 
-    /// Ranks the next waiter of a client key, which has had `made` offers of this version. Responsive client keys come first, then
-    /// those with fewer offers, then those with the lower `start`. In a wait queue, only the time of arrival counts.
+    /// Ranks the next waiter of a client key, which has had `made` offers of this version.
+    /// Responsive client keys come first, then those with fewer offers, then those with the lower
+    /// `start`. In a wait queue, only the time of arrival counts.
     fn rank(
         &self,
         id: &VersionId,
@@ -219,8 +229,9 @@ impl Readers {
         keys.next().is_some()
     }
 
-    /// Returns when the replica offers a version to more clients, after this many earlier rounds. Clients on a busy host need
-    /// longer to answer. More offers would only cause competition, and make the host busier.
+    /// Returns when the replica offers a version to more clients, after this many earlier rounds.
+    /// Clients on a busy host need longer to answer. More offers would only cause competition, and
+    /// make the host busier.
     pub(super) fn next_round_at(&self, ctx: &Context, rounds: u32) -> Time {
         let configured = ctx.options.reservation;
         let needed = self.answer_time.bound().times(2);
@@ -229,8 +240,8 @@ impl Readers {
             .extend(ctx.now + interval.doubled(rounds.min(OFFER_DOUBLINGS_MAX)))
     }
 
-    /// Handles a first vote for the take request of a client. Measures how long the client needed to answer, if it got the first
-    /// offer of the version, or has reserved it (R-4.3d).
+    /// Handles a first vote for the take request of a client. Measures how long the client needed
+    /// to answer, if it got the first offer of the version, or has reserved it (R-4.3d).
     pub(in crate::replica) fn on_first_vote(
         &mut self,
         ctx: &mut Context,
@@ -276,14 +287,16 @@ impl Readers {
         Some((turn, Arc::new((id.clone(), hash))))
     }
 
-    /// Returns the contents of a version, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
+    /// Returns the contents of a version, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators
+    /// sign more than one.
     fn first_contents_of(&self, ctx: &Context, id: &VersionId) -> Vec<HeldContent> {
         let contents = ctx.state().contents(id);
         contents.take(CONTENTS_PER_STATUS_MAX).collect()
     }
 }
 
-/// Returns the turn at which the offers of a version to the waiters of a client key begin. A wait queue begins at its head.
+/// Returns the turn at which the offers of a version to the waiters of a client key begin. A wait
+/// queue begins at its head.
 fn start_of_turns(id: &VersionId, encoded_id: &[u8], key: &PublicKey) -> u64 {
     if id.is_key() {
         return 0;

@@ -1,5 +1,6 @@
-//! Reads, listings and counts. These handlers check the rights of the client, and wait for the index of the
-//! template if necessary. `matches.rs` then finds the versions and replies.
+//! Reads, listings and counts. These handlers check the rights of the client,
+//! and wait for the index of the template if necessary. `matches.rs` then finds the versions and
+//! replies.
 
 use super::Readers;
 use super::index::{Wanted, named_version};
@@ -38,7 +39,8 @@ impl Readers {
         }
     }
 
-    /// Handles a request for a page of a listing, or defers it until the index for its template is complete.
+    /// Handles a request for a page of a listing, or defers it until the index for its template is
+    /// complete.
     pub(in crate::replica) fn on_list(
         &mut self,
         ctx: &mut Context,
@@ -65,8 +67,8 @@ impl Readers {
         }
     }
 
-    /// Handles a request for a page of a count, or defers it until its index is complete. `arrived` is the last record that was
-    /// logged when the request arrived.
+    /// Handles a request for a page of a count, or defers it until its index is complete. `arrived`
+    /// is the last record that was logged when the request arrived.
     pub(in crate::replica) fn on_count(
         &mut self,
         ctx: &mut Context,
@@ -113,8 +115,9 @@ pub(in crate::replica) fn on_get(
     reply_current(ctx, from, request, &current);
 }
 
-/// Sends the current version of a key, or defers the request while `at_arrival` is contested. That version was current when the
-/// request arrived. The reply does not wait for later versions, so frequent writes cannot starve a reader.
+/// Sends the current version of a key, or defers the request while `at_arrival` is contested. That
+/// version was current when the request arrived. The reply does not wait for later versions, so
+/// frequent writes cannot starve a reader.
 pub(in crate::replica) fn reply_current(
     ctx: &mut Context,
     from: ClientId,

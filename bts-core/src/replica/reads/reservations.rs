@@ -1,5 +1,6 @@
-//! Reservations. A replica briefly reserves a version for the client that found it, and reports other versions first to
-//! other clients. This is only a hint that makes clients compete less.
+//! Reservations. A replica briefly reserves a version for the client that found it, and
+//! reports other versions first to other clients. This is only a hint that makes clients compete
+//! less.
 
 use super::Readers;
 use crate::ids::{ClientId, PublicKey, VersionId};
@@ -12,7 +13,8 @@ pub(super) struct Reservation {
     pub(super) until: Time,
     /// Whether another client asked for the version meanwhile.
     pub(super) wanted: bool,
-    /// When it was made, if its client answers as soon as it can. A client that prefetches takes its time.
+    /// When it was made, if its client answers as soon as it can. A client that prefetches takes
+    /// its time.
     pub(super) timed_from: Option<Time>,
 }
 
@@ -25,14 +27,15 @@ impl Readers {
             .map(|held| (held.client, held.until))
     }
 
-    /// Returns since when the replica has waited for this client to take a version that it has reserved (R-4.3d).
+    /// Returns since when the replica has waited for this client to take a version that it has
+    /// reserved (R-4.3d).
     pub(super) fn reserved_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
         let held = self.reservations.get(id);
         held.filter(|held| held.client == client)?.timed_from
     }
 
-    /// Returns whether a penalty keeps a client key from reserving this version. Penalties concern only tuples, because a client
-    /// ends its penalty by taking one.
+    /// Returns whether a penalty keeps a client key from reserving this version. Penalties concern
+    /// only tuples, because a client ends its penalty by taking one.
     pub(super) fn is_penalized(&self, key: &PublicKey, id: &VersionId) -> bool {
         !id.is_key() && self.unresponsive.contains(key)
     }
@@ -44,9 +47,10 @@ impl Readers {
         }
     }
 
-    /// Reserves a version until `until`. Returns `None` if the version is reserved, the client key is penalized, or the session has
-    /// too many reservations. A client key cannot renew a reservation at once if another client asked for the version meanwhile. It
-    /// must first wait for the length of one reservation.
+    /// Reserves a version until `until`. Returns `None` if the version is reserved, the client key
+    /// is penalized, or the session has too many reservations. A client key cannot renew a
+    /// reservation at once if another client asked for the version meanwhile. It must first wait
+    /// for the length of one reservation.
     pub(super) fn reserve(
         &mut self,
         id: &VersionId,
@@ -91,8 +95,9 @@ impl Readers {
         Some(self.reservations.get_or_insert_with(id, || reservation))
     }
 
-    /// Ends the reservation of a version that was taken. If the holder let the reservation expire and another client key took the
-    /// version, penalizes the holder's client key. Ends the taker's penalty if another client key created the entry.
+    /// Ends the reservation of a version that was taken. If the holder let the reservation expire
+    /// and another client key took the version, penalizes the holder's client key. Ends the
+    /// taker's penalty if another client key created the entry.
     pub(in crate::replica) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id).filter(|_| !id.is_key());
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);

@@ -1,9 +1,10 @@
-//! Waiters: the `rd`s, `in`s and watches that wait for a match, with indexes to find those that match a new tuple. A
-//! waiter differs from a [deferred](crate::replica::context::Deferred) request: the replica has already answered it.
+//! Waiters: the `rd`s, `in`s and watches that wait for a match, with indexes to find those that
+//! match a new tuple. A waiter differs from a [deferred](crate::replica::context::Deferred)
+//! request: the replica has already answered it.
 //!
-//! Waiters must not make the `out`s of other clients expensive. So the number of template shapes and the memory of each
-//! client key's waiters are limited. The replica tells each waiter of a limited number of versions, and then waits until its client
-//! asks again.
+//! Waiters must not make the `out`s of other clients expensive. So the number of template shapes
+//! and the memory of each client key's waiters are limited. The replica tells each waiter of a
+//! limited number of versions, and then waits until its client asks again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -17,7 +18,8 @@ use crate::message::{ReadMode, ReportedWaiter};
 use crate::replica::quota::charge_of_template;
 use crate::template::Template;
 
-/// A status report lists at most this many waiters of one client key, so that one client key cannot hide the others.
+/// A status report lists at most this many waiters of one client key, so that one client key cannot
+/// hide the others.
 const REPORTED_PER_KEY_MAX: usize = REPORTED_WAITERS_MAX / 4;
 /// A status report omits longer templates.
 const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
@@ -25,7 +27,8 @@ const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
 /// Names a waiter: its client, and the request that registered it.
 pub(super) type WaiterKey = (ClientId, RequestId);
 
-/// The position of a waiter in the round-robin order of its client key, or in the wait queue of a key.
+/// The position of a waiter in the round-robin order of its client key, or in the wait queue of a
+/// key.
 pub(super) type Turn = (u64, WaiterKey);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +56,8 @@ pub(super) struct Waiter {
     pub(super) full: bool,
     /// Number of versions that the replica may still send to it.
     pub(super) credit: u32,
-    /// If it is in the wait queue of a key: when it began to wait, according to its client.
+    /// If it is in the wait queue of a key: when it began to wait, according to its client
+    ///
     pub(super) queued_since: Option<u64>,
 }
 
@@ -97,7 +101,8 @@ impl Waiters {
         self.all.range(of_session).nth(1).is_some()
     }
 
-    /// Lists some blocked `rd` and `in` in the spaces that `is_shown` accepts: those of one client key, or of all.
+    /// Lists some blocked `rd` and `in` in the spaces that `is_shown` accepts: those of one client
+    /// key, or of all.
     pub(super) fn list(
         &self,
         only: Option<PublicKey>,
@@ -133,8 +138,8 @@ impl Waiters {
             .collect()
     }
 
-    /// Returns whether the limit on template shapes lets a client key also wait with this template. The limit applies to each space
-    /// and each kind of waiter separately.
+    /// Returns whether the limit on template shapes lets a client key also wait with this template.
+    /// The limit applies to each space and each kind of waiter separately.
     pub(super) fn allows_shape(
         &self,
         key: &PublicKey,
@@ -173,7 +178,8 @@ impl Waiters {
         removed.collect()
     }
 
-    /// Uses one credit. Without credit, a waiter is not told of versions until its client repeats the request.
+    /// Uses one credit. Without credit, a waiter is not told of versions until its client repeats
+    /// the request.
     pub(super) fn spend_credit(&mut self, key: &WaiterKey) {
         let Some(waiter) = self.all.get_mut(key) else {
             return;
@@ -231,8 +237,8 @@ impl Waiters {
         keys
     }
 
-    /// Returns the blocked `in` of a client key whose turn comes after `last`. The turns begin at `start` and go round
-    /// once.
+    /// Returns the blocked `in` of a client key whose turn comes after `last`. The turns begin at
+    /// `start` and go round once.
     pub(super) fn next_taker(
         &self,
         key: &PublicKey,

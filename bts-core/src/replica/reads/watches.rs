@@ -1,5 +1,6 @@
-//! Watches. The replica answers each request with a page of its journal. After the last page, it registers the request
-//! like a blocked `rd`, and tells the client once when something matches. It buffers nothing for a slow client.
+//! Watches. The replica answers each request with a page of its journal. After the last
+//! page, it registers the request like a blocked `rd`, and tells the client once when something
+//! matches. It buffers nothing for a slow client.
 
 use super::Readers;
 use super::journal::Journal;
@@ -29,7 +30,8 @@ impl Readers {
         }
         let page = match watch.cursor {
             Some(cursor) => read_journal(ctx, &self.journal, &from, &watch, cursor),
-            // A watch starts without waiting for pending instances, because a malicious client can keep one undecided.
+            // A watch starts without waiting for pending instances, because a malicious client can
+            // keep one undecided.
             None => JournalPage {
                 from: None,
                 events: Vec::new(),
@@ -68,7 +70,8 @@ impl Readers {
     }
 }
 
-/// Returns the page that follows a cursor. The limits of a page also count the events that do not match, so a page may be empty.
+/// Returns the page that follows a cursor. The limits of a page also count the events that do not
+/// match, so a page may be empty.
 fn read_journal(
     ctx: &Context,
     journal: &Journal,
@@ -110,7 +113,8 @@ fn read_journal(
         if watch.template.selects(tuple, &from)
             && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
-            // The watch may begin at another renewal at each replica. Their reports are equal only without its version.
+            // The watch may begin at another renewal at each replica. Their reports are equal only
+            // without its version.
             let id = item.held.id();
             let stands_for_lease = is_renewal && is_existing && !id.is_key();
             page.events.push(JournalEvent {

@@ -1,5 +1,5 @@
-//! Schedules garbage collection: asks the kernel in batches which decisions are collectable, and asks peers about
-//! decisions that the replica has kept for a long time.
+//! Schedules garbage collection: asks the kernel in batches which decisions are
+//! collectable, and asks peers about decisions that the replica has kept for a long time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ use crate::time::{Span, Time};
 const COLLECT_AFTER: Span = Span::from_millis(100);
 /// Maximum number of decisions that are checked at once.
 const COLLECT_BATCH_MAX: usize = 4096;
-/// The replica asks its peers about a decision that it has kept for this long. The time doubles with each request.
+/// The replica asks its peers about a decision that it has kept for this long. The time doubles
+/// with each request.
 const ASK_AFTER: Span = Span::from_millis(5_000);
 /// The longest time between two requests about one decision.
 const ASK_AFTER_MAX: Span = Span::from_millis(600_000);
@@ -26,19 +27,23 @@ const ASK_BATCH_MAX: usize = 64;
 const FEW_DECISIONS: usize = 8;
 /// The time in which the replica checks a batch of decisions.
 const BATCH_TIME: Span = Span::from_millis(700);
-/// Minimum time for which the last watermark of a session waits for decisions that the replica has not applied yet.
+/// Minimum time for which the last watermark of a session waits for decisions that the replica has
+/// not applied yet.
 pub(in crate::replica) const LAST_WATERMARK_WAITS: Span = Span::from_millis(60_000);
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Collector {
     /// Decisions whose state has changed since the last check.
     changed: BTreeSet<HashedId>,
-    /// Decisions that wait for peers or for the winner: when to ask peers next, and the current interval between requests.
+    /// Decisions that wait for peers or for the winner: when to ask peers next, and the current
+    /// interval between requests.
     asked: IdMap<(Time, Span)>,
     due: BTreeSet<(Time, HashedId)>,
-    /// Requests that are due by this time concern decisions that the replica has replayed or fetched late.
+    /// Requests that are due by this time concern decisions that the replica has replayed or
+    /// fetched late.
     late_until: Time,
-    /// Those of these requests that lack answers, each with the peers that have answered. On a full link, that takes many seconds.
+    /// Those of these requests that lack answers, each with the peers that have answered. On a full
+    /// link, that takes many seconds.
     unanswered: BTreeMap<VersionId, ReplicaSet>,
     /// When the replica will have checked the latest of these answers.
     checked_by: Time,
@@ -50,7 +55,8 @@ impl Collector {
         self.late_until = now + ASK_AFTER.plus(BATCH_TIME);
     }
 
-    /// Returns whether the replica still keeps many decisions that its peers may have collected long ago.
+    /// Returns whether the replica still keeps many decisions that its peers may have collected
+    /// long ago.
     pub(in crate::replica) fn is_behind(&self, now: Time) -> bool {
         let is_checking = now + ASK_AFTER < self.late_until && self.changed.len() > FEW_DECISIONS;
         let is_asking = self.has_late_requests() || self.unanswered.len() > FEW_DECISIONS;
@@ -74,7 +80,8 @@ impl Collector {
         after_a_few.is_some_and(|(at, _)| *at <= self.late_until)
     }
 
-    /// Raises a client's watermark: its take requests with numbers less than `below` are settled.
+    /// Raises a client's watermark: its take requests with numbers less than `below` are settled
+    ///
     pub(in crate::replica) fn on_settled(
         &mut self,
         ctx: &mut Context,
@@ -96,7 +103,8 @@ impl Collector {
         ctx.effects.arm(Timer::Collect, ctx.now + COLLECT_AFTER);
     }
 
-    /// Schedules the next step for a decision whose state or replacement has changed: a check, or a request to peers.
+    /// Schedules the next step for a decision whose state or replacement has changed: a check, or a
+    /// request to peers.
     pub(in crate::replica) fn check(&mut self, ctx: &mut Context, id: VersionId) {
         match ctx.kernel.waits_for(&id) {
             Some(WaitsFor::Nothing(_) | WaitsFor::Disk) => self.check_soon(ctx, id),
@@ -177,7 +185,8 @@ impl Collector {
         }
     }
 
-    /// Asks peers about old decisions. A peer answers that it has applied the decision, has collected it, or lacks it.
+    /// Asks peers about old decisions. A peer answers that it has applied the decision, has
+    /// collected it, or lacks it.
     fn ask_due(&mut self, ctx: &mut Context) {
         for _ in 0..ASK_BATCH_MAX {
             let due = self.due.first().filter(|(at, _)| *at <= ctx.now);
@@ -209,7 +218,8 @@ impl Collector {
     }
 }
 
-/// Keeps the last watermark of a closing client for the decisions that the replica applies later, and acknowledges it.
+/// Keeps the last watermark of a closing client for the decisions that the replica applies later,
+/// and acknowledges it.
 pub(in crate::replica) fn on_last_watermark(ctx: &mut Context, from: ClientId, request: RequestId) {
     let until = ctx.now + LAST_WATERMARK_WAITS;
     if let Some(oldest) = ctx.sessions.close(from, until) {
@@ -219,7 +229,8 @@ pub(in crate::replica) fn on_last_watermark(ctx: &mut Context, from: ClientId, r
     ctx.kernel.acknowledge_watermark((from, request));
 }
 
-/// Drops the last watermarks that have waited long enough, unless the replica knows that a decision may still come.
+/// Drops the last watermarks that have waited long enough, unless the replica knows that a decision
+/// may still come.
 pub(in crate::replica) fn drop_last_watermarks(ctx: &mut Context) {
     let undecided = ctx.state().undecided_takers();
     for closed in ctx.sessions.drop_closed(ctx.now, &undecided) {
@@ -231,7 +242,8 @@ pub(in crate::replica) fn drop_last_watermarks(ctx: &mut Context) {
     }
 }
 
-/// Drops the reported watermark of a session, unless the session is connected, has just closed, or has won a kept decision.
+/// Drops the reported watermark of a session, unless the session is connected, has just closed, or
+/// has won a kept decision.
 pub(in crate::replica) fn release_watermark(ctx: &mut Context, client: &ClientId) {
     if !ctx.sessions.contains(client) {
         ctx.kernel.drop_reported_watermark(client);

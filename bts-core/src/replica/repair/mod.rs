@@ -1,4 +1,5 @@
-//! Repair: a replica fetches what it has missed, and keeps each decision until nobody can miss it any more.
+//! Repair: a replica fetches what it has missed, and keeps each decision until nobody can
+//! miss it any more.
 //!
 //! | file | finds |
 //! |---|---|
@@ -27,7 +28,8 @@ use anti_entropy::AntiEntropy;
 use collector::Collector;
 use streams::Streams;
 
-/// Delay for batching announcements of applied decisions. Peers need them only if they missed votes, which is rare.
+/// Delay for batching announcements of applied decisions. Peers need them only if they missed
+/// votes, which is rare.
 const ANNOUNCE_AFTER: Span = Span::from_millis(20);
 
 #[derive(Debug, Default)]
@@ -64,8 +66,8 @@ pub(super) fn on_peer_fetch(
     ctx.send_peer(from, answer);
 }
 
-/// Handles a client's notice that a version is removed. If the replica still knows the version, it may have missed the decision,
-/// and fetches it from the peers.
+/// Handles a client's notice that a version is removed. If the replica still knows the version, it
+/// may have missed the decision, and fetches it from the peers.
 pub(super) fn on_removal_hint(ctx: &mut Context, from: ClientId, id: &VersionId) {
     if ctx.state().is_known(id) {
         let target = FetchTarget::Decision(id.clone());
@@ -101,9 +103,10 @@ impl Repair {
         ctx.effects.arm(Timer::Announce, ctx.now + ANNOUNCE_AFTER);
     }
 
-    /// Handles `Collected`: the peer no longer has the decisions about the versions from `id` to before `until`. It
-    /// collected them, or never applied them because `f+1` of its peers had collected them (R-4.5a).
-    /// Returns whether the replica must remove the entry now, without its decision.
+    /// Handles `Collected`: the peer no longer has the decisions about the versions from
+    /// `id` to before `until`. It collected them, or never applied them because `f+1` of
+    /// its peers had collected them (R-4.5a). Returns whether the replica must remove the entry
+    /// now, without its decision.
     pub(super) fn on_collected(
         &mut self,
         ctx: &mut Context,
@@ -125,7 +128,8 @@ impl Repair {
         if ctx.state().is_known(id) {
             ctx.fetch(target.clone(), Principal::Replica(from));
         }
-        // The limit on open fetches also limits the memory for peers' reports of collected decisions.
+        // The limit on open fetches also limits the memory for peers' reports of collected
+        // decisions.
         if ctx.fetches.contains(&target) {
             ctx.kernel.note_collected_range(from, id, until);
         }
@@ -136,14 +140,16 @@ impl Repair {
         } else if *id == current {
             return true;
         } else {
-            // Some peers may still keep the decision about the current version, if its winner has not settled it.
+            // Some peers may still keep the decision about the current version, if its winner has
+            // not settled it.
             let earlier = FetchTarget::Decision(current);
             ctx.fetch(earlier, Principal::Replica(from));
         }
         false
     }
 
-    /// Notes that the replica has removed the versions from `first` to before `until` without their decisions.
+    /// Notes that the replica has removed the versions from `first` to before `until` without their
+    /// decisions.
     pub(super) fn on_removed_without_decision(
         &mut self,
         ctx: &mut Context,
@@ -157,16 +163,18 @@ impl Repair {
         }
     }
 
-    /// Returns whether the replica has asked for a content of this version. It stores no other contents that a peer sends, or the
-    /// peer could fill the disk.
+    /// Returns whether the replica has asked for a content of this version. It stores no other
+    /// contents that a peer sends, or the peer could fill the disk.
     pub(super) fn expects(&self, ctx: &Context, from: ReplicaId, id: &VersionId) -> bool {
         ctx.fetches.contents_of(id).next().is_some() || self.anti_entropy.is_fetched_from(from, id)
     }
 
-    /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica keeps, sends it to the peer.
+    /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica
+    /// keeps, sends it to the peer.
     ///
-    /// A restart can bring back a decision that this replica had garbage-collected. To collect it again, the replica may need the
-    /// peer to store it. But the stream of decisions may already be past this decision, and would not announce it.
+    /// A restart can bring back a decision that this replica had garbage-collected. To collect it
+    /// again, the replica may need the peer to store it. But the stream of decisions
+    /// may already be past this decision, and would not announce it.
     pub(super) fn on_not_held(&mut self, ctx: &mut Context, from: ReplicaId, target: FetchTarget) {
         if let FetchTarget::Decision(id) = &target
             && ctx.state().kept(id).is_some()
@@ -193,8 +201,8 @@ impl Repair {
         instances.on_take_fetched(ctx, take);
     }
 
-    /// Stops fetching a version, because it does not fit on the disk or in its creator's quotas. The replica fetches the version
-    /// again if something needs it.
+    /// Stops fetching a version, because it does not fit on the disk or in its creator's quotas.
+    /// The replica fetches the version again if something needs it.
     pub(super) fn on_fetched_over_quota(
         &mut self,
         ctx: &mut Context,

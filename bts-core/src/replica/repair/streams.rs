@@ -1,6 +1,7 @@
-//! Streams of applied decisions. Each replica sends its peers a numbered list of the decisions that it has applied, in
-//! batches. A peer that missed a decision then requests it. The number of a decision is that of its record in the write-ahead log,
-//! so numbers are not consecutive.
+//! Streams of applied decisions. Each replica sends its peers a numbered list of the
+//! decisions that it has applied, in batches. A peer that missed a decision then requests it. The
+//! number of a decision is that of its record in the write-ahead log, so numbers are not
+//! consecutive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +17,16 @@ use crate::replica::outputs::Principal;
 use crate::replica::timers::Timer;
 use crate::time::Span;
 
-/// Delay before the replica announces its position: the last numbers of its stream and of its write-ahead log. Peers use them to
-/// detect lost messages, and rollbacks of this log.
+/// Delay before the replica announces its position: the last numbers of its stream and of its
+/// write-ahead log. Peers use them to detect lost messages, and rollbacks of this log.
 const POSITION_AFTER: Span = Span::from_millis(500);
 /// Number of announcements of each position. The intervals between them grow.
 const POSITION_TIMES: u32 = 3;
-/// Time between two full batches. A peer that missed all of these decisions needs time to ask for them.
+/// Time between two full batches. A peer that missed all of these decisions needs time to ask for
+/// them.
 const ANNOUNCE_MORE_AFTER: Span = Span::from_millis(10);
-/// Maximum number of a peer's announcements that the replica remembers until it applies their decisions.
+/// Maximum number of a peer's announcements that the replica remembers until it applies their
+/// decisions.
 const EARLY_MAX: usize = 64 * 1024;
 
 /// The positions in this replica's stream and in those of the peers.
@@ -63,8 +66,8 @@ impl Streams {
         }
     }
 
-    /// Drops the early announcements about the versions in `from.version()..until`. This replica will never apply their
-    /// decisions.
+    /// Drops the early announcements about the versions in `from.version()..until`. This replica
+    /// will never apply their decisions.
     pub(in crate::replica) fn on_removed_without_decision(&mut self, from: &VersionId, until: u64) {
         let early = self.early.range(from..&from.at(until));
         let early: Vec<_> = early.map(|(id, _)| id.clone()).collect();
@@ -115,8 +118,9 @@ impl Streams {
         }
     }
 
-    /// Notes a decision that a peer has applied. Returns false if this replica lacks the decision, and the limit on fetches is
-    /// reached. The peer must then announce the decision again, or this replica would never get it.
+    /// Notes a decision that a peer has applied. Returns false if this replica lacks the decision,
+    /// and the limit on fetches is reached. The peer must then announce the decision again, or this
+    /// replica would never get it.
     fn note_applied(
         &mut self,
         ctx: &mut Context,
@@ -139,8 +143,8 @@ impl Streams {
         true
     }
 
-    /// Tells the garbage collector that a peer has applied a kept decision. Returns whether this replica keeps a decision about
-    /// the version.
+    /// Tells the garbage collector that a peer has applied a kept decision. Returns whether this
+    /// replica keeps a decision about the version.
     fn note_if_kept(
         &mut self,
         ctx: &mut Context,

@@ -1,5 +1,6 @@
-//! Ballots. Replicas enter higher ballots by their own timers, as in a PBFT view change, so that no faulty client
-//! or proposer can use up the ballot numbers. The proposer of a ballot proposes when it has `P` promises for the ballot.
+//! Ballots. Replicas enter higher ballots by their own timers, as in a PBFT view
+//! change, so that no faulty client or proposer can use up the ballot numbers. The proposer of a
+//! ballot proposes when it has `P` promises for the ballot.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,8 @@ impl Instances {
         self.add_promise(ctx, signed, takes);
     }
 
-    /// Returns the take requests that a promise names: the one that got the first vote, and the best other one (R-5.1b).
+    /// Returns the take requests that a promise names: the one that got the first vote, and the
+    /// best other one (R-5.1b).
     fn takes_to_name(&self, ctx: &Context, id: &VersionId) -> Vec<Verified<TakeRequest>> {
         let first = ctx
             .state()
@@ -156,8 +158,8 @@ impl Instances {
         true
     }
 
-    /// Proposes a take request if this replica is the proposer of its current ballot, and has `P` promises for it.
-    /// Proposes once per ballot.
+    /// Proposes a take request if this replica is the proposer of its current ballot, and has `P`
+    /// promises for it. Proposes once per ballot.
     pub(super) fn propose(&mut self, ctx: &mut Context, id: &VersionId) {
         let ballot = ctx.state().promised(id);
         let Some(pending) = self.pending.get(id) else {
@@ -214,8 +216,8 @@ impl Instances {
     }
 }
 
-/// Verifies the take requests that came with a message. Returns the valid ones for this version, and reports the others. Ignores
-/// all but the first `limit`.
+/// Verifies the take requests that came with a message. Returns the valid ones for this version,
+/// and reports the others. Ignores all but the first `limit`.
 pub(super) fn verify_takes(
     ctx: &mut Context,
     by: Principal,

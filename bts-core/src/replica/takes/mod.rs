@@ -1,6 +1,7 @@
-//! Pending instances: the consensus instances whose decision this replica does not know yet. This component decides when a replica
-//! gives a commit vote, enters a ballot or proposes. The kernel decides whether it may. The state of this
-//! component need not be durable, because clients and peers repeat their messages.
+//! Pending instances: the consensus instances whose decision this replica does not know yet. This
+//! component decides when a replica gives a commit vote, enters a ballot or proposes (R-5.1 to
+//! The kernel decides whether it may. The state of this component need not be durable,
+//! because clients and peers repeat their messages.
 
 mod ballots;
 mod pending;
@@ -32,16 +33,18 @@ use votes::UnsentVotes;
 
 /// The timeout of ballot 0 grows to at most this many times the configured ballot timeout.
 const TIMEOUT_STRETCH_MAX: u64 = 8;
-/// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
-/// as long as the outage lasted.
+/// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long
+/// outage, recoveries must not wait as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// Safety factor for the timeout of ballot 0. The replica multiplies its upper estimate of the decision latency by this factor.
+/// Safety factor for the timeout of ballot 0. The replica multiplies its upper estimate of the
+/// decision latency by this factor.
 const TIMEOUT_SLACK: u64 = 2;
-/// In ballot 0, the replica first repeats its votes after twice the shortest recent time of a decision, but not earlier than this.
-/// So a lost vote rarely causes a recovery.
+/// In ballot 0, the replica first repeats its votes after twice the shortest recent time of a
+/// decision, but not earlier than this. So a lost vote rarely causes a recovery.
 const REPEAT_AFTER_MIN: Span = Span::from_millis(30);
-/// In a higher ballot, the time between repetitions is at least this long for each undecided take request. So all repetitions
-/// together have a limited rate, and cannot keep a slow peer from catching up.
+/// In a higher ballot, the time between repetitions is at least this long for each undecided take
+/// request. So all repetitions together have a limited rate, and cannot keep a slow peer from
+/// catching up.
 const REPEAT_AFTER_PER_TAKE: Span = Span::from_millis(50);
 /// Number of instances whose messages one step repeats to a peer that has connected.
 const REPEATED_AT_ONCE: usize = 32;
@@ -55,11 +58,13 @@ pub(super) struct Instances {
     opened: Usage<Opener>,
     /// The sums of the weights of `Pending::takes` over all instances, by client key.
     open_votes: Usage<PublicKey>,
-    /// The versions whose take requests wait for room in the window of a client key, the oldest first.
+    /// The versions whose take requests wait for room in the window of a client key, the oldest
+    /// first.
     held_back: BTreeMap<PublicKey, VecDeque<VersionId>>,
     /// The sums of `Pending::promised_bytes` over all instances.
     promised_bytes: Usage<ReplicaId>,
-    /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
+    /// Take requests that have won according to the votes received. The replica applies them before
+    /// it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
     unsent: UnsentVotes,
     /// How far the replica is with repeating its messages to each peer that has just connected.
@@ -74,7 +79,8 @@ pub(super) struct Instances {
 impl Instances {
     /// Advances an instance as far as the received votes and promises allow.
     pub(super) fn advance(&mut self, ctx: &mut Context, id: &VersionId) {
-        // No vote or promise may be logged about a removed version: the replica could not restart from such a write-ahead log.
+        // No vote or promise may be logged about a removed version: the replica could not restart
+        // from such a write-ahead log.
         if ctx.state().is_removed(id) {
             return;
         }
@@ -93,8 +99,8 @@ impl Instances {
         self.decided.pop_front()
     }
 
-    /// Notes a take request that a recovery may choose, and starts the timer of ballot 0. Returns false if this would open
-    /// an instance, and the opener has too many.
+    /// Notes a take request that a recovery may choose, and starts the timer of ballot 0.
+    /// Returns false if this would open an instance, and the opener has too many.
     pub(super) fn add_take(
         &mut self,
         ctx: &mut Context,
@@ -118,8 +124,8 @@ impl Instances {
         true
     }
 
-    /// Keeps a take request in its open instance, and charges it to its client key. This includes requests that get no vote here,
-    /// because they need as much memory.
+    /// Keeps a take request in its open instance, and charges it to its client key. This includes
+    /// requests that get no vote here, because they need as much memory.
     fn keep_take(&mut self, ctx: &mut Context, take: Verified<TakeRequest>) {
         let Some(pending) = self.pending.get_mut(&take.id) else {
             return;
@@ -139,13 +145,14 @@ impl Instances {
         self.admit_next(ctx, &take.client);
     }
 
-    /// Returns the number of undecided take requests of this client key. A long request counts as several.
+    /// Returns the number of undecided take requests of this client key. A long request counts as
+    /// several.
     pub(super) fn open_votes_of(&self, client: &PublicKey) -> usize {
         self.open_votes.of(client)
     }
 
-    /// Returns the instance of a version, and opens it if necessary. Returns `None` if the opener already has `limit` other
-    /// instances. Without an opener, there is no limit.
+    /// Returns the instance of a version, and opens it if necessary. Returns `None` if the opener
+    /// already has `limit` other instances. Without an opener, there is no limit.
     fn open(
         &mut self,
         ctx: &Context,
@@ -172,8 +179,9 @@ impl Instances {
         }
     }
 
-    /// Closes an instance, and tells its clients whether their take requests won. If first votes decided, the winner has counted
-    /// them itself, and gets a reply only if it has repeated its request.
+    /// Closes an instance, and tells its clients whether their take requests won. If first votes
+    /// decided, the winner has counted them itself, and gets a reply only if it has repeated its
+    /// request.
     pub(super) fn close(&mut self, ctx: &mut Context, id: &VersionId) {
         let Some(pending) = self.pending.remove(id) else {
             return;
@@ -201,7 +209,8 @@ impl Instances {
         }
     }
 
-    /// Reopens the instances in which the replica had voted or promised before it restarted.
+    /// Reopens the instances in which the replica had voted or promised before it restarted
+    ///
     pub(super) fn reopen(&mut self, ctx: &mut Context) {
         let ids: Vec<_> = ctx.state().instances().cloned().collect();
         for id in ids {
@@ -237,7 +246,8 @@ impl Instances {
         self.pending.keys()
     }
 
-    /// Repeats the messages of all instances to a peer that has just connected, a few in each tick.
+    /// Repeats the messages of all instances to a peer that has just connected, a few in each tick
+    ///
     pub(super) fn on_peer_connected(&mut self, ctx: &mut Context, peer: ReplicaId) {
         self.to_repeat.insert(peer, Cursor::Start);
         self.on_repeat_timer(ctx, peer);
@@ -257,14 +267,16 @@ impl Instances {
         ctx.effects.arm(Timer::Repeat(peer), ctx.now);
     }
 
-    /// Resends this replica's promise and proposal in an instance to peers. Its votes go to all peers with the next batch.
+    /// Resends this replica's promise and proposal in an instance to peers. Its votes go to all
+    /// peers with the next batch.
     fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: ReplicaSet) {
         ctx.kernel.send_promise(id, to);
         self.repeat_proposal(ctx, id, to);
         ctx.kernel.requeue_votes(id);
     }
 
-    /// Sets the timers of an instance in which the replica waits. It repeats its messages meanwhile.
+    /// Sets the timers of an instance in which the replica waits. It repeats its messages
+    /// meanwhile.
     fn set_timers(&mut self, ctx: &mut Context, id: &VersionId) {
         let promised = ctx.state().promised(id);
         let has_commit_vote = ctx.state().acceptor(id).prepared().is_some();
@@ -278,8 +290,9 @@ impl Instances {
             if pending.instance.is_reached(ctx.size, promised) {
                 let proposer = proposer(ctx.size, id, promised);
                 let may_propose = proposer == ctx.options.id || ctx.connected.contains(proposer);
-                // The ballot of an unreachable proposer times out at once, but only in its first turn. Otherwise replicas could
-                // race through the ballots while no proposer is reachable.
+                // The ballot of an unreachable proposer times out at once, but only in its first
+                // turn. Otherwise replicas could race through the ballots while no proposer is
+                // reachable.
                 let is_unreachable =
                     !may_propose && promised.0 as usize <= ctx.size.ballot_proposers();
                 let timeout = if is_unreachable {
@@ -314,8 +327,9 @@ impl Instances {
         }
     }
 
-    /// Returns the timeout of a ballot (R-5.1a). The timeout doubles with each ballot, up to a limit. It also grows if recent
-    /// decisions were slow, because recoveries would slow down a busy cluster further.
+    /// Returns the timeout of a ballot (R-5.1a). The timeout doubles with each ballot, up to a
+    /// limit. It also grows if recent decisions were slow, because recoveries would slow down a
+    /// busy cluster further.
     fn timeout_of(&self, ctx: &Context, ballot: Ballot) -> Span {
         let configured = ctx.options.ballot_timeout;
         let needed = self.decision_time.bound().times(TIMEOUT_SLACK);

@@ -14,13 +14,14 @@ use crate::replica::context::Context;
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// Maximum number of clients to notify when an instance ends. Others learn the result when they repeat their request.
+/// Maximum number of clients to notify when an instance ends. Others learn the result when they
+/// repeat their request.
 const CLIENTS_MAX: usize = 64;
 /// Minimum time to wait for missing first votes, unless the ballot timeout is shorter.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// The account that an open instance counts against: a public key and the sending replica. Each account may
-/// open a limited number of instances.
+/// The account that an open instance counts against: a public key and the sending replica. Each
+/// account may open a limited number of instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
     /// For a promise, the client key of its take request. For a vote, the public key of the voter.
@@ -38,7 +39,8 @@ pub(super) struct Pending {
     /// Valid take requests that the policy allows.
     pub(super) takes: BTreeMap<TakeHash, Verified<TakeRequest>>,
     pub(super) instance: Instance<Verified<TakeRequest>>,
-    /// For each replica, the bytes of the take requests that first became known through its promises.
+    /// For each replica, the bytes of the take requests that first became known through its
+    /// promises.
     pub(super) promised_bytes: BTreeMap<ReplicaId, usize>,
     /// The proposal of this replica, if it is the proposer of its current ballot.
     pub(super) proposal: Option<Proposal>,
@@ -97,8 +99,8 @@ impl Pending {
         Some((ballot, counter))
     }
 
-    /// Returns whether the missing first votes are late. If ballot 0 times out and a take request has `q` votes, the replica
-    /// gives a commit vote, because that costs less than a recovery.
+    /// Returns whether the missing first votes are late. If ballot 0 times out and a take request
+    /// has `q` votes, the replica gives a commit vote, because that costs less than a recovery.
     pub(super) fn has_late_votes(&self, ctx: &Context, own: &Acceptor) -> bool {
         let may_commit =
             || own.promised() == Ballot::ZERO && self.instance.votes.has_prepared(ctx.size);
@@ -107,9 +109,10 @@ impl Pending {
                 || (ctx.is_overdue(self.times_out_at) && may_commit()))
     }
 
-    /// Sets the deadline for the missing first votes, once one take request has `q` votes or several have votes. The missing votes
-    /// get as much time as the others took, at least `MISSING_AFTER` and at most `timeout`. A replica that waits only for its own
-    /// vote sets no deadline: a commit vote would wait for the same disk.
+    /// Sets the deadline for the missing first votes, once one take request has `q` votes or
+    /// several have votes. The missing votes get as much time as the others took, at least
+    /// `MISSING_AFTER` and at most `timeout`. A replica that waits only for its own vote sets no
+    /// deadline: a commit vote would wait for the same disk.
     pub(super) fn expect_votes(&mut self, ctx: &Context, timeout: Span) {
         let (most, has_competition) = self.instance.votes.leading();
         let is_waiting = most >= ctx.size.quorum() || has_competition;
@@ -126,8 +129,8 @@ impl Pending {
         }
     }
 
-    /// If too many take requests are known, drops and returns the one that a recovery would choose last. Keeps the one that got this
-    /// replica's first vote.
+    /// If too many take requests are known, drops and returns the one that a recovery would choose
+    /// last. Keeps the one that got this replica's first vote.
     pub(super) fn drop_worst_take(
         &mut self,
         ctx: &Context,
@@ -180,9 +183,10 @@ impl Pending {
     }
 }
 
-/// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A request whose client is connected
-/// comes first, because this client still waits for the version. Next comes a request that stores no more than it removes, because
-/// replicas with low disks refuse the others. If this replica's disk is low, requests that store more come last.
+/// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A
+/// request whose client is connected comes first, because this client still waits for the version.
+/// Next comes a request that stores no more than it removes, because replicas with low disks refuse
+/// the others. If this replica's disk is low, requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     (

@@ -1,5 +1,5 @@
-//! Proposals of the higher ballots, and the prepare votes that they get. The proposer checks its own proposal like any
-//! other.
+//! Proposals of the higher ballots, and the prepare votes that they get. The proposer
+//! checks its own proposal like any other.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,8 @@ impl Instances {
         self.advance(ctx, &id);
     }
 
-    /// Checks a proposal by the rule that its proposer had to follow, and gives a prepare vote if it is justified.
+    /// Checks a proposal by the rule that its proposer had to follow, and gives a prepare vote if
+    /// it is justified.
     pub(super) fn check_proposal(
         &mut self,
         ctx: &mut Context,

@@ -28,8 +28,8 @@ impl From<Refused> for NoVote {
     }
 }
 
-/// Verifies a take request. Returns it with the content that came with it, if the replica lacks this content and must store it
-/// first. Returns `None` after a refusal.
+/// Verifies a take request. Returns it with the content that came with it, if the replica lacks
+/// this content and must store it first. Returns `None` after a refusal.
 pub(in crate::replica) fn verify(
     ctx: &mut Context,
     from: ClientId,
@@ -66,8 +66,9 @@ pub(in crate::replica) fn verify(
 }
 
 impl Instances {
-    /// Gives a first vote to a take request, if policy and limits allow it (R-4.3a). The replica must hold the content, and must
-    /// have neither promised a ballot nor voted for another request. Returns whether it has given a new vote.
+    /// Gives a first vote to a take request, if policy and limits allow it (R-4.3a). The replica
+    /// must hold the content, and must have neither promised a ballot nor voted for another
+    /// request. Returns whether it has given a new vote.
     pub(in crate::replica) fn on_take(
         &mut self,
         ctx: &mut Context,
@@ -175,8 +176,9 @@ fn again(
     )
 }
 
-/// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
-/// votes, because a later refusal could block a decided request (R-4.3a).
+/// Returns a refusal if the client has reached a limit, such as the one on unsettled requests
+/// . Limits apply only to first votes, because a later refusal could block a decided request
+/// (R-4.3a).
 fn check_limits(
     ctx: &Context,
     instances: &Instances,

@@ -19,17 +19,21 @@ use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// Limits on the batching delay of first votes, which lets several share one signature. The delay grows with the backlog. It rarely
-/// delays an operation, because the client counts the `Voted` replies itself.
+/// Limits on the batching delay of first votes, which lets several share one signature. The delay
+/// grows with the backlog. It rarely delays an operation, because the client counts the `Voted`
+/// replies itself.
 const SEND_AFTER_MIN: Span = Span::from_millis(5);
 const SEND_AFTER_MAX: Span = Span::from_millis(40);
-/// Votes that somebody waits for leave at once, unless the previous batch left less than this part of the backlog ago.
+/// Votes that somebody waits for leave at once, unless the previous batch left less than this part
+/// of the backlog ago.
 const GAP_FRACTION: u64 = 4;
-/// Limit on the part of the gap that undecided take requests cause. Malicious clients can leave many undecided.
+/// Limit on the part of the gap that undecided take requests cause. Malicious clients can leave
+/// many undecided.
 const GAP_OF_PEERS_MAX: Span = Span::from_millis(20);
 /// The replica skips a shorter gap between two batches, because timers are too coarse for it.
 const GAP_MIN: Span = Span::from_millis(1);
-/// If votes name an unknown take request, the replica waits this long for the client to send it. Then it asks its peers.
+/// If votes name an unknown take request, the replica waits this long for the client to send it.
+/// Then it asks its peers.
 const EXPECT_TAKE_WITHIN: Span = Span::from_millis(50);
 
 /// Durable votes that were not sent yet.
@@ -42,8 +46,8 @@ pub(super) struct UnsentVotes {
 }
 
 impl UnsentVotes {
-    /// Returns the earliest time for the next batch. Votes that end a competition do not wait for those of other takes,
-    /// because the losers can do nothing meanwhile.
+    /// Returns the earliest time for the next batch. Votes that end a competition do not wait for
+    /// those of other takes, because the losers can do nothing meanwhile.
     fn soonest(&self, ctx: &Context, waits_for_takes: bool) -> Time {
         let of_peers = if waits_for_takes {
             ctx.backlog
@@ -101,7 +105,8 @@ impl Instances {
         self.unsent.votes.push(vote);
     }
 
-    /// Notes that a client or a read waits for the end of this instance, so that its first votes leave soon.
+    /// Notes that a client or a read waits for the end of this instance, so that its first votes
+    /// leave soon.
     pub(in crate::replica) fn on_urgent(&mut self, ctx: &Context, id: &VersionId) {
         if let Some(pending) = self.pending.get_mut(id) {
             let soonest = self.unsent.soonest(ctx, !pending.has_competition());
@@ -128,7 +133,8 @@ impl Instances {
             charged_to,
             sender: from,
         });
-        // Decisions keep the order of the votes, so neighbours in the write-ahead log share most of their Merkle paths.
+        // Decisions keep the order of the votes, so neighbours in the write-ahead log share most of
+        // their Merkle paths.
         let mut counted = Vec::new();
         for vote in votes {
             let id = vote.statement().id.clone();
@@ -177,8 +183,8 @@ impl Instances {
         }
     }
 
-    /// Queues the decision if the votes have reached one. Returns false if they have not, or if the replica does not know the
-    /// winning request yet.
+    /// Queues the decision if the votes have reached one. Returns false if they have not, or if the
+    /// replica does not know the winning request yet.
     pub(super) fn decide(&mut self, ctx: &mut Context, id: &VersionId) -> bool {
         let pending = self.pending.get(id);
         let Some(votes) = pending.and_then(|pending| pending.instance.votes.decision(ctx.size))
@@ -193,8 +199,8 @@ impl Instances {
         true
     }
 
-    /// Accepts the next prepared certificate, and gives a commit vote. Returns whether it did. The replica enters the
-    /// ballot first, so that a promise for it exists.
+    /// Accepts the next prepared certificate, and gives a commit vote. Returns whether it
+    /// did. The replica enters the ballot first, so that a promise for it exists.
     pub(super) fn commit_vote(
         &mut self,
         ctx: &mut Context,
@@ -270,7 +276,8 @@ impl Instances {
         ctx.connected.contains(peer) && !self.slow.is_slow(peer, ctx.now)
     }
 
-    /// Returns the take request that these votes name. If it is not known, the replica asks its peers for it.
+    /// Returns the take request that these votes name. If it is not known, the replica asks its
+    /// peers for it.
     fn take_of(
         &self,
         ctx: &mut Context,
@@ -293,7 +300,8 @@ impl Instances {
         take: Verified<TakeRequest>,
     ) {
         let id = take.id.clone();
-        // The votes prove that a correct replica has allowed this request. Without the version, the replica runs no timer.
+        // The votes prove that a correct replica has allowed this request. Without the version, the
+        // replica runs no timer.
         if ctx.kernel.is_votable(&take) {
             self.add_take(ctx, take, None);
         } else {

@@ -1,5 +1,6 @@
-//! Back pressure on take requests. Each client key has a *window* of undecided take requests. Further ones wait, without a
-//! vote and without a timer, so that the replicas finish what they have begun.
+//! Back pressure on take requests. Each client key has a *window* of undecided take
+//! requests. Further ones wait, without a vote and without a timer, so that the replicas finish
+//! what they have begun.
 
 use super::Instances;
 use crate::content::TakeRequest;
@@ -8,8 +9,9 @@ use crate::limits::DEFERRED_PER_SENDER_MAX;
 use crate::replica::context::Context;
 
 impl Instances {
-    /// Returns whether a take request must wait for room in its window. It never waits if its instance has begun. Replicas may have
-    /// filled their windows with different requests, and would otherwise wait for each other.
+    /// Returns whether a take request must wait for room in its window. It never waits if its
+    /// instance has begun. Replicas may have filled their windows with different requests, and
+    /// would otherwise wait for each other.
     pub(super) fn must_wait(&self, ctx: &Context, take: &TakeRequest) -> bool {
         self.open_votes_of(&take.client) >= ctx.options.limits.window
             && !self.pending.contains_key(&take.id)

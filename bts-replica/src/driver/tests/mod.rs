@@ -1,5 +1,5 @@
-//! Tests of the driver with a store that can fail: the order of inputs, writes and syncs. The tests of the supervisor cover the
-//! acceptance of the write-ahead log, and crashes.
+//! Tests of the driver with a store that can fail: the order of inputs, writes and syncs. The tests
+//! of the supervisor cover the acceptance of the write-ahead log, and crashes.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -113,8 +113,8 @@ async fn driver_stops_without_acknowledging_if_the_store_fails() {
     assert_eq!(*trace.lock().expect("nobody panicked"), ["input"]);
 }
 
-/// when the disk is full, the driver restores the machine from the durable records. It tells the machine that nothing can
-/// be stored, and later that disk space was freed.
+/// when the disk is full, the driver restores the machine from the durable records. It tells
+/// the machine that nothing can be stored, and later that disk space was freed.
 #[tokio::test]
 async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     let (mut driver, trace) = driver(StoreFault::Full);
@@ -139,8 +139,8 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// the driver tells the machine that only the headroom is left. Then the driver writes empty batches until they have freed
-/// enough disk space.
+/// the driver tells the machine that only the headroom is left. Then the driver writes empty
+/// batches until they have freed enough disk space.
 #[tokio::test]
 async fn driver_frees_disk_space_when_the_store_uses_its_headroom() {
     let (mut driver, trace) = driver(StoreFault::Low);
@@ -151,7 +151,8 @@ async fn driver_frees_disk_space_when_the_store_uses_its_headroom() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// The driver stores how far a peer's write-ahead log is durable, even if the replica itself logs nothing.
+/// The driver stores how far a peer's write-ahead log is durable, even if the replica itself logs
+/// nothing.
 #[tokio::test]
 async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let known = KnownWal {

@@ -1,5 +1,5 @@
-//! Background work between two batches: compacts old files, and prepares the next segment. If the disk is low, this work frees as
-//! much disk space as possible.
+//! Background work between two batches: compacts old files, and prepares the next segment. If the
+//! disk is low, this work frees as much disk space as possible.
 
 use super::{DiskStore, Writing};
 use crate::store::compact::{Compaction, STEP_BYTES};
@@ -7,7 +7,8 @@ use crate::store::format::SEGMENT_BYTES;
 use crate::store::{StoreError, WriteBatch};
 
 impl DiskStore {
-    /// Does the next step of the compaction, or begins a new one if enough was written or the disk is low.
+    /// Does the next step of the compaction, or begins a new one if enough was written or the disk
+    /// is low.
     fn compact(&mut self) -> Result<(), StoreError> {
         let is_low = self.disk_space.is_low();
         let Some(compaction) = &mut self.compaction else {
@@ -29,7 +30,8 @@ impl DiskStore {
                 self.compaction = None;
                 self.files.cancel_compaction();
                 if error.is_damage() {
-                    // The replica must keep running, because its memory may have the last copy of these records.
+                    // The replica must keep running, because its memory may have the last copy of
+                    // these records.
                     self.durable.set_damage(Some(&error));
                 } else if !matches!(error, StoreError::Full { .. }) {
                     return Err(error);
@@ -51,7 +53,8 @@ impl DiskStore {
         }
     }
 
-    /// Does one step of the background work. Returns whether more work should follow without waiting for the next batch.
+    /// Does one step of the background work. Returns whether more work should follow without
+    /// waiting for the next batch.
     pub(super) fn try_maintain(&mut self) -> Result<bool, StoreError> {
         self.compact()?;
         let is_low = self.disk_space.is_low();

@@ -1,5 +1,5 @@
-//! The store on disk: an append-only log. A batch takes one write and one sync, unless it exceeds `BATCH_BYTES_MAX` and is split. A
-//! switch to the next segment takes another write and sync.
+//! The store on disk: an append-only log. A batch takes one write and one sync, unless it exceeds
+//! `BATCH_BYTES_MAX` and is split. A switch to the next segment takes another write and sync.
 
 mod fill;
 #[cfg(test)]
@@ -31,7 +31,8 @@ use super::segments::{Segments, WalDir};
 use super::wal_files::{Totals, WalFiles};
 use super::{Records, Store, StoreError, Usage, WriteBatch};
 
-/// A batch is split after the record with which it exceeds this many bytes. Each part is written and synced separately.
+/// A batch is split after the record with which it exceeds this many bytes. Each part is written
+/// and synced separately.
 const BATCH_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// Maximum capacity of the buffer that is kept for the next batch.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
@@ -79,7 +80,8 @@ pub(crate) enum StateAtOpen {
     Created,
     /// The store had been closed.
     Clean,
-    /// The store had not been closed, for example after a crash or with a full disk. Unsynced records may be lost.
+    /// The store had not been closed, for example after a crash or with a full disk. Unsynced
+    /// records may be lost.
     Unclean,
 }
 
@@ -171,7 +173,8 @@ impl DiskStore {
         })
     }
 
-    /// Limits the disk space of the store. Returns the resulting limit, which also depends on the disk.
+    /// Limits the disk space of the store. Returns the resulting limit, which also depends on the
+    /// disk.
     pub(crate) fn limit_disk_space(&mut self, limit: StoreLimit) -> Result<u64, StoreError> {
         self.disk_space = measure(&self.wal_dir, &self.state, Some(limit))?;
         Ok(self.disk_space.total())
@@ -281,7 +284,8 @@ impl DiskStore {
         }
     }
 
-    /// Handles an error: prevents further writes until the log has been replayed. Deletes the ballast if the disk is full.
+    /// Handles an error: prevents further writes until the log has been replayed. Deletes the
+    /// ballast if the disk is full.
     fn on_error(&mut self, error: StoreError) -> StoreError {
         self.log = Writing::Failed;
         if matches!(error, StoreError::Full { .. }) {
@@ -315,7 +319,8 @@ impl DiskStore {
         self.write_buffer(&written, &obsolete, changes)
     }
 
-    /// Writes the records in the buffer, which have these numbers and lengths, together with other changes.
+    /// Writes the records in the buffer, which have these numbers and lengths, together with other
+    /// changes.
     fn write_buffer(
         &mut self,
         records: &[(u64, usize)],
@@ -368,7 +373,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Removes the files that the next batch makes obsolete from the list of files, and returns them.
+    /// Removes the files that the next batch makes obsolete from the list of files, and returns
+    /// them.
     fn remove_obsolete_files(&mut self, last: Lsn) -> Vec<SegmentId> {
         let mut obsolete_files = match self.compacted.take() {
             Some(new) => self.files.replace(new),

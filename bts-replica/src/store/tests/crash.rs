@@ -1,5 +1,6 @@
-//! Crashes after every step of writes, of switches to another file, and of compactions. No acknowledged batch is lost. Other
-//! batches are stored completely or not at all. The store can be used again.
+//! Crashes after every step of writes, of switches to another file, and of compactions. No
+//! acknowledged batch is lost. Other batches are stored completely or not at all. The store can be
+//! used again.
 
 use std::collections::BTreeSet;
 
@@ -156,8 +157,8 @@ fn stopped(seed: u64, batches: usize, stop: usize) -> CrashRun {
     run
 }
 
-/// Crashes after each step, with two random choices of the unsynced data that is lost. Crashes again some steps after the
-/// restart.
+/// Crashes after each step, with two random choices of the unsynced data that is lost. Crashes
+/// again some steps after the restart.
 #[test]
 fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
     for seed in 0..if cfg!(debug_assertions) { 1 } else { 3 } {
@@ -178,8 +179,8 @@ fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
     }
 }
 
-/// If only the process crashes, its last writes can be read but may not be durable. The store has to make them durable when it
-/// opens.
+/// If only the process crashes, its last writes can be read but may not be durable. The store has
+/// to make them durable when it opens.
 #[test]
 fn crash_of_the_process_and_then_of_the_host() {
     let (seed, batches) = (9, 60);

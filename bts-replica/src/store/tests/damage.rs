@@ -1,5 +1,5 @@
-//! Damage is reported or loses nothing, and causes no panic. The exception is the end of a log that was not closed: damage there
-//! can look like a crash, and is cut off.
+//! Damage is reported or loses nothing, and causes no panic. The exception is the end of a log that
+//! was not closed: damage there can look like a crash, and is cut off.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -92,7 +92,8 @@ fn refused(error: &StoreError) -> Option<Vec<u64>> {
     }
 }
 
-/// A flipped bit is reported or changes no record. If the store was not closed, it may also lose the last batch.
+/// A flipped bit is reported or changes no record. If the store was not closed, it may also lose
+/// the last batch.
 #[test]
 fn damage_of_any_byte_is_noticed_or_harmless() {
     let sample = sample();
@@ -132,7 +133,8 @@ fn damage_of_any_byte_is_noticed_or_harmless() {
     assert!(noticed > places.len(), "only {noticed} of {}", places.len());
 }
 
-/// The end of the last file may be missing if the store was not closed, because it may not have been durable.
+/// The end of the last file may be missing if the store was not closed, because it may not have
+/// been durable.
 #[test]
 fn damage_of_a_truncated_file_is_noticed() {
     let sample = sample();

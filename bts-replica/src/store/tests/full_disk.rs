@@ -1,5 +1,5 @@
-//! Tests with a full disk. Only the batch that does not fit is lost, and the store continues when disk space is freed. Before the
-//! disk is full, the store reports that only its headroom is left.
+//! Tests with a full disk. Only the batch that does not fit is lost, and the store continues when
+//! disk space is freed. Before the disk is full, the store reports that only its headroom is left.
 
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::KnownWal;
@@ -9,8 +9,9 @@ use super::sim::{Limits, Sim};
 use super::*;
 use crate::store::format::SEGMENT_BYTES;
 
-/// For each size of the disk, a batch that does not fit fails with the right error, and is stored completely or not at all. All
-/// earlier batches are stored. Later ones succeed when disk space is freed.
+/// For each size of the disk, a batch that does not fit fails with the right error, and is stored
+/// completely or not at all. All earlier batches are stored. Later ones succeed when disk space is
+/// freed.
 #[test]
 fn full_disk_fails_only_the_current_batch() {
     for capacity in (8_000..60_000).step_by(331) {
@@ -31,8 +32,8 @@ fn full_disk_fails_only_the_current_batch() {
         };
         assert!(matches!(error, StoreError::Full { .. }), "{error}");
         assert!(error.to_string().contains("cannot grow"), "{error}");
-        // The write-ahead log can be read while the disk is full. The failed batch is stored if only the padding after it did not
-        // fit.
+        // The write-ahead log can be read while the disk is full. The failed batch is stored if
+        // only the padding after it did not fit.
         let durable = numbers(&mut store).expect("intact");
         next = 1 + durable.len() as u64;
         let all = (1..next).collect::<Vec<u64>>();
@@ -81,7 +82,8 @@ fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
     while store.maintain().expect("the headroom suffices") {}
 }
 
-/// if some records in each file become obsolete, compaction frees their disk space without waiting for further batches.
+/// if some records in each file become obsolete, compaction frees their disk space without
+/// waiting for further batches.
 #[test]
 fn low_disk_space_is_reported_and_deletions_free_space() {
     let (lock, sim) = (directory(), Sim::default());
@@ -129,8 +131,8 @@ fn headroom_counts_against_the_configured_size() {
     assert!(has_free_disk_space(&mut store));
 }
 
-/// Compaction considers the length of the obsolete records, not their number. Otherwise a few live records could keep a large
-/// file.
+/// Compaction considers the length of the obsolete records, not their number. Otherwise a few live
+/// records could keep a large file.
 #[test]
 fn files_are_compacted_if_a_few_long_records_become_obsolete() {
     let lock = directory();
@@ -150,7 +152,8 @@ fn files_are_compacted_if_a_few_long_records_become_obsolete() {
     assert!(after < before / 4, "{before} bytes, then {after}");
 }
 
-/// Returns the length of all files together, and the number of files whose names begin with `prefix`.
+/// Returns the length of all files together, and the number of files whose names begin with
+/// `prefix`.
 fn on_disk(sim: &Sim, prefix: &str) -> (usize, usize) {
     let files = sim.files();
     let names = files.keys().filter(|name| name.starts_with(prefix));
@@ -203,7 +206,8 @@ fn of_peers(count: u16) -> WriteBatch {
     }
 }
 
-/// A peer that connects often causes batches without records. Files with only such batches are removed.
+/// A peer that connects often causes batches without records. Files with only such batches are
+/// removed.
 #[test]
 fn files_without_records_are_removed() {
     let (lock, sim) = (directory(), Sim::default());
@@ -217,8 +221,8 @@ fn files_without_records_are_removed() {
     assert!(files <= 3, "{files} files");
 }
 
-/// If the first batch of a file does not fit, the state is in the last batch of the previous file, even if that file has no
-/// records.
+/// If the first batch of a file does not fit, the state is in the last batch of the previous file,
+/// even if that file has no records.
 #[test]
 fn disk_may_fill_up_at_the_first_batch_of_a_file() {
     for sixth in 0..18 {
@@ -237,7 +241,8 @@ fn disk_may_fill_up_at_the_first_batch_of_a_file() {
         let begin = store.end();
         store.write(of_peers(50)).expect("it fits");
         let length = store.end() - begin;
-        // The last call ended with the first batch of a new file. After this loop, exactly one more batch fits into that file.
+        // The last call ended with the first batch of a new file. After this loop, exactly one more
+        // batch fits into that file.
         let batches = batches_in_a_file(&mut store) + 1;
         for _ in 1..batches {
             store.write(of_peers(50)).expect("it fits");
@@ -258,7 +263,8 @@ fn disk_may_fill_up_at_the_first_batch_of_a_file() {
     }
 }
 
-/// The replica starts again after it has stopped with a full disk, where the file `closed` cannot be written.
+/// The replica starts again after it has stopped with a full disk, where the file `closed` cannot
+/// be written.
 #[test]
 fn store_can_be_closed_on_a_full_disk() {
     let lock = directory();

@@ -129,7 +129,8 @@ fn store_is_created_again_after_an_interrupted_creation() {
     open(dir.path()).expect("it is created again");
 }
 
-/// After random batches and restarts, the store contains all live records in order, and none that was never written.
+/// After random batches and restarts, the store contains all live records in order, and none that
+/// was never written.
 #[test]
 fn store_keeps_live_records_across_random_batches_and_restarts() {
     for seed in 0..if cfg!(debug_assertions) { 2 } else { 6 } {
@@ -179,8 +180,8 @@ fn check(store: &mut DiskStore, live: &BTreeSet<u64>, next: u64) {
     assert!(lost.is_empty(), "lost: {lost:?}");
 }
 
-/// If most records soon become obsolete, the store does not grow, even if some records between them stay live. The last record is
-/// kept, so that the numbers also increase after a restart.
+/// If most records soon become obsolete, the store does not grow, even if some records between them
+/// stay live. The last record is kept, so that the numbers also increase after a restart.
 #[test]
 fn store_does_not_grow_under_a_steady_load() {
     let dir = directory();
@@ -213,7 +214,8 @@ fn log_bytes(dir: &Path) -> usize {
     files(dir).values().map(Vec::len).sum()
 }
 
-/// Snapshots and memory hold the records without compression, so the limit of the store must count them so.
+/// Snapshots and memory hold the records without compression, so the limit of the store must count
+/// them so.
 #[test]
 fn store_compresses_records_but_counts_their_plain_length() {
     let dir = tempfile::tempdir().expect("a directory");

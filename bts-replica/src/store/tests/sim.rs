@@ -1,5 +1,5 @@
-//! A simulated file system that can crash after any step. It then loses an arbitrary subset of the sectors that were not synced,
-//! and the latest changes of names.
+//! A simulated file system that can crash after any step. It then loses an arbitrary subset of the
+//! sectors that were not synced, and the latest changes of names.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,5 @@
-//! Tests which batches at the end of a write-ahead log are cut off, and which are reported as damaged, byte by byte.
+//! Tests which batches at the end of a write-ahead log are cut off, and which are reported as
+//! damaged, byte by byte.
 
 use std::ops::Range;
 

@@ -114,7 +114,8 @@ fn long_report() -> ReplyBody {
 }
 
 impl Fixture {
-    /// Creates a cluster on free ports of this host, with the clients `w1` and `w2`. The replicas store nothing.
+    /// Creates a cluster on free ports of this host, with the clients `w1` and `w2`. The replicas
+    /// store nothing.
     pub(crate) fn new(replicas: u32) -> Self {
         let dir =
             create_files(&bts_cluster::in_memory(replicas, &["w1", "w2"]).expect("free ports"))
@@ -288,8 +289,8 @@ pub(crate) fn command() -> Command {
     command
 }
 
-/// Runs `bts-replica`, and asserts its exit code. Returns its standard output if it succeeds, and otherwise its errors. Asserts
-/// that these contain `text`.
+/// Runs `bts-replica`, and asserts its exit code. Returns its standard output if it succeeds, and
+/// otherwise its errors. Asserts that these contain `text`.
 pub(crate) fn run(arguments: &[&dyn AsRef<OsStr>], code: i32, text: &str) -> String {
     let output = command().args(arguments).output().expect("it starts");
     assert_eq!(output.status.code(), Some(code), "{output:?}");
@@ -342,7 +343,8 @@ pub(crate) fn ping_with(nonce: u64) -> ClientBody {
     }
 }
 
-/// Connects session 1 of `w1` to replica 0 with plain QUIC instead of a `Link`, and sends the Hello and the bytes in `then`.
+/// Connects session 1 of `w1` to replica 0 with plain QUIC instead of a `Link`, and sends the Hello
+/// and the bytes in `then`.
 pub(crate) async fn raw_hello(
     fixture: &Fixture,
     then: &[u8],

@@ -1,7 +1,9 @@
-//! The cluster file: the replicas, their addresses and public keys, how many of them may be faulty, and the rights of clients.
+//! The cluster file: the replicas, their addresses and public keys, how many of them may be faulty,
+//! and the rights of clients.
 //!
-//! Two processes that connect must agree on everything except the names and addresses of replicas. Errors in the file are
-//! reported with line and reason. [`Cluster::new`] formats a cluster file and parses it, so that all checks are in one place.
+//! Two processes that connect must agree on everything except the names and addresses of replicas.
+//! Errors in the file are reported with line and reason. [`Cluster::new`] formats a cluster file
+//! and parses it, so that all checks are in one place.
 
 pub(crate) mod policy_file;
 
@@ -35,8 +37,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the first configuration of a cluster. `replicas` are numbered in this order, and `faults` of them may be Byzantine.
-    /// An error names the line of [`Cluster::to_toml`] that would be wrong.
+    /// Creates the first configuration of a cluster. `replicas` are numbered in this order, and
+    /// `faults` of them may be Byzantine. An error names the line of [`Cluster::to_toml`] that
+    /// would be wrong.
     pub fn new(
         id: ClusterId,
         faults: usize,
@@ -47,8 +50,9 @@ impl Cluster {
         Self::parse(&TomlFile::given("cluster.toml", text))
     }
 
-    /// Works like [`new`](Self::new), but the id is the hash of the replicas, `f` and the policy. Clients' signatures are
-    /// valid in every cluster with the same id, so anybody who could choose the id could replay the entries of another cluster.
+    /// Works like [`new`](Self::new), but the id is the hash of the replicas, `f` and the policy.
+    /// Clients' signatures are valid in every cluster with the same id, so anybody who could choose
+    /// the id could replay the entries of another cluster.
     pub fn with_derived_id(
         faults: usize,
         replicas: &[ReplicaInfo],
@@ -62,15 +66,17 @@ impl Cluster {
         )
     }
 
-    /// Returns a change whose next configuration equals this one, as the starting point for an operator's edits.
+    /// Returns a change whose next configuration equals this one, as the starting point for an
+    /// operator's edits.
     pub fn unchanged(&self) -> ConfigurationChange {
         let current = &self.configuration;
         let (faults, policy) = (current.size().faults(), current.policy().clone());
         ConfigurationChange::new(current, self.replicas.clone(), faults, policy)
     }
 
-    /// Returns the change to the replicas, `f` and policy of an edited copy of this file. Returns `None` for the copy of another
-    /// configuration, which could undo later changes, for example the removal of a compromised client.
+    /// Returns the change to the replicas, `f` and policy of an edited copy of this file. Returns
+    /// `None` for the copy of another configuration, which could undo later changes, for example
+    /// the removal of a compromised client.
     pub fn change_to(&self, edited: &Self) -> Option<ConfigurationChange> {
         let version = |cluster: &Self| (cluster.id(), cluster.configuration.number());
         (version(edited) == version(self)).then(|| ConfigurationChange {
@@ -79,7 +85,8 @@ impl Cluster {
         })
     }
 
-    /// Verifies that a transition ends this configuration, in this generation or a later one, and returns the next one.
+    /// Verifies that a transition ends this configuration, in this generation or a later one, and
+    /// returns the next one.
     pub fn after(&self, transition: &Transition) -> Result<Self, InvalidChange> {
         transition.verify(&self.configuration)?;
         Ok(self.after_verified(transition)?)
@@ -98,9 +105,10 @@ impl Cluster {
         })
     }
 
-    /// Returns these replicas and this policy as the continuation of the cluster `saved`, from a restored state. The id
-    /// is that of `saved`, because the signatures of clients cover it. The number of the configuration follows from the clock, like
-    /// the floor. So no approval or transition from after the backup fits it.
+    /// Returns these replicas and this policy as the continuation of the cluster `saved`, from a
+    /// restored state. The id is that of `saved`, because the signatures of clients cover
+    /// it. The number of the configuration follows from the clock, like the floor. So no approval
+    /// or transition from after the backup fits it.
     pub fn restored(&self, saved: &Self, genesis: Genesis) -> Result<Self, FileError> {
         let own = &self.configuration;
         let history = History {
@@ -184,7 +192,8 @@ impl Cluster {
         self.configuration.replicas().zip(&self.replicas)
     }
 
-    /// Returns the replicas that changes have removed since the founding or the last restore. They may still have files.
+    /// Returns the replicas that changes have removed since the founding or the last restore. They
+    /// may still have files.
     pub fn removed(&self) -> &[ReplicaInfo] {
         &self.removed
     }

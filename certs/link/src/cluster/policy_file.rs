@@ -1,7 +1,8 @@
-//! The part of the cluster file that says which clients may connect, and what they may do in each space.
+//! The part of the cluster file that says which clients may connect, and what they may do in each
+//! space.
 //!
-//! The file must list the clients and at least one operator. By default, every listed client has all rights. A list of rights must
-//! not contain keys of replicas, or keys that may not connect.
+//! The file must list the clients and at least one operator. By default, every listed client has
+//! all rights. A list of rights must not contain keys of replicas, or keys that may not connect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -79,7 +80,8 @@ impl PolicyFile {
             Some(AllowFile::Keys(entries)) => rights.keys(entries)?,
             Some(AllowFile::All) | None => return Err(file.wrong(span, NO_CLIENTS)),
         };
-        // Operators need not be in `policy.clients`, so they are checked before `rights.clients` is set.
+        // Operators need not be in `policy.clients`, so they are checked before `rights.clients` is
+        // set.
         let operators = rights.keys(&self.operators)?;
         if operators.is_empty() {
             return Err(file.wrong(span, NO_OPERATOR));

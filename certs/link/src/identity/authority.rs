@@ -1,7 +1,8 @@
 //! Checks certificates against the authorities that a cluster requires.
 //!
-//! A chain is valid if webpki, the verifier of rustls, accepts it: that of a replica for a TLS server, and that of a client for a
-//! TLS client. Its names do not matter, because the cluster file lists the key.
+//! A chain is valid if webpki, the verifier of rustls, accepts it: that of a replica for a TLS
+//! server, and that of a client for a TLS client. Its names do not matter, because the cluster file
+//! lists the key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,14 +24,14 @@ use crate::printable::printable;
 
 const EXTENSIONS: &str = "Have it issued with the extensions of the signing request, as by `openssl x509 -req -copy_extensions copy`";
 
-/// Why the authorities of a cluster do not vouch for a certificate. The text names the certificate of the chain that is wrong, and
-/// says what to do.
+/// Why the authorities of a cluster do not vouch for a certificate. The text names the certificate
+/// of the chain that is wrong, and says what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ChainError(String);
 
-/// Checks that one of the policy's authorities has issued a chain for the key of `subject`, and that it is valid now. Any chain is
-/// good if the policy has no authorities.
+/// Checks that one of the policy's authorities has issued a chain for the key of `subject`, and
+/// that it is valid now. Any chain is good if the policy has no authorities.
 pub(crate) fn verify(
     policy: &Policy,
     chain: &[CertificateDer<'_>],
@@ -44,7 +45,8 @@ pub(crate) fn verify(
     verified.map_err(|error| ChainError(explain(error, policy, chain, subject, role)))
 }
 
-/// Returns the certificates in a PEM text as DER. The error says why they are not those of authorities.
+/// Returns the certificates in a PEM text as DER. The error says why they are not those of
+/// authorities.
 pub fn read_authorities(pem: &[u8]) -> Result<BTreeSet<Vec<u8>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let all = all.unwrap_or_default();
@@ -101,7 +103,8 @@ fn verify_chain(
 ) -> Result<(), Error> {
     let (leaf, intermediates) = chain.split_first().ok_or(Error::BadDer)?;
     let leaf = EndEntityCert::try_from(leaf)?;
-    // `subject` comes from another parser, and a crafted certificate might show a different key to each.
+    // `subject` comes from another parser, and a crafted certificate might show a different key to
+    // each.
     let key = VerifyingKey::from_public_key_der(&leaf.subject_public_key_info());
     if !key.is_ok_and(|key| key.to_bytes() == subject.key) {
         return Err(Error::BadDer);

@@ -1,7 +1,7 @@
 //! The subject of a certificate: its public key, and its name in the cluster file.
 //!
-//! [`Identity::from_der`] reads the key and the validity of a certificate, and ignores what it says about its subject. It refuses weak
-//! Ed25519 keys, because anybody can forge their signatures.
+//! [`Identity::from_der`] reads the key and the validity of a certificate, and ignores what it says
+//! about its subject. It refuses weak Ed25519 keys, because anybody can forge their signatures.
 
 pub(crate) mod authority;
 
@@ -17,9 +17,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// Maximum length of a name in bytes, as for common names in X.509.
 const NAME_BYTES_MAX: usize = 64;
 const DAY: Duration = Duration::from_secs(86_400);
-/// A certificate is near its end for this many days, but at most for the last third of its validity.
+/// A certificate is near its end for this many days, but at most for the last third of its
+/// validity.
 const WARNING_DAYS: u32 = 30;
-/// Likewise for a root or an intermediate certificate. All members then need new ones, which takes longer.
+/// Likewise for a root or an intermediate certificate. All members then need new ones, which takes
+/// longer.
 pub(crate) const ISSUER_WARNING_DAYS: u32 = 90;
 
 /// The role of a public key in the cluster file.
@@ -105,7 +107,8 @@ impl Identity {
         self
     }
 
-    /// Returns words such as "expires within 3 days" if the certificate is near its end, or has expired.
+    /// Returns words such as "expires within 3 days" if the certificate is near its end, or has
+    /// expired.
     pub fn ending(&self) -> Option<String> {
         let validity = Validity {
             start: self.not_before,
@@ -152,7 +155,8 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }
 
-/// Returns whether a name has 1 to 64 characters, only `a-z A-Z 0-9 . _ -`, and begins with a letter or digit.
+/// Returns whether a name has 1 to 64 characters, only `a-z A-Z 0-9 . _ -`, and begins with a
+/// letter or digit.
 pub fn is_usable_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -1,8 +1,8 @@
 //! OpenTelemetry traces of requests. Without the Cargo feature `otel`, nothing is recorded.
 //!
-//! Messages carry no trace context. Instead, the client and each replica derive the same trace id from the client key, the
-//! session and the number of the request. So each request has its own trace, and span links connect the requests of one
-//! operation.
+//! Messages carry no trace context. Instead, the client and each replica derive the same trace id
+//! from the client key, the session and the number of the request. So each request has its own
+//! trace, and span links connect the requests of one operation.
 
 #[cfg(feature = "otel")]
 mod otlp;
@@ -13,7 +13,8 @@ use std::time::SystemTime;
 use bts_core::ids::{ClientId, RequestId};
 use bts_core::message::ClientBody;
 
-/// Sends spans to a collector. Recording never waits: if the collector is too slow, spans are dropped.
+/// Sends spans to a collector. Recording never waits: if the collector is too slow, spans are
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Tracer(Arc<dyn Exporter>);
 
@@ -47,8 +48,8 @@ trait Exporter: std::fmt::Debug + Send + Sync {
 }
 
 impl Tracer {
-    /// Returns a tracer if the feature `otel` is on, and the `OTEL_*` variables name a collector. `instance` is the name in the
-    /// certificate.
+    /// Returns a tracer if the feature `otel` is on, and the `OTEL_*` variables name a collector.
+    /// `instance` is the name in the certificate.
     pub fn from_env(side: Side, instance: &str) -> Option<Self> {
         #[cfg(feature = "otel")]
         let exporter = otlp::Otlp::from_env(side, instance);

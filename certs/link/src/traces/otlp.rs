@@ -1,4 +1,5 @@
-//! Exports spans by OTLP over HTTP. The SDK reads the `OTEL_*` variables, and sends batches on its own thread.
+//! Exports spans by OTLP over HTTP. The SDK reads the `OTEL_*` variables, and sends batches on its
+//! own thread.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -19,7 +20,8 @@ use super::{Exporter, Side, Span};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An exporter that uses the SDK's span processor directly, because the SDK's tracer does not let a caller choose ids.
+/// An exporter that uses the SDK's span processor directly, because the SDK's tracer does not let a
+/// caller choose ids.
 #[derive(Debug)]
 pub(super) struct Otlp {
     processor: BatchSpanProcessor,
@@ -61,7 +63,8 @@ impl Exporter for Otlp {
                 of_client.span_id(),
             ),
         };
-        // The sampler sees only the trace id, so all processes with the same sampler choose the same traces.
+        // The sampler sees only the trace id, so all processes with the same sampler choose the
+        // same traces.
         let sampled = self
             .config
             .sampler
@@ -101,7 +104,8 @@ impl Exporter for Otlp {
     }
 }
 
-/// Returns the ids of the client's span for a request. Processes of different versions must compute the same ids.
+/// Returns the ids of the client's span for a request. Processes of different versions must compute
+/// the same ids.
 fn client_context(client: ClientId, request: RequestId) -> SpanContext {
     let input = codec::encode(&("bts trace", client.key, client.session, request));
     let hash = digest(&SHA256, &input);

@@ -1,10 +1,11 @@
 //! Connects to the replicas of a cluster, by the addresses and keys in the cluster file.
 //!
-//! The dialer tries UDP, TCP and a proxy in this order, and the addresses of a host name. The attempts overlap, as in Happy Eyeballs
-//! (RFC 8305), and the first that completes its handshake wins.
+//! The dialer tries UDP, TCP and a proxy in this order, and the addresses of a host name. The
+//! attempts overlap, as in Happy Eyeballs (RFC 8305), and the first that completes its handshake
+//! wins.
 //!
-//! After the TLS handshake, the dialer sends its greeting (`greeting.rs`). If the listener accepts the dialer, it sends its own.
-//! Otherwise it closes the connection with the reason.
+//! After the TLS handshake, the dialer sends its greeting (`greeting.rs`). If the listener accepts
+//! the dialer, it sends its own. Otherwise it closes the connection with the reason.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -33,9 +34,11 @@ use crate::transport::tunnel::Tunnel;
 
 /// How long a link may take from the first packet to the end of the greeting.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one attempt may be silent before the dialer also begins the next one (RFC 8305, section 5).
+/// How long one attempt may be silent before the dialer also begins the next one (RFC 8305, section
+/// 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// The head start of UDP once TCP has shown that the replica is up. The replica may have started after the first UDP packets.
+/// The head start of UDP once TCP has shown that the replica is up. The replica may have started
+/// after the first UDP packets.
 const SECOND_CHANCE: Duration = Duration::from_millis(100);
 /// The server name for TLS, which replicas ignore.
 const SERVER_NAME: &str = "bts";
@@ -43,7 +46,8 @@ const SERVER_NAME: &str = "bts";
 /// An authenticated link.
 #[derive(Debug)]
 pub struct Authenticated {
-    /// The identity that the peer has proved by TLS. It gives the peer no rights: compare the key with the configuration.
+    /// The identity that the peer has proved by TLS. It gives the peer no rights: compare the key
+    /// with the configuration.
     pub identity: Identity,
     pub link: Link,
 }
@@ -95,8 +99,8 @@ impl ReplicaDialer {
         self
     }
 
-    /// Connects to a replica. Checks that it has its key, and a certificate that satisfies the authorities of `cluster`. Fails after
-    /// five seconds.
+    /// Connects to a replica. Checks that it has its key, and a certificate that satisfies the
+    /// authorities of `cluster`. Fails after five seconds.
     pub async fn connect(
         &self,
         replica: &ReplicaInfo,
@@ -126,7 +130,8 @@ impl ReplicaDialer {
         self.sockets.shutdown(reason).await;
     }
 
-    /// Completes a handshake with the server at `host:port`, by any route. It must have `key`, if this is given.
+    /// Completes a handshake with the server at `host:port`, by any route. It must have `key`, if
+    /// this is given.
     pub(crate) async fn reach(
         &self,
         address: &str,
@@ -143,7 +148,8 @@ impl ReplicaDialer {
         dial.by_any_route().await
     }
 
-    /// Uses the certificate that its file contains now. If that is unusable, the old one may still work.
+    /// Uses the certificate that its file contains now. If that is unusable, the old one may still
+    /// work.
     fn renew(&self, cluster: &Cluster) -> Result<(), LinkError> {
         let (local, config) = &mut *self.local();
         let key = PublicKey(local.identity().key);
@@ -275,8 +281,8 @@ impl Handshaken {
     }
 }
 
-/// Returns the first success of these attempts, or all errors. Each attempt begins when an earlier one has failed, or `delay` after
-/// the previous one.
+/// Returns the first success of these attempts, or all errors. Each attempt begins when an earlier
+/// one has failed, or `delay` after the previous one.
 async fn first_of<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
     delay: Duration,
@@ -298,7 +304,8 @@ async fn first_of<T, E>(
     }
 }
 
-/// Returns whether an error shows that a QUIC server has answered. That explains more than the silence of another attempt.
+/// Returns whether an error shows that a QUIC server has answered. That explains more than the
+/// silence of another attempt.
 fn is_answer(error: &LinkError) -> bool {
     use LinkError::{Dial, Socket, TimedOut, Transport, Unreachable};
     !matches!(
@@ -325,7 +332,8 @@ fn summary(mut errors: Vec<(Route, LinkError)>) -> LinkError {
     LinkError::Unreachable(reasons.collect::<Vec<_>>().join(", "))
 }
 
-/// Orders addresses so that the families alternate, beginning with that of the first address (RFC 8305, section 4).
+/// Orders addresses so that the families alternate, beginning with that of the first address (RFC
+/// 8305, section 4).
 fn alternating(addresses: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut counts = [0, 0];
     let number = |address: SocketAddr| {
@@ -338,7 +346,8 @@ fn alternating(addresses: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAdd
     numbered.into_iter().map(|(_, address)| address).collect()
 }
 
-/// Returns the error of a connection on which the greeting failed. If the connection is still open, closes it.
+/// Returns the error of a connection on which the greeting failed. If the connection is still open,
+/// closes it.
 pub(crate) fn failed_greeting(closer: &Closer) -> LinkError {
     closer.ended().unwrap_or_else(|| {
         closer.close("you do not speak the protocol of this release of BTS");
@@ -391,7 +400,8 @@ async fn greet(closer: &Closer) -> Result<(SendStream, RecvStream), LinkError> {
 mod tests {
     use super::*;
 
-    /// A host name may have several addresses, and the replica may be reachable at only one of them.
+    /// A host name may have several addresses, and the replica may be reachable at only one of
+    /// them.
     #[tokio::test]
     async fn attempts_overlap_and_outlast_failures() {
         let attempt = |number| async move {

@@ -78,7 +78,8 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Converts the error of a connection. `own_reason` is the reason that we gave, if we closed it.
+    /// Converts the error of a connection. `own_reason` is the reason that we gave, if we closed
+    /// it.
     pub(crate) fn of(error: ConnectionError, own_reason: Option<&str>) -> Self {
         match error {
             ConnectionError::TimedOut => Self::TimedOut,

@@ -1,11 +1,13 @@
 //! Frames on a byte stream: the length as four little-endian bytes, then the content.
 //!
-//! The decoder does not trust the sender. It refuses a frame over the limit as soon as it knows the length. Its memory grows with
-//! the bytes that have arrived, not with the announced length. After an error, each further call fails too.
+//! The decoder does not trust the sender. It refuses a frame over the limit as soon as it knows the
+//! length. Its memory grows with the bytes that have arrived, not with the announced length. After
+//! an error, each further call fails too.
 
 /// Bytes of the length that precedes each frame.
 pub(crate) const HEADER_BYTES: usize = 4;
-/// Maximum number of bytes to allocate for a frame before its content arrives. After a longer frame, the buffer shrinks to this.
+/// Maximum number of bytes to allocate for a frame before its content arrives. After a longer
+/// frame, the buffer shrinks to this.
 const PREALLOCATED_BYTES_MAX: usize = 16 << 10;
 
 /// A violation of the framing.
@@ -44,8 +46,8 @@ impl FrameDecoder {
         }
     }
 
-    /// Consumes `input` until a frame is complete, and returns this frame. Returns `None` if `input` ends first. A frame that is
-    /// completely in `input` is not copied.
+    /// Consumes `input` until a frame is complete, and returns this frame. Returns `None` if
+    /// `input` ends first. A frame that is completely in `input` is not copied.
     pub fn decode<'a, 'i: 'a>(
         &'a mut self,
         input: &mut &'i [u8],
@@ -119,8 +121,8 @@ impl FrameDecoder {
     }
 }
 
-/// Appends a frame to `buffer`. `write` appends the content, and this function returns its length. If the content is empty or too
-/// long, the caller must remove the frame again.
+/// Appends a frame to `buffer`. `write` appends the content, and this function returns its length.
+/// If the content is empty or too long, the caller must remove the frame again.
 pub(crate) fn append(buffer: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; HEADER_BYTES]);

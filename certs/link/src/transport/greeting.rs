@@ -1,5 +1,6 @@
-//! The greeting, in which both sides of a link name the versions of the protocol that they speak. They use the highest one that
-//! both have named. The greeting itself stays the same in all versions (docs/compatibility.md).
+//! The greeting, in which both sides of a link name the versions of the protocol that they speak.
+//! They use the highest one that both have named. The greeting itself stays the same in all
+//! versions (docs/compatibility.md).
 
 use std::fmt;
 

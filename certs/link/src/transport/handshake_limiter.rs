@@ -1,14 +1,16 @@
 //! Limits the handshakes under way, so that attackers without a certificate do not keep others out.
 //!
-//! Anybody can start a handshake and never finish it. Each handshake occupies one of a limited number of slots until the link is
-//! open. When all slots are taken, a newcomer can take over a slot from the network with the most slots, or from the address with
-//! the most slots in the newcomer's network. Such a takeover is allowed only if it distributes the slots more evenly, so
-//! attackers cannot win their slots back. An IPv6 host can use every address of its /64 network, so these addresses share the
-//! slots of one network.
+//! Anybody can start a handshake and never finish it. Each handshake occupies one of a limited
+//! number of slots until the link is open. When all slots are taken, a newcomer can take over a
+//! slot from the network with the most slots, or from the address with the most slots in the
+//! newcomer's network. Such a takeover is allowed only if it distributes the slots more evenly, so
+//! attackers cannot win their slots back. An IPv6 host can use every address of its /64 network, so
+//! these addresses share the slots of one network.
 //!
-//! If attackers have as many networks as there are slots, each network may hold exactly one slot. A newcomer from another network
-//! then takes over the oldest slot. It keeps this slot until 256 further newcomers have arrived. The same holds for the addresses
-//! within a network. Attackers may even share the address of a member, behind a NAT or a proxy. So each newcomer may also take over
+//! If attackers have as many networks as there are slots, each network may hold exactly one slot. A
+//! newcomer from another network then takes over the oldest slot. It keeps this slot until 256
+//! further newcomers have arrived. The same holds for the addresses within a network. Attackers may
+//! even share the address of a member, behind a NAT or a proxy. So each newcomer may also take over
 //! a handshake of its own address that has stalled.
 
 use std::collections::{BTreeMap, HashMap};
@@ -20,9 +22,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Maximum number of handshakes under way.
 const HANDSHAKES_MAX: usize = 256;
-/// From this number of handshakes on, newcomers must prove that they receive packets at their address.
+/// From this number of handshakes on, newcomers must prove that they receive packets at their
+/// address.
 const UNVALIDATED_MAX: usize = 32;
-/// A handshake of this age has stalled. Younger ones stay, or a crowd of members at one address would keep ending each other's.
+/// A handshake of this age has stalled. Younger ones stay, or a crowd of members at one address
+/// would keep ending each other's.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// Counts handshakes, and decides which connection attempts may start one.
@@ -68,8 +72,8 @@ struct Handshake {
 }
 
 impl HandshakeLimiter {
-    /// Decides whether an attempt from `address` may start a handshake. `is_validated` says whether the sender has proved that it
-    /// receives packets there.
+    /// Decides whether an attempt from `address` may start a handshake. `is_validated` says whether
+    /// the sender has proved that it receives packets there.
     pub(crate) fn admit(&self, address: IpAddr, is_validated: bool, now: Instant) -> Admission {
         let mut state = self.state();
         let under_way = state.handshakes.len();
@@ -137,9 +141,9 @@ impl State {
         }
     }
 
-    /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the takeover would not distribute the slots more
-    /// evenly. Exception: if each network, or each address of its own network, holds one slot, a newcomer without any takes over the
-    /// oldest.
+    /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the takeover would
+    /// not distribute the slots more evenly. Exception: if each network, or each address of its own
+    /// network, holds one slot, a newcomer without any takes over the oldest.
     fn choose_takeover(&self, newcomer: IpAddr) -> Option<u64> {
         let count = |counts: &HashMap<IpAddr, usize>, of| counts.get(&of).copied().unwrap_or(0);
         let own_network = network_of(newcomer);

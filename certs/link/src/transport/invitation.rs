@@ -1,8 +1,9 @@
 //! Invitations: one line with which a newcomer gets the cluster file from the replicas.
 //!
-//! The line has the replicas' addresses, and a hash of the cluster's id, `f` and the replicas' keys. The newcomer accepts a file only
-//! if it has this hash, and if `f+1` of its replicas have proved their keys and sent the same file. So neither the network nor `f`
-//! replicas can alter it. An invitation gives no rights, and stays valid until the replicas or `f` change.
+//! The line has the replicas' addresses, and a hash of the cluster's id, `f` and the replicas'
+//! keys. The newcomer accepts a file only if it has this hash, and if `f+1` of its replicas have
+//! proved their keys and sent the same file. So neither the network nor `f` replicas can alter it.
+//! An invitation gives no rights, and stays valid until the replicas or `f` change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,8 +32,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(7);
 /// The pause before it asks a replica again.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// What a newcomer needs to find a cluster: `cluster/HASH/ADDRESS,ADDRESS,...`. It has no secrets, but must come from somebody whom
-/// the newcomer trusts.
+/// What a newcomer needs to find a cluster: `cluster/HASH/ADDRESS,ADDRESS,...`. It has no secrets,
+/// but must come from somebody whom the newcomer trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     hash: [u8; 32],
@@ -72,7 +73,8 @@ impl Invitation {
         }
     }
 
-    /// Gets the cluster file from the replicas. `local` need not be a member. Fails after seven seconds.
+    /// Gets the cluster file from the replicas. `local` need not be a member. Fails after seven
+    /// seconds.
     pub async fn fetch(&self, local: &LocalIdentity) -> Result<Cluster, InvitationError> {
         let dialer = &ReplicaDialer::bind(local, LinkLimits::default())?;
         let ask = |index: usize, pause| async move {
@@ -104,7 +106,8 @@ impl Invitation {
         Err(InvitationError::Unconfirmed(lines.collect()))
     }
 
-    /// Returns a cluster with the hash of the invitation, and the key of its replica that has sent it.
+    /// Returns a cluster with the hash of the invitation, and the key of its replica that has sent
+    /// it.
     async fn ask(
         &self,
         dialer: &ReplicaDialer,

@@ -1,8 +1,9 @@
 //! A link: frames over an authenticated QUIC connection.
 //!
-//! If the reader does not read, flow control stops the peer. Frames to send wait in a queue with a maximum size.
-//! [`FrameWriter::try_send`] fails if the queue is full, so a slow peer never blocks the sender. All frames in the queue are
-//! written together. The caller decides whether a peer may have a link, and interprets the frames.
+//! If the reader does not read, flow control stops the peer. Frames to send wait in a queue with a
+//! maximum size. [`FrameWriter::try_send`] fails if the queue is full, so a slow peer never blocks
+//! the sender. All frames in the queue are written together. The caller decides whether a peer may
+//! have a link, and interprets the frames.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -26,7 +27,8 @@ const LINGER: Duration = Duration::from_secs(5);
 pub struct LinkLimits {
     /// Maximum length of a frame in bytes, in both directions.
     pub frame_bytes_max: usize,
-    /// Maximum number of bytes in the queue. An empty queue always accepts one frame of the maximum length.
+    /// Maximum number of bytes in the queue. An empty queue always accepts one frame of the maximum
+    /// length.
     pub queue_bytes_max: usize,
 }
 
@@ -39,7 +41,8 @@ pub struct Link {
     pub closer: Closer,
 }
 
-/// Receives the frames of a peer in order. The link ends if the reader is dropped before the end of the stream.
+/// Receives the frames of a peer in order. The link ends if the reader is dropped before the end of
+/// the stream.
 pub struct FrameReader {
     stream: RecvStream,
     decoder: FrameDecoder,
@@ -101,8 +104,9 @@ impl Link {
 }
 
 impl FrameReader {
-    /// Waits for the next frame. Returns `None` when the peer has finished the stream. If the peer violates the framing, the link
-    /// is closed. Cancel-safe: no byte is lost if the future is dropped.
+    /// Waits for the next frame. Returns `None` when the peer has finished the stream. If the peer
+    /// violates the framing, the link is closed. Cancel-safe: no byte is lost if the future is
+    /// dropped.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, LinkError> {
         loop {
             if let Some(frame) = self.arrived()? {
@@ -114,8 +118,8 @@ impl FrameReader {
         }
     }
 
-    /// Returns the next complete frame that has arrived, without waiting. If it returns `None`, call [`FrameReader::more`]. With
-    /// these two functions, a caller can handle frames in batches.
+    /// Returns the next complete frame that has arrived, without waiting. If it returns `None`,
+    /// call [`FrameReader::more`]. With these two functions, a caller can handle frames in batches.
     pub fn arrived(&mut self) -> Result<Option<&[u8]>, LinkError> {
         let arrived = self.chunk.as_ref().map_or(&[][..], |chunk| &chunk.bytes);
         let mut rest = arrived.get(self.chunk_read..).unwrap_or_default();
@@ -124,10 +128,11 @@ impl FrameReader {
         decoded.map_err(|error| broken(&self.closer, error))
     }
 
-    /// Waits for more data. Call it only after [`FrameReader::arrived`] has returned `None`. Returns false when the peer has
-    /// finished the stream. Cancel-safe.
+    /// Waits for more data. Call it only after [`FrameReader::arrived`] has returned `None`.
+    /// Returns false when the peer has finished the stream. Cancel-safe.
     pub async fn more(&mut self) -> Result<bool, LinkError> {
-        // The old chunk must be dropped before the wait. Otherwise it would be decoded again if the wait is cancelled.
+        // The old chunk must be dropped before the wait. Otherwise it would be decoded again if the
+        // wait is cancelled.
         (self.chunk, self.chunk_read) = (None, 0);
         let read = self.stream.read_chunk(CHUNK_BYTES_MAX, true).await;
         self.chunk = read.map_err(|error| self.failed(error))?;
@@ -138,14 +143,14 @@ impl FrameReader {
         }
     }
 
-    /// Changes the maximum length of frames that the peer may send. Longer frames end the link. Set a low limit until the peer
-    /// is admitted.
+    /// Changes the maximum length of frames that the peer may send. Longer frames end the link. Set
+    /// a low limit until the peer is admitted.
     pub fn set_frame_bytes_max(&mut self, bytes: usize) {
         self.decoder.set_frame_bytes_max(bytes);
     }
 
-    /// Returns whether a frame has begun to arrive and is incomplete. A malicious peer can occupy memory by never completing a
-    /// frame.
+    /// Returns whether a frame has begun to arrive and is incomplete. A malicious peer can occupy
+    /// memory by never completing a frame.
     pub fn is_within_frame(&self) -> bool {
         self.decoder.is_within_frame()
     }
@@ -186,13 +191,14 @@ impl Closer {
         }
     }
 
-    /// Returns the way that the link takes. A listener cannot tell a proxy or a forwarded port from plain TCP.
+    /// Returns the way that the link takes. A listener cannot tell a proxy or a forwarded port from
+    /// plain TCP.
     pub fn route(&self) -> Route {
         self.route
     }
 
-    /// Closes the link at once, and drops the frames in the queue. The peer receives the reason, a short sentence addressed to
-    /// it. If the link has already ended, nothing happens.
+    /// Closes the link at once, and drops the frames in the queue. The peer receives the reason, a
+    /// short sentence addressed to it. If the link has already ended, nothing happens.
     pub fn close(&self, reason: &str) {
         if self.connection.close_reason().is_none() {
             self.reason.get_or_init(|| reason.into());
@@ -200,8 +206,8 @@ impl Closer {
         }
     }
 
-    /// Increases the flow-control windows of the connection, in both directions. Accepted links begin with small windows, because
-    /// each member can open many links.
+    /// Increases the flow-control windows of the connection, in both directions. Accepted links
+    /// begin with small windows, because each member can open many links.
     pub fn widen(&self) {
         let receive = quinn::VarInt::from_u32(crate::transport::tls::RECEIVE_WINDOW_BYTES);
         self.connection.set_receive_window(receive);
@@ -249,9 +255,9 @@ fn broken(closer: &Closer, error: FrameError) -> LinkError {
     error.into()
 }
 
-/// Writes the frames in the queue, until all writers are dropped or the link ends. Then drops the queue, so that senders notice
-/// the end. When all writers are dropped, the peer has five seconds to read the rest. After that, the link is closed. So is
-/// a link whose frames do not get through.
+/// Writes the frames in the queue, until all writers are dropped or the link ends. Then drops the
+/// queue, so that senders notice the end. When all writers are dropped, the peer has five seconds
+/// to read the rest. After that, the link is closed. So is a link whose frames do not get through.
 async fn write_until_end(stream: SendStream, queue: Receiver, closer: Closer) {
     let abandoned = async {
         queue.until_no_sender().await;

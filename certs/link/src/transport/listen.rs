@@ -1,10 +1,11 @@
 //! Accepts links, over UDP and TCP.
 //!
-//! Handshakes run concurrently. Each has a deadline and a slot of the [`HandshakeLimiter`], so that unfinished handshakes do not
-//! keep other peers out. A TCP connection needs such a slot from its first moment. [`Listener::accept`] returns only [`Members`]
-//! that have sent their greeting. A newcomer with an [invitation](crate::Invitation) gets the cluster file within its slot. The
-//! listener counts and logs failed handshakes, but not the attempts that got no slot. The caller decides how many links a peer
-//! may have, and closes excess links with a reason.
+//! Handshakes run concurrently. Each has a deadline and a slot of the [`HandshakeLimiter`], so that
+//! unfinished handshakes do not keep other peers out. A TCP connection needs such a slot from its
+//! first moment. [`Listener::accept`] returns only [`Members`] that have sent their greeting. A
+//! newcomer with an [invitation](crate::Invitation) gets the cluster file within its slot. The
+//! listener counts and logs failed handshakes, but not the attempts that got no slot. The caller
+//! decides how many links a peer may have, and closes excess links with a reason.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,14 +37,17 @@ use crate::transport::tunnel::Tunnel;
 
 /// Maximum number of open links that wait for [`Listener::accept`].
 const ACCEPTED_MAX: usize = 64;
-/// Minimum time between two refusals that are logged at info, so that attackers do not fill the disk.
+/// Minimum time between two refusals that are logged at info, so that attackers do not fill the
+/// disk.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after the system has failed to accept a TCP connection, for example because it has too many open files.
+/// The pause after the system has failed to accept a TCP connection, for example because it has too
+/// many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of TCP connections, if the system allows so many open files.
 const STREAMS_MAX: u64 = 1 << 16;
 
-/// Accepts links from replicas and clients. Links that exist stay open when the listener is dropped.
+/// Accepts links from replicas and clients. Links that exist stay open when the listener is
+/// dropped.
 #[derive(Debug)]
 pub struct Listener {
     sockets: Sockets,
@@ -76,8 +80,9 @@ enum Arrival {
 }
 
 impl Listener {
-    /// Listens on the UDP and the TCP port of `address`, with the identity `local`. The address `[::]` means all addresses of IPv4
-    /// and IPv6, as far as this host has both. Must be called within a tokio runtime, which runs the handshakes.
+    /// Listens on the UDP and the TCP port of `address`, with the identity `local`. The address
+    /// `[::]` means all addresses of IPv4 and IPv6, as far as this host has both. Must be called
+    /// within a tokio runtime, which runs the handshakes.
     pub fn bind(
         address: SocketAddr,
         local: &LocalIdentity,
@@ -135,7 +140,8 @@ impl Listener {
         Ok(())
     }
 
-    /// Closes all links with this reason, accepts no more, and waits until the peers know, at most three seconds.
+    /// Closes all links with this reason, accepts no more, and waits until the peers know, at most
+    /// three seconds.
     pub async fn shutdown(&self, reason: &str) {
         self.sockets.shutdown(reason).await;
     }
@@ -242,7 +248,8 @@ impl AcceptLoop {
         }
     }
 
-    /// Accepts one QUIC connection through a TCP connection. Only that of a member outlives the call.
+    /// Accepts one QUIC connection through a TCP connection. Only that of a member outlives the
+    /// call.
     async fn meet_through(self, stream: TcpStream) -> Result<Arrival, LinkError> {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         let permit = Arc::clone(&self.streams).try_acquire_owned();
@@ -325,7 +332,8 @@ impl Refusals {
     }
 }
 
-/// Returns how many TCP connections a listener accepts. The other half of the process's files is left for its store.
+/// Returns how many TCP connections a listener accepts. The other half of the process's files is
+/// left for its store.
 fn streams_max() -> usize {
     #[cfg(unix)]
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

@@ -1,4 +1,5 @@
-//! Decides whom a listener accepts: the public keys that the cluster lists, with a certificate of its authorities if it has any.
+//! Decides whom a listener accepts: the public keys that the cluster lists, with a certificate of
+//! its authorities if it has any.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::identity::authority;
 use crate::identity::{Identity, Role};
 use crate::transport::error::LinkError;
 
-/// The replicas, clients and operators of a cluster. Those of earlier configurations stay, so that they can learn of their removal.
+/// The replicas, clients and operators of a cluster. Those of earlier configurations stay, so that
+/// they can learn of their removal.
 #[derive(Clone, Debug)]
 pub struct Members {
     cluster: Cluster,
@@ -34,7 +36,8 @@ impl Members {
         &self.cluster
     }
 
-    /// Returns the member that has shown this chain, and has proved by TLS that it has the key of `subject`.
+    /// Returns the member that has shown this chain, and has proved by TLS that it has the key of
+    /// `subject`.
     pub(crate) fn admit(
         &self,
         subject: Identity,

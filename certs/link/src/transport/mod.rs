@@ -1,4 +1,5 @@
-//! Links: QUIC connections on which both sides have proved who they are, and the frames that they carry.
+//! Links: QUIC connections on which both sides have proved who they are, and the frames that they
+//! carry.
 
 pub(crate) mod dial;
 pub(crate) mod error;

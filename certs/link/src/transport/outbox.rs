@@ -1,7 +1,8 @@
 //! The queue of frames that wait to be written on a link, with a maximum size in bytes.
 //!
-//! Senders append their frames to one buffer. The writing task takes the whole buffer at once, so it is woken only once for many
-//! frames. Bytes that it has taken count as queued until QUIC has accepted them.
+//! Senders append their frames to one buffer. The writing task takes the whole buffer at once, so
+//! it is woken only once for many frames. Bytes that it has taken count as queued until QUIC has
+//! accepted them.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,8 +27,8 @@ pub enum SendError {
     Length(usize),
 }
 
-/// Sends frames to a peer. When the last clone is dropped, the link sends the queued frames and finishes the stream. If that
-/// takes more than five seconds, the link is closed.
+/// Sends frames to a peer. When the last clone is dropped, the link sends the queued frames and
+/// finishes the stream. If that takes more than five seconds, the link is closed.
 #[derive(Clone)]
 pub struct FrameWriter {
     sender: Arc<Sender>,
@@ -38,7 +39,8 @@ struct Sender {
     outbox: Arc<Outbox>,
 }
 
-/// The end of the queue from which frames are written. When it is dropped, senders get [`SendError::Ended`].
+/// The end of the queue from which frames are written. When it is dropped, senders get
+/// [`SendError::Ended`].
 pub(crate) struct Receiver {
     outbox: Arc<Outbox>,
 }
@@ -66,7 +68,8 @@ struct State {
     has_no_receiver: bool,
 }
 
-/// Creates a queue, and returns both ends. An empty queue always accepts one frame of the maximum length.
+/// Creates a queue, and returns both ends. An empty queue always accepts one frame of the maximum
+/// length.
 pub(crate) fn outbox(frame_bytes_max: usize, bytes_max: usize) -> (FrameWriter, Receiver) {
     let outbox = Arc::new(Outbox {
         state: Mutex::default(),
@@ -88,14 +91,15 @@ impl FrameWriter {
         self.try_send_with(|buffer| buffer.extend_from_slice(frame.as_ref()))
     }
 
-    /// Queues a frame that `write` appends to the buffer, which saves a copy. `write` must not change the existing bytes of the
-    /// buffer. Even if the result is an error, `write` may have been called.
+    /// Queues a frame that `write` appends to the buffer, which saves a copy. `write` must not
+    /// change the existing bytes of the buffer. Even if the result is an error, `write` may have
+    /// been called.
     pub fn try_send_with(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
         self.sender.outbox.push(write)
     }
 
-    /// Waits until the frame fits into the queue, and queues it. Cancel-safe: if the future is dropped, the frame is queued
-    /// completely or not at all.
+    /// Waits until the frame fits into the queue, and queues it. Cancel-safe: if the future is
+    /// dropped, the frame is queued completely or not at all.
     pub async fn send(&self, frame: impl AsRef<[u8]>) -> Result<(), SendError> {
         // Yields so that a busy sender cannot starve other tasks on the same thread.
         tokio::task::coop::consume_budget().await;
@@ -124,8 +128,8 @@ impl FrameWriter {
         }
     }
 
-    /// Returns the number of bytes in the queue, including the headers of frames. A buffer counts in full until all of it is
-    /// written, because only then is its memory freed.
+    /// Returns the number of bytes in the queue, including the headers of frames. A buffer counts
+    /// in full until all of it is written, because only then is its memory freed.
     pub fn queued_bytes(&self) -> usize {
         let state = self.sender.outbox.lock();
         state.bytes() + state.written
@@ -133,7 +137,8 @@ impl FrameWriter {
 }
 
 impl Receiver {
-    /// Waits for frames, and swaps them with `buffer`. Returns false if there are no more frames and no writers.
+    /// Waits for frames, and swaps them with `buffer`. Returns false if there are no more frames
+    /// and no writers.
     pub(crate) async fn take(&self, buffer: &mut Vec<u8>) -> bool {
         loop {
             if let Some(taken) = self.outbox.take(buffer) {

@@ -1,4 +1,5 @@
-//! The ways to a replica besides UDP: TCP, an HTTP proxy, and a forwarded port. The environment names the last two.
+//! The ways to a replica besides UDP: TCP, an HTTP proxy, and a forwarded port. The environment
+//! names the last two.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -15,7 +16,8 @@ use tower_service::Service;
 use crate::cluster::check_address;
 use crate::transport::error::LinkError;
 
-/// The environment variable with forwarded ports: `REPLICA=LOCAL`, separated by commas. Both addresses are `host:port`.
+/// The environment variable with forwarded ports: `REPLICA=LOCAL`, separated by commas. Both
+/// addresses are `host:port`.
 const FORWARD: &str = "BTS_FORWARD";
 
 /// The way that a link takes.
@@ -30,7 +32,8 @@ pub enum Route {
 }
 
 impl Route {
-    /// Converts the error of a connection. Use it only if the caller has not closed the connection itself.
+    /// Converts the error of a connection. Use it only if the caller has not closed the connection
+    /// itself.
     pub(crate) fn error(self, error: ConnectionError) -> LinkError {
         match (self, error) {
             (Self::Tcp | Self::Proxy | Self::Forward, ConnectionError::LocallyClosed) => {
@@ -63,7 +66,8 @@ pub(crate) fn forward_to(address: &str) -> Result<Option<String>, String> {
         .map_err(|why| format!("{FORWARD}: {why}"))
 }
 
-/// Returns the proxy for an address, as curl would choose it for HTTPS. Loopback addresses have none.
+/// Returns the proxy for an address, as curl would choose it for HTTPS. Loopback addresses have
+/// none.
 pub(crate) fn proxy_for(address: &str) -> Option<Intercept> {
     let socket = address.parse::<SocketAddr>();
     if socket.is_ok_and(|socket| socket.ip().is_loopback()) {
@@ -91,7 +95,8 @@ pub(crate) async fn connect_through(proxy: &Intercept, address: &str) -> io::Res
     poll_fn(|context| tunnel.poll_ready(context))
         .await
         .map_err(io::Error::other)?;
-    // The tunnel's buffer swallows nothing, because a replica is silent until the dialer has sent its first datagram.
+    // The tunnel's buffer swallows nothing, because a replica is silent until the dialer has sent
+    // its first datagram.
     let stream = tunnel.call(target).await.map_err(|error| {
         // If the I/O has failed, only the innermost error says why.
         let cause = iter::successors(error.source(), |&cause| cause.source()).last();

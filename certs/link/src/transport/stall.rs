@@ -1,8 +1,9 @@
 //! Detects a connection whose path carries only small packets (an MTU black hole, RFC 2923).
 //!
-//! Acknowledgements and keep-alives still pass, so QUIC never times out, but no frame arrives. quinn shrinks its packets only to 1200
-//! bytes. So the link ends, and the dialer connects again, by TCP if it must. A peer that is slow, does not read, or has nothing to say
-//! still acknowledges each packet. A peer that is silent is left to the idle timeout.
+//! Acknowledgements and keep-alives still pass, so QUIC never times out, but no frame arrives.
+//! quinn shrinks its packets only to 1200 bytes. So the link ends, and the dialer connects again,
+//! by TCP if it must. A peer that is slow, does not read, or has nothing to say still acknowledges
+//! each packet. A peer that is silent is left to the idle timeout.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ const PERIOD: (u32, Duration) = (4, Duration::from_secs(1));
 const STRIKES_MAX: u32 = 4;
 /// Each path must carry packets of this length (RFC 9000, section 14).
 const PACKET_BYTES_MIN: u64 = 1200;
-/// A packet that repeats lost data may be this much shorter, because it carries other acknowledgements.
+/// A packet that repeats lost data may be this much shorter, because it carries other
+/// acknowledgements.
 const SLACK_BYTES: u64 = 64;
 
 /// What has happened on a connection in one period.
@@ -48,7 +50,8 @@ impl Detector {
     /// Returns whether the connection has stalled.
     fn on_period(&mut self, period: Period) -> bool {
         let Some(acknowledged) = period.largest_acknowledged else {
-            // A peer that was heard only in this period may have just returned, and its acknowledgements may follow.
+            // A peer that was heard only in this period may have just returned, and its
+            // acknowledgements may follow.
             let was_peer_alive = self.is_peer_alive;
             self.is_waiting |= period.has_sent_data;
             self.is_peer_alive |= self.is_waiting && self.strikes > 0 && period.has_heard_peer;
@@ -99,7 +102,8 @@ pub(crate) async fn stalled(connection: &Connection) {
     }
 }
 
-/// Makes quinn's usual congestion controller, with a [`Recorder`] around it. quinn shows acknowledgements to nobody else.
+/// Makes quinn's usual congestion controller, with a [`Recorder`] around it. quinn shows
+/// acknowledgements to nobody else.
 #[derive(Debug)]
 pub(crate) struct Recording;
 

@@ -1,8 +1,8 @@
 //! Frees an accepted connection soon after its last use, whatever its peer does.
 //!
-//! QUIC keeps a closed connection for three probe timeouts (RFC 9000, section 10.2), and the peer can stretch these to a minute, for
-//! example by its `max_ack_delay`. No limit would count the connection meanwhile. quinn cannot end it earlier, so this module ends the
-//! task that drives it.
+//! QUIC keeps a closed connection for three probe timeouts (RFC 9000, section 10.2), and the peer
+//! can stretch these to a minute, for example by its `max_ack_delay`. No limit would count the
+//! connection meanwhile. quinn cannot end it earlier, so this module ends the task that drives it.
 
 use std::cell::Cell;
 use std::io;
@@ -81,7 +81,8 @@ mod tests {
     use crate::local::LocalIdentity;
     use crate::transport::tls::{client_config, server_config};
 
-    /// quinn cannot announce a large `max_ack_delay`. A large estimate of the round trip has the same effect.
+    /// quinn cannot announce a large `max_ack_delay`. A large estimate of the round trip has the
+    /// same effect.
     #[tokio::test]
     async fn closed_connection_is_freed_before_its_probe_timeouts()
     -> Result<(), Box<dyn std::error::Error>> {

@@ -1,11 +1,14 @@
 //! The TLS and QUIC settings of every link. Both sides authenticate each other, with TLS 1.3 only.
 //!
-//! TLS proves only that the peer has the private key of its certificate. The listener and the dialer decide after the handshake
-//! whether they trust this key and its certificate, because then they can tell the peer what is wrong.
+//! TLS proves only that the peer has the private key of its certificate. The listener and the
+//! dialer decide after the handshake whether they trust this key and its certificate, because then
+//! they can tell the peer what is wrong.
 //!
-//! There are no session tickets, because a resumed session does not check again whether a certificate has expired. There is no
-//! 0-RTT, because early data can be replayed. To limit what malicious peers can do, a connection has one stream, small windows
-//! and no datagrams. A connection survives a change of the dialer's address (RFC 9000, section 9), such as a new port at a NAT.
+//! There are no session tickets, because a resumed session does not check again whether a
+//! certificate has expired. There is no 0-RTT, because early data can be replayed. To limit what
+//! malicious peers can do, a connection has one stream, small windows and no datagrams. A
+//! connection survives a change of the dialer's address (RFC 9000, section 9), such as a new port
+//! at a NAT.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,21 +38,23 @@ const ALPN: &[u8] = b"bts/1";
 const IDLE_TIMEOUT_MS: u32 = 10_000;
 /// Interval of keep-alive packets on idle connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
-/// The initial estimate of the round-trip time. It determines how soon a lost first packet is sent again.
+/// The initial estimate of the round-trip time. It determines how soon a lost first packet is sent
+/// again.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
-/// Maximum number of bytes that a peer has sent and we have not read. A link of 100 Mbit/s holds 1 MB in a round trip of 80 ms, and
-/// quinn returns credit only in eighths of the window.
+/// Maximum number of bytes that a peer has sent and we have not read. A link of 100 Mbit/s holds 1
+/// MB in a round trip of 80 ms, and quinn returns credit only in eighths of the window.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 3 << 19;
 /// Maximum number of bytes that we have sent and the peer has not acknowledged.
 pub(crate) const SEND_WINDOW_BYTES: u64 = 2 << 20;
-/// The largest datagram that a listener accepts. quinn passes ten at once to the kernel, which takes at most 64 KiB.
+/// The largest datagram that a listener accepts. quinn passes ten at once to the kernel, which
+/// takes at most 64 KiB.
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6400;
 /// Both windows of an accepted connection, until [`Closer::widen`](crate::Closer::widen) is called.
 pub(crate) const ACCEPTED_WINDOW_BYTES: u32 = 256 << 10;
 /// Maximum number of bytes that a peer may send before the listener has accepted it.
 const STRANGER_WINDOW_BYTES: u32 = 64;
-/// Maximum number of handshake bytes that wait for missing parts. A certificate has about 500 bytes, and one of an RSA
-/// authority up to 2000.
+/// Maximum number of handshake bytes that wait for missing parts. A certificate has about 500
+/// bytes, and one of an RSA authority up to 2000.
 const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of connection attempts that wait for the listener.
 const INCOMING_MAX: usize = 256;
@@ -106,7 +111,8 @@ pub fn client_config(local: &LocalIdentity) -> Result<quinn::ClientConfig, TlsEr
     Ok(config)
 }
 
-/// Returns the QUIC settings of a dialer that sends files. It looks for larger datagrams, which loopback and jumbo frames allow.
+/// Returns the QUIC settings of a dialer that sends files. It looks for larger datagrams, which
+/// loopback and jumbo frames allow.
 pub(crate) fn file_transport() -> Arc<TransportConfig> {
     let mut discovery = quinn::MtuDiscoveryConfig::default();
     discovery.upper_bound(DATAGRAM_BYTES_MAX);
@@ -115,8 +121,8 @@ pub(crate) fn file_transport() -> Arc<TransportConfig> {
     Arc::new(transport)
 }
 
-/// Returns the QUIC settings of both sides. The dialer opens the only stream, so `streams_from_peer` is 1 for listeners and 0 for
-/// dialers.
+/// Returns the QUIC settings of both sides. The dialer opens the only stream, so
+/// `streams_from_peer` is 1 for listeners and 0 for dialers.
 fn transport(streams_from_peer: u32) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
@@ -142,8 +148,8 @@ fn failed(error: impl std::fmt::Display) -> TlsError {
 #[derive(Debug)]
 struct KeyHolder;
 
-/// Verifies the handshake with the key that [`Identity`] reads. The verifier of rustls has another parser, and a crafted
-/// certificate might show a different key to each of them.
+/// Verifies the handshake with the key that [`Identity`] reads. The verifier of rustls has another
+/// parser, and a crafted certificate might show a different key to each of them.
 fn verify_handshake(
     message: &[u8],
     certificate: &CertificateDer<'_>,

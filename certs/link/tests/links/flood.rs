@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 /// Maximum number of handshakes that a listener has under way.
 const HANDSHAKES_MAX: usize = 256;
 
-/// Clients can connect although attackers from four addresses occupy all slots with unfinished handshakes.
+/// Clients can connect although attackers from four addresses occupy all slots with unfinished
+/// handshakes.
 #[tokio::test]
 async fn flood_of_unfinished_handshakes_does_not_block_clients() {
     let (mut listener, address) = listen();
@@ -39,8 +40,8 @@ async fn flood_of_unfinished_handshakes_does_not_block_clients() {
     connect(&mut listener).await;
 }
 
-/// Relays packets between an attacker and the listener. The attacker receives nothing but the request to prove its address, so
-/// its handshakes are never finished.
+/// Relays packets between an attacker and the listener. The attacker receives nothing but the
+/// request to prove its address, so its handshakes are never finished.
 struct Relay {
     inner: UdpSocket,
     outer: UdpSocket,
@@ -76,7 +77,8 @@ impl Relay {
                 }
                 received = self.outer.recv(&mut answer) => {
                     let length = received.expect("a datagram");
-                    // RFC 9000, section 17.2: a long header has its type in two bits and then a length and an id.
+                    // RFC 9000, section 17.2: a long header has its type in two bits and then a
+                    // length and an id.
                     match answer[0] & 0b1011_0000 {
                         0b1011_0000 => drop(self.inner.send_to(&answer[..length], attacker).await),
                         0b1000_0000 => {

@@ -303,8 +303,8 @@ async fn link_shutdown_tells_the_peer_and_ends_accepting() {
     assert!(listener.accept().await.is_none());
 }
 
-/// A killed process cannot close its links. After a restart, it resets them, so that its peers need not wait for the idle
-/// timeout.
+/// A killed process cannot close its links. After a restart, it resets them, so that its peers need
+/// not wait for the idle timeout.
 #[tokio::test]
 async fn link_to_a_killed_process_ends_when_it_restarts() {
     for _ in 0..10 {
@@ -376,8 +376,8 @@ async fn greeted(local: &bts_link::LocalIdentity, address: SocketAddr) -> Raw {
     }
 }
 
-/// Sends frames until the windows of both sides and the queue are full. The peer must not read. Returns the number of queued
-/// frames.
+/// Sends frames until the windows of both sides and the queue are full. The peer must not read.
+/// Returns the number of queued frames.
 async fn fill(writer: &FrameWriter) -> u32 {
     let (mut queued, mut refusals_in_a_row) = (0, 0);
     while refusals_in_a_row < 50 {

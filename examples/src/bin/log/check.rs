@@ -2,8 +2,8 @@
 
 use std::fmt::Debug;
 
-/// Checks that the appends of each proposer got increasing indexes, and that all indexes together have no gaps or duplicates.
-/// Also checks that each proposer has read exactly these values.
+/// Checks that the appends of each proposer got increasing indexes, and that all indexes together
+/// have no gaps or duplicates. Also checks that each proposer has read exactly these values.
 pub(crate) fn check<T: Copy + Debug + PartialEq>(
     appended: &[Vec<(u64, T)>],
     histories: &[Vec<(u64, T)>],

@@ -1,4 +1,5 @@
-//! `log`: several proposers append to one replicated log. examples/pages/log.md explains the output.
+//! `log`: several proposers append to one replicated log. examples/pages/log.md explains the
+//! output.
 
 mod check;
 mod proposer;

@@ -4,7 +4,8 @@ use bts_client::Error;
 use bts_client::keys::Log;
 use serde::{Deserialize, Serialize};
 
-/// A value in the log. No two values are equal, so a check can find a value that was appended twice.
+/// A value in the log. No two values are equal, so a check can find a value that was appended
+/// twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Value {
     pub(crate) proposer: u64,
@@ -23,9 +24,11 @@ pub(crate) async fn propose(
     for value in values {
         let index = loop {
             match log.append(value).await {
-                // Other proposers won all attempts. The value is not in the log, so it is safe to try again.
+                // Other proposers won all attempts. The value is not in the log, so it is safe to
+                // try again.
                 Err(Error::Contended { .. }) => {}
-                // After an error with `Effect::Possible`, a second call could append the value twice.
+                // After an error with `Effect::Possible`, a second call could append the value
+                // twice.
                 result => break result?,
             }
         };

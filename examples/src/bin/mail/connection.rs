@@ -21,8 +21,8 @@ impl Connection {
         Self { stream, idle }
     }
 
-    /// Reads a line, including its line ending. To bound memory, drops the middle of a very long line. The result is then still
-    /// longer than [`LINE_MAX`], so callers refuse it.
+    /// Reads a line, including its line ending. To bound memory, drops the middle of a very long
+    /// line. The result is then still longer than [`LINE_MAX`], so callers refuse it.
     pub(crate) async fn read_line(&mut self) -> Result<Vec<u8>> {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
@@ -38,7 +38,8 @@ impl Connection {
         Ok(line)
     }
 
-    /// Reads a command. Fails on an HTTP request, because any web page could otherwise send commands in the body of a POST.
+    /// Reads a command. Fails on an HTTP request, because any web page could otherwise send
+    /// commands in the body of a POST.
     pub(crate) async fn read_command(&mut self) -> Result<Vec<u8>> {
         let line = self.read_line().await?;
         if line.trim_ascii_end().ends_with(b" HTTP/1.1") {

@@ -11,7 +11,8 @@ use bts_client::{Error, Lease, Space, template};
 use futures_util::future::try_join_all;
 use uuid::Uuid;
 
-/// Maximum size of a message in bytes. Such a message fits into one tuple of 64 KiB, without a file.
+/// Maximum size of a message in bytes. Such a message fits into one tuple of 64 KiB, without a
+/// file.
 pub(crate) const MESSAGE_MAX: usize = 64_000;
 /// Maximum number of messages that a session reads or deletes at the same time.
 const PARALLEL_MAX: usize = 32;
@@ -29,8 +30,9 @@ pub(crate) async fn deliver(
     space.out(("message", &id, bytes)).await?;
     let users: BTreeSet<_> = recipients.iter().collect();
     try_join_all(users.iter().map(|user| space.out(("mailbox", user, &id)))).await?;
-    // After a timeout, an `out` may still take effect. That is harmless for the tuples above, which are not visible yet. But after
-    // a timeout of this `out`, the sender's next attempt could deliver a second copy. So this `out` has no deadline.
+    // After a timeout, an `out` may still take effect. That is harmless for the tuples above, which
+    // are not visible yet. But after a timeout of this `out`, the sender's next attempt could
+    // deliver a second copy. So this `out` has no deadline.
     let delivered = ("delivered", &id, bytes.len() as u64);
     space.without_timeout().out(delivered).await?;
     Ok(id)
@@ -53,7 +55,8 @@ pub(crate) struct Message {
 }
 
 impl Mailbox {
-    /// Locks a mailbox and lists its messages. Returns `None` if another session, on any server, holds the lock for `LOCK_WAIT`.
+    /// Locks a mailbox and lists its messages. Returns `None` if another session, on any server,
+    /// holds the lock for `LOCK_WAIT`.
     pub(crate) async fn open(space: &Space, user: &str) -> Result<Option<Self>, Error> {
         let lock = match space.with_timeout(LOCK_WAIT).mutex(user).lock().await {
             Err(Error::WaitedTooLong { .. }) => return Ok(None),

@@ -1,4 +1,5 @@
-//! `mail`: an SMTP and POP3 server on the tuple space. examples/pages/mail.md explains how to use it.
+//! `mail`: an SMTP and POP3 server on the tuple space. examples/pages/mail.md explains how to use
+//! it.
 
 mod connection;
 mod mailboxes;

@@ -1,4 +1,5 @@
-//! Lets users fetch and delete their mail over POP3: the required commands of RFC 1939, and USER, PASS, UIDL and CAPA.
+//! Lets users fetch and delete their mail over POP3: the required commands of RFC 1939, and USER,
+//! PASS, UIDL and CAPA.
 
 use bts_client::Space;
 use bts_examples::Result;
@@ -117,8 +118,8 @@ async fn answer(mailbox: &mut Mailbox, command: &str, argument: &str) -> Result<
     Ok(reply.into())
 }
 
-/// Returns the reply that contains a message. A single dot ends the reply, so each dot at the start of a line is
-/// doubled.
+/// Returns the reply that contains a message. A single dot ends the reply, so each dot at the start
+/// of a line is doubled.
 fn multi_line_reply(message: &[u8]) -> Vec<u8> {
     let mut reply = b"+OK\r\n".to_vec();
     for line in message.split_inclusive(|byte| *byte == b'\n') {

@@ -91,8 +91,8 @@ async fn add_recipient(
     })
 }
 
-/// Reads and stores a message, and returns the reply. Also reads a refused message to its end, so that its lines are
-/// never executed as commands.
+/// Reads and stores a message, and returns the reply. Also reads a refused message to its end, so
+/// that its lines are never executed as commands.
 async fn receive(
     connection: &mut Connection,
     space: &Space,

@@ -1,4 +1,5 @@
-//! The demo: runs the roles as processes, interrupts and kills them, and checks the files of the receivers.
+//! The demo: runs the roles as processes, interrupts and kills them, and checks the files of the
+//! receivers.
 
 use std::path::Path;
 use std::{env, fs};

@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn serve(space: &Space) -> Result {
     let space = space.with_ttl(TIMEOUT);
     loop {
-        // The swap turns the request into its reply in one step, so a crash of this server loses no request.
+        // The swap turns the request into its reply in one step, so a crash of this server loses no
+        // request.
         let request = template!["request", ?u64, ?String];
         let (_, _, text) = space
             .swap(request, |(_, id, text)| ("reply", id, text))

@@ -68,7 +68,8 @@ enum Role {
         #[arg(long, default_value = "news")]
         group: String,
     },
-    /// Appends all messages to NAME.txt until Ctrl-C. After a restart, it continues where the file ends.
+    /// Appends all messages to NAME.txt until Ctrl-C. After a restart, it continues where the file
+    /// ends.
     Receive {
         name: String,
         /// End when the file has this number of messages.
@@ -131,7 +132,8 @@ async fn play(role: Role, settings: PathBuf) -> Result {
     done
 }
 
-/// Runs the cluster in a process of its own, so that each role can leave without stopping the others.
+/// Runs the cluster in a process of its own, so that each role can leave without stopping the
+/// others.
 async fn host(target: &Target) -> Result {
     if target.config.is_some() {
         return Err("with --config, you do not need `peers cluster`".into());

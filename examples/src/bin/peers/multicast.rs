@@ -1,4 +1,5 @@
-//! Ordered multicast. The messages of a group are a log, so all receivers get them in the same order.
+//! Ordered multicast. The messages of a group are a log, so all receivers get them in the same
+//! order.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -24,7 +25,8 @@ pub(crate) async fn send(
     let present = || template!["receiver", group, ?String];
     // The watch starts before the first count, so no arrival goes unnoticed.
     let mut arrivals = space.watch(present()).await?;
-    // A receiver can appear twice in the list, for example after a restart. The set removes duplicates.
+    // A receiver can appear twice in the list, for example after a restart. The set removes
+    // duplicates.
     while space
         .rd_all(present())
         .await?
@@ -57,7 +59,8 @@ pub(crate) async fn receive(space: &Space, group: &str, name: &str, count: Optio
     }
 }
 
-/// Holds a tuple that announces this receiver to the senders. Writes the tuple again if it expires during an outage.
+/// Holds a tuple that announces this receiver to the senders. Writes the tuple again if it expires
+/// during an outage.
 async fn announce(space: &Space, group: &str, name: &str) -> Result {
     let space = space.with_lease_ttl(PRESENCE_TTL);
     loop {
@@ -85,8 +88,8 @@ async fn deliver(log: &Log, mut file: File, mut next: u64, count: Option<u64>) -
 
 /// Opens the output file, and returns it with the index of the first message that it lacks.
 ///
-/// The output is the only record of progress. With a separate record, a crash between the two writes would repeat or
-/// lose a message.
+/// The output is the only record of progress. With a separate record, a crash between the two
+/// writes would repeat or lose a message.
 async fn resume(log: &Log, path: &str) -> Result<(File, u64)> {
     let mut file = File::options()
         .read(true)
@@ -98,7 +101,8 @@ async fn resume(log: &Log, path: &str) -> Result<(File, u64)> {
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;
 
-    // A crash can leave the last line incomplete. The receiver compares this line with the log, and completes it.
+    // A crash can leave the last line incomplete. The receiver compares this line with the log, and
+    // completes it.
     let lines = content.split_inclusive(|byte| *byte == b'\n');
     let Some((index, last)) = (0..).zip(lines).last() else {
         return Ok((file, 0));

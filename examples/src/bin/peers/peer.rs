@@ -34,7 +34,8 @@ impl Peer {
     /// Runs forever. The client reconnects to replicas by itself, and the watches then continue.
     pub(crate) async fn run(&mut self, space: &Space, name: &str) -> Result {
         let space = space.with_ttl(TTL);
-        // Acknowledgements go to this id, so a restarted peer does not count those for its earlier process.
+        // Acknowledgements go to this id, so a restarted peer does not count those for its earlier
+        // process.
         let id: u64 = rand::random();
         let mut updates = space
             .watch(template!["update", ?u64, ?u64, ?String])

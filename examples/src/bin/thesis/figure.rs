@@ -1,4 +1,5 @@
-//! Draws the share of correct operations against the number of faulty servers, with one panel for each check.
+//! Draws the share of correct operations against the number of faulty servers, with one panel for
+//! each check.
 
 use crate::report::{REPLICAS, Series, TOLERATED, thesis_percent};
 
@@ -8,7 +9,8 @@ const TITLES: [&str; 4] = [
     "in: one of two clients gets the tuple",
     "absent: rd finds no tuple that nobody wrote",
 ];
-/// The colour and line width of each series. Later lines are thinner, so that equal results remain visible.
+/// The colour and line width of each series. Later lines are thinner, so that equal results remain
+/// visible.
 const STYLES: [(&str, usize); 3] = [("#56b4e9", 9), ("#e69f00", 5), ("#8b1a4f", 2)];
 /// Pixels per faulty server.
 const STEP: usize = 60;

@@ -1,4 +1,5 @@
-//! `thesis`: counts correct operations as more replicas fail. examples/pages/thesis.md explains the output.
+//! `thesis`: counts correct operations as more replicas fail. examples/pages/thesis.md explains the
+//! output.
 
 mod figure;
 mod measure;
@@ -22,17 +23,20 @@ use measure::{Files, Scores, clean, measure};
 use report::{REPLICAS, Series, TOLERATED};
 
 const SPACE: &str = "thesis";
-/// The deadline of operations that are expected to end. It is long, so that a busy machine does not count as a fault.
+/// The deadline of operations that are expected to end. It is long, so that a busy machine does not
+/// count as a fault.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Repeats the evaluation of a bachelor thesis: counts correct operations while 0 to 5 of 5 replicas are faulty.
+/// Repeats the evaluation of a bachelor thesis: counts correct operations while 0 to 5 of 5
+/// replicas are faulty.
 ///
 /// With --config, measures only that cluster as it is, in the space `thesis`.
 #[derive(Parser)]
 struct Arguments {
     #[command(flatten)]
     target: Target,
-    /// The tuples that clients write, as a JSON list of lists [default: (i, ..., i+4) for i in 0..50].
+    /// The tuples that clients write, as a JSON list of lists [default: (i, ..., i+4) for i in
+    /// 0..50].
     #[arg(long, value_name = "FILE")]
     correct: Option<PathBuf>,
     /// The tuples that faulty replicas serve instead [default: the same for i in 50..100].
@@ -70,7 +74,8 @@ async fn thesis(arguments: Arguments) -> Result {
     }
 
     let timeout = Duration::from_millis(arguments.timeout.into());
-    // One lie after another: on a busy machine, the handshakes of all 90 replicas would make each other time out.
+    // One lie after another: on a busy machine, the handshakes of all 90 replicas would make each
+    // other time out.
     let mut all = Vec::new();
     for lie in [Lie::WrongFile, Lie::AllWin, Lie::AllLose] {
         let runs = (0..=REPLICAS).map(|faulty| measure_embedded(lie, faulty, &files, timeout));

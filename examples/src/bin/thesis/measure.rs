@@ -1,4 +1,5 @@
-//! Runs the operations on a cluster, and judges each answer. This file does not know which replicas are faulty.
+//! Runs the operations on a cluster, and judges each answer. This file does not know which replicas
+//! are faulty.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,11 +7,12 @@ use std::time::Duration;
 use bts_client::{Error, Space, Template, Tuple};
 use futures_util::future::join_all;
 
-/// The names of the checks, in the order of [`Scores`]. `absent` is an `rd` of a tuple that nobody wrote.
+/// The names of the checks, in the order of [`Scores`]. `absent` is an `rd` of a tuple that nobody
+/// wrote.
 pub(crate) const CHECKS: [&str; 4] = ["out", "rd", "in", "absent"];
 
-/// The number of tuples for which the clients compete at the same time. Competing takes may need a recovery, and many
-/// recoveries at once overload replicas that share a few processors.
+/// The number of tuples for which the clients compete at the same time. Competing takes may need a
+/// recovery, and many recoveries at once overload replicas that share a few processors.
 const CONCURRENT_TAKES_MAX: usize = 5;
 
 pub(crate) type Scores = [Score; 4];
@@ -21,14 +23,16 @@ pub(crate) struct Files {
     pub(crate) faulty: Vec<Tuple>,
 }
 
-/// The result of one check of one tuple. `NoAnswer` is a loss of liveness, and the later variants are losses of safety.
+/// The result of one check of one tuple. `NoAnswer` is a loss of liveness, and the later variants
+/// are losses of safety.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Right,
     NoAnswer,
     /// The cluster acknowledged a tuple, but gave it to no taker.
     Lost,
-    /// The cluster said that nothing matches, although it had acknowledged the tuple and no client had taken it.
+    /// The cluster said that nothing matches, although it had acknowledged the tuple and no client
+    /// had taken it.
     FalseNone,
     TakenTwice,
     /// The cluster returned a tuple that nobody wrote.
@@ -51,8 +55,8 @@ impl Score {
     }
 }
 
-/// Writes all correct tuples, reads the tuples of both files, and lets two clients compete for each correct tuple.
-/// The thesis' `rd` and `in` can return None, so they are `rdp` and `inp` here.
+/// Writes all correct tuples, reads the tuples of both files, and lets two clients compete for each
+/// correct tuple. The thesis' `rd` and `in` can return None, so they are `rdp` and `inp` here.
 pub(crate) async fn measure(
     [first, second]: &[Space; 2],
     files: &Files,
@@ -119,7 +123,8 @@ pub(crate) async fn clean(space: &Space, files: &Files) -> Result<(), Error> {
     join_all(tuples.map(remove)).await.into_iter().collect()
 }
 
-/// Runs an operation for all tuples at the same time. The answer is `None` if the deadline has passed.
+/// Runs an operation for all tuples at the same time. The answer is `None` if the deadline has
+/// passed.
 async fn all<'a, T, F: Future<Output = Result<T, Error>>>(
     tuples: &'a [Tuple],
     operation: impl Fn(&'a Tuple) -> F,

@@ -8,8 +8,8 @@ use crate::measure::{CHECKS, Score, Scores, Verdict};
 pub(crate) const REPLICAS: u32 = 5;
 pub(crate) const TOLERATED: u32 = (REPLICAS - 1) / 3;
 
-/// The two tables of the thesis: the number of faulty servers, and whether `out`, `rd` and `in` were right.
-/// The wrong operations returned None. No other result of the thesis is on record.
+/// The two tables of the thesis: the number of faulty servers, and whether `out`, `rd` and `in`
+/// were right. The wrong operations returned None. No other result of the thesis is on record.
 const THESIS: [(usize, [bool; 3]); 2] = [(1, [true, true, true]), (3, [true, false, false])];
 
 /// Our results for one kind of fault. The index of `scores` is the number of faulty replicas.

@@ -1,10 +1,10 @@
-//! The random adversary. It creates messages of many kinds, with any content that faulty nodes can sign. Most ids,
-//! hashes, votes and certificates come from real messages and are combined at random. Some are new, or belong to another ballot,
-//! space or cluster.
+//! The random adversary. It creates messages of many kinds, with any content that faulty nodes can
+//! sign. Most ids, hashes, votes and certificates come from real messages and are combined at
+//! random. Some are new, or belong to another ballot, space or cluster.
 //!
-//! The simulator and the fuzz targets share this generator. The fuzz targets use its *wide mode*, which creates more kinds of
-//! messages and more extreme values. The code for that mode draws no random numbers in the simulator, so it does not change the
-//! run of a seed.
+//! The simulator and the fuzz targets share this generator. The fuzz targets use its *wide mode*,
+//! which creates more kinds of messages and more extreme values. The code for that mode draws no
+//! random numbers in the simulator, so it does not change the run of a seed.
 
 mod parts;
 #[cfg(test)]
@@ -19,7 +19,8 @@ use bts_core::message::{ClientBody, Disclosed, PeerMessage, RangeDigest, ReplyBo
 use super::knowledge::Adversaries;
 use crate::kit::rng::Rng;
 
-/// Creates random messages. A method returns `None` if the adversaries know too little for the message that it has chosen.
+/// Creates random messages. A method returns `None` if the adversaries know too little for the
+/// message that it has chosen.
 #[derive(Debug)]
 pub(crate) struct RandomMessages<'a> {
     adversaries: &'a Adversaries,
@@ -37,8 +38,8 @@ impl<'a> RandomMessages<'a> {
         }
     }
 
-    /// Creates the generator for the fuzz targets. It never returns `None` if the adversaries have the private keys of a replica
-    /// and a client.
+    /// Creates the generator for the fuzz targets. It never returns `None` if the adversaries have
+    /// the private keys of a replica and a client.
     pub(crate) fn wide(adversaries: &'a Adversaries, rng: &'a mut Rng) -> Self {
         Self {
             adversaries,

@@ -1,4 +1,5 @@
-//! The parts of random messages. Most are known parts that are combined at random. Others are new, and signed by faulty nodes.
+//! The parts of random messages. Most are known parts that are combined at random. Others are new,
+//! and signed by faulty nodes.
 
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
@@ -49,7 +50,8 @@ impl RandomMessages<'_> {
         }
     }
 
-    /// Returns a take request for this version, one for any version, or a new one by a malicious client.
+    /// Returns a take request for this version, one for any version, or a new one by a malicious
+    /// client.
     pub(crate) fn take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let take = match self.rng.below(6) {
             0 => self.adversaries.some_take(self.rng, None),
@@ -124,7 +126,8 @@ impl RandomMessages<'_> {
         self.rng.pick(&all).map(|content| (*content).clone())
     }
 
-    /// Returns a known entry, or a new one by a malicious client, even in a space where it may not insert.
+    /// Returns a known entry, or a new one by a malicious client, even in a space where it may not
+    /// insert.
     pub(crate) fn entry(&mut self) -> Option<SignedBytes> {
         if self.is_wide {
             let id = self.id()?;
@@ -172,8 +175,9 @@ impl RandomMessages<'_> {
         })
     }
 
-    /// Returns votes signed by a faulty replica. Some are signed for another cluster. Some are for other versions, or of a kind
-    /// that does not fit the ballot. Some have the signature of other votes.
+    /// Returns votes signed by a faulty replica. Some are signed for another cluster. Some are for
+    /// other versions, or of a kind that does not fit the ballot. Some have the signature of other
+    /// votes.
     pub(super) fn votes(&mut self, id: &VersionId) -> Option<VoteBatch> {
         let count = 1 + self.rng.below(4);
         let votes = (0..count).filter_map(|_| {
@@ -212,8 +216,8 @@ impl RandomMessages<'_> {
         self.rng.one_of(kinds)
     }
 
-    /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another version are
-    /// added, or the statement is replaced.
+    /// Returns a certificate of real votes and those of faulty replicas. In some, votes are
+    /// missing, votes for another version are added, or the statement is replaced.
     pub(crate) fn certificate(&mut self, id: &VersionId) -> Option<QuorumCertificate> {
         let kind = self.vote_kind();
         let id = &self.related(id);
@@ -300,7 +304,8 @@ impl RandomMessages<'_> {
         own.map(|own| own.promise(&payload))
     }
 
-    /// Returns a proposal in a random ballot, even if another replica is its proposer, with random promises.
+    /// Returns a proposal in a random ballot, even if another replica is its proposer, with random
+    /// promises.
     pub(super) fn proposal(&mut self, id: VersionId) -> Option<Proposal> {
         let knowledge = self.adversaries.knowledge();
         let of_id: Vec<_> = knowledge
@@ -442,7 +447,8 @@ impl RandomMessages<'_> {
         }
     }
 
-    /// Returns `one` with a probability of `per_mille` in 1000, or else `other`. The wide mode has its own spaces.
+    /// Returns `one` with a probability of `per_mille` in 1000, or else `other`. The wide mode has
+    /// its own spaces.
     fn space_or(&mut self, per_mille: u64, one: SpaceName, other: SpaceName) -> SpaceName {
         if self.is_wide {
             self.space()

@@ -1,4 +1,5 @@
-//! Checks that the wide mode creates every kind of message, even if the adversaries know nothing but their private keys.
+//! Checks that the wide mode creates every kind of message, even if the adversaries know nothing
+//! but their private keys.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -35,7 +36,8 @@ fn random_alteration_changes_a_byte_for_every_input() {
 fn assert_every_variant<T: Debug + DeserializeOwned>(
     create: fn(&mut RandomMessages<'_>) -> Option<T>,
 ) {
-    // The error for an unknown variant lists all variants in backquotes, so the test also demands those that are added later.
+    // The error for an unknown variant lists all variants in backquotes, so the test also demands
+    // those that are added later.
     let error = serde_json::from_str::<T>(r#""?""#).expect_err("no variant has this name");
     let error = error.to_string();
     let all: BTreeSet<_> = error

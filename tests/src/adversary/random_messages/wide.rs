@@ -1,5 +1,6 @@
-//! The additions of the wide mode, which the fuzz targets use: replies that fit a request, keys, watches, sessions, altered
-//! signed parts and extreme numbers. This mode invents the parts that the adversaries do not know.
+//! The additions of the wide mode, which the fuzz targets use: replies that fit a request, keys,
+//! watches, sessions, altered signed parts and extreme numbers. This mode invents the parts that
+//! the adversaries do not know.
 
 use bts_core::content::{Attributes, Content, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
@@ -26,8 +27,8 @@ use crate::kit::tuples::{self, anything};
 const NAME: &str = "k";
 
 impl RandomMessages<'_> {
-    /// Returns a reply of a kind with which a correct replica answers this request. Its content is random. For `RemovalHint` and
-    /// `Cancel`, its kind is random too.
+    /// Returns a reply of a kind with which a correct replica answers this request. Its content is
+    /// random. For `RemovalHint` and `Cancel`, its kind is random too.
     pub(crate) fn reply_to(&mut self, request: &ClientBody) -> Option<ReplyBody> {
         let is_negative = self.rng.once_in(3);
         Some(match request.clone() {
@@ -66,7 +67,8 @@ impl RandomMessages<'_> {
         self.rng.below(if self.is_wide { wide } else { usual })
     }
 
-    /// Returns a number below `bound`. The wide mode ignores the bound, and prefers the smallest and the largest numbers.
+    /// Returns a number below `bound`. The wide mode ignores the bound, and prefers the smallest
+    /// and the largest numbers.
     pub(crate) fn number(&mut self, bound: u64) -> u64 {
         match self.kind(bound, 16) {
             number if !self.is_wide => number,
@@ -83,7 +85,8 @@ impl RandomMessages<'_> {
         self.is_wide && self.rng.once_in(times)
     }
 
-    /// Returns whether the wide mode invents a part: always if none is known, or else for one choice in `times`.
+    /// Returns whether the wide mode invents a part: always if none is known, or else for one
+    /// choice in `times`.
     pub(super) fn is_invented<T>(&mut self, known: &Option<T>, times: u64) -> bool {
         self.is_wide && (known.is_none() || self.rng.once_in(times))
     }
@@ -119,7 +122,8 @@ impl RandomMessages<'_> {
         tuples::tuple(key.into(), number, fields)
     }
 
-    /// Returns a template that matches all tuples of correct clients. The wide mode also returns narrower ones.
+    /// Returns a template that matches all tuples of correct clients. The wide mode also returns
+    /// narrower ones.
     pub(crate) fn template(&mut self) -> Template {
         match self.is_wide.then(|| self.rng.below(6)) {
             None | Some(0) => anything(self.adversaries.fields()),
@@ -178,7 +182,8 @@ impl RandomMessages<'_> {
         Some((other.unwrap_or(hash), content))
     }
 
-    /// Returns a new entry that any malicious client has signed. Some are altered, and some are take requests instead.
+    /// Returns a new entry that any malicious client has signed. Some are altered, and some are
+    /// take requests instead.
     pub(super) fn any_entry(&mut self, id: &VersionId) -> Option<SignedBytes> {
         let mut entry = self.client()?.entry(id.clone(), self.tuple());
         match self.rng.below(16) {
@@ -189,7 +194,8 @@ impl RandomMessages<'_> {
         Some(entry)
     }
 
-    /// Returns a new take request of a malicious client, or an expiry take request. Some are altered.
+    /// Returns a new take request of a malicious client, or an expiry take request. Some are
+    /// altered.
     pub(super) fn any_take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let client = self.client()?;
         let payload = TakeRequest {
@@ -222,7 +228,8 @@ impl RandomMessages<'_> {
         Some((hash, take))
     }
 
-    /// Returns the replacement in a take request for this version. For a key, the replacement is usually well-formed.
+    /// Returns the replacement in a take request for this version. For a key, the replacement is
+    /// usually well-formed.
     pub(crate) fn replacement(&mut self, id: &VersionId, author: PublicKey) -> Option<NewTuple> {
         if !id.is_key() || self.rng.once_in(8) {
             return self.rng.once_in(2).then(|| NewTuple {

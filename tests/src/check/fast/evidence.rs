@@ -1,8 +1,8 @@
-//! The facts that a history proves about each entry, whatever the order of the operations was: by when it was written, by when it
-//! was removed, and which operations can have taken it.
+//! The facts that a history proves about each entry, whatever the order of the operations was: by
+//! when it was written, by when it was removed, and which operations can have taken it.
 //!
-//! An answer proves a change of the space. An operation without an answer may have made a change. One change wrote each content,
-//! and one change took each removed id.
+//! An answer proves a change of the space. An operation without an answer may have made a change.
+//! One change wrote each content, and one change took each removed id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,8 +88,9 @@ impl<'a> Evidence<'a> {
             .collect()
     }
 
-    /// Returns the moment until which a content was certainly present: the latest start of an operation that saw it, or the
-    /// earliest start of an operation that can have taken it, whichever is later.
+    /// Returns the moment until which a content was certainly present: the latest start of an
+    /// operation that saw it, or the earliest start of an operation that can have taken it,
+    /// whichever is later.
     pub(super) fn present_until(&self, content: &Content<'_>) -> Moment {
         let seen = content.observers.iter().map(|seen| seen.started).max();
         let takers = self.takes[&content.found.id].changes.iter();
@@ -142,8 +143,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Computes the earliest moment at which each content can have been written: after the start of the writing operation, and
-    /// after the write of the entry that this operation took.
+    /// Computes the earliest moment at which each content can have been written: after the start of
+    /// the writing operation, and after the write of the entry that this operation took.
     fn infer_earliest_writes(&mut self) {
         let mut earliest = BTreeMap::new();
         for (name, content) in &self.contents {
@@ -163,7 +164,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Concludes from each replacement that the entry before it had been written, and is removed. Starts with the latest versions.
+    /// Concludes from each replacement that the entry before it had been written, and is removed.
+    /// Starts with the latest versions.
     fn infer_from_replacements(&mut self) {
         let names: Vec<_> = self.contents.keys().rev().cloned().collect();
         for name in names {
@@ -207,8 +209,8 @@ impl<'a> Evidence<'a> {
             .map(|change| change.operation)
     }
 
-    /// Limits which operations can have taken each id, because an id is taken only once. An answer can prove a take directly, or
-    /// by a replacement that was seen.
+    /// Limits which operations can have taken each id, because an id is taken only once. An answer
+    /// can prove a take directly, or by a replacement that was seen.
     fn narrow_takers(&mut self) {
         let mut proofs: Vec<(VersionId, BTreeSet<usize>)> = Vec::new();
         for (number, change) in self
@@ -235,8 +237,9 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Concludes from "none" and from listings by when entries were removed. If all possible takers of such an entry write the same
-    /// replacement, the replacement was written by that time. Starts with the earliest versions.
+    /// Concludes from "none" and from listings by when entries were removed. If all possible takers
+    /// of such an entry write the same replacement, the replacement was written by that time.
+    /// Starts with the earliest versions.
     fn infer_from_absences(&mut self) {
         let names: Vec<_> = self.contents.keys().cloned().collect();
         let absences: Vec<_> = self.history.iter().filter(|o| proves_absence(o)).collect();

@@ -1,9 +1,11 @@
-//! The fast checker. It checks conditions on single entries that every linearizable history meets. It never tries orders, so it
-//! suits long histories. Each violation that it reports is real, but it can miss some.
+//! The fast checker. It checks conditions on single entries that every linearizable history meets.
+//! It never tries orders, so it suits long histories. Each violation that it reports is real, but
+//! it can miss some.
 //!
-//! Each entry is written once and taken once, and every operation is one step between its start and its end. So the answers
-//! prove, for each entry, the earliest and the latest moment at which it can have been written, and likewise when it was taken.
-//! `evidence` collects these moments. Each violation is a contradiction between two of them:
+//! Each entry is written once and taken once, and every operation is one step between its start and
+//! its end. So the answers prove, for each entry, the earliest and the latest moment at which it
+//! can have been written, and likewise when it was taken. `evidence` collects these moments. Each
+//! violation is a contradiction between two of them:
 //!
 //! | violation | meaning |
 //! |---|---|
@@ -15,8 +17,8 @@
 //! | done twice | one operation must have had two effects |
 //! | overlooked | "none" or a listing missed an entry that was present all the time |
 //!
-//! "Too late" and "overlooked" together detect a swap that is half done: if a reader finds the old entry removed, the new one must
-//! be present (A1).
+//! "Too late" and "overlooked" together detect a swap that is half done: if a reader finds the old
+//! entry removed, the new one must be present (A1).
 
 mod evidence;
 
@@ -46,7 +48,8 @@ pub fn violations(history: &[Operation]) -> Vec<String> {
     found
 }
 
-/// Reports an answer that does not match the template or the space of the request, or "none" from a blocking operation.
+/// Reports an answer that does not match the template or the space of the request, or "none" from a
+/// blocking operation.
 fn mismatch(operation: &Operation) -> Option<String> {
     let wrong = operation.is_mismatch();
     wrong.then(|| format!("does not match: {operation}"))
@@ -58,16 +61,16 @@ fn never_written(seen: &Operation, content: &Content<'_>) -> Option<String> {
     nobody.then(|| format!("never written: {} in {seen}", content.found))
 }
 
-/// Reports an entry that was seen before it can have been written. An entry is written after the start of its operation, and a
-/// replacement after the entry that it replaced.
+/// Reports an entry that was seen before it can have been written. An entry is written after the
+/// start of its operation, and a replacement after the entry that it replaced.
 fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
     let early = seen.ended.unwrap_or(NEVER) < content.written_after;
     early.then(|| format!("seen before it was written: {seen}"))
 }
 
-/// Reports an entry that was seen after it was removed. An entry cannot come back, because ids are written once. An entry counts as
-/// removed once an operation has taken it or has seen its replacement. The same holds once a read that began after the write has
-/// missed the entry.
+/// Reports an entry that was seen after it was removed. An entry cannot come back, because ids are
+/// written once. An entry counts as removed once an operation has taken it or has seen its
+/// replacement. The same holds once a read that began after the write has missed the entry.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
     let TakeEvidence {
         removed_by,
@@ -82,9 +85,9 @@ fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) ->
     })
 }
 
-/// Reports an entry that was taken twice. Each answer that proves a take limits the possible takers: to the operation that
-/// succeeded, or to those that can have written a replacement that was seen. If no operation fits all answers, there were two
-/// takers.
+/// Reports an entry that was taken twice. Each answer that proves a take limits the possible
+/// takers: to the operation that succeeded, or to those that can have written a replacement that
+/// was seen. If no operation fits all answers, there were two takers.
 fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let impossible = evidence
         .takes
@@ -103,8 +106,9 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     impossible.map(|(id, _)| tell(id)).collect()
 }
 
-/// Reports an unanswered operation that must have had two effects, although it can have only one. An effect is proven if an entry
-/// was seen that only this operation can have written, or if an entry was removed that only this operation can have taken.
+/// Reports an unanswered operation that must have had two effects, although it can have only one.
+/// An effect is proven if an entry was seen that only this operation can have written, or if an
+/// entry was removed that only this operation can have taken.
 fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let written = evidence.contents.values().filter(|c| c.written_by != NEVER);
     let written = written.map(|content| &content.writers);
@@ -133,9 +137,10 @@ fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     found
 }
 
-/// Reports a "none", or a listing, that missed an entry. "None" means that there was a moment at which nothing matched. Each
-/// matching entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing is not
-/// atomic: it is wrong only if it omits an entry that was present throughout.
+/// Reports a "none", or a listing, that missed an entry. "None" means that there was a moment at
+/// which nothing matched. Each matching entry rules out the moments at which it was surely present.
+/// If no moment is left, the answer is wrong. A listing is not atomic: it is wrong only if it omits
+/// an entry that was present throughout.
 fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> {
     let ended = operation.ended.filter(|_| proves_absence(operation))?;
     let matching = evidence.matching(operation).into_iter();
@@ -158,7 +163,8 @@ fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> 
 /// The interval in which a content is certainly present, and the content.
 type Presence<'c, 'a> = (Moment, Moment, &'c Content<'a>);
 
-/// Returns contents whose intervals together cover `started..=ended`, if there are any. The intervals are sorted by start.
+/// Returns contents whose intervals together cover `started..=ended`, if there are any. The
+/// intervals are sorted by start.
 fn covering<'c, 'a>(
     there: &[Presence<'c, 'a>],
     started: Moment,

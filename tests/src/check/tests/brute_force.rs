@@ -1,4 +1,5 @@
-//! A simple checker that tries every order of a short history. It treats a listing as one operation for each content.
+//! A simple checker that tries every order of a short history. It treats a listing as one operation
+//! for each content.
 
 use std::collections::BTreeSet;
 

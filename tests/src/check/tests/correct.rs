@@ -1,5 +1,5 @@
-//! Histories that are correct by construction. Each operation takes effect at one moment between its start and its end. Some
-//! operations have no answer.
+//! Histories that are correct by construction. Each operation takes effect at one moment between
+//! its start and its end. Some operations have no answer.
 
 use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use bts_core::template::{Pattern, Template};
@@ -11,7 +11,8 @@ use crate::kit::rng::Rng;
 #[derive(Clone, Copy)]
 pub(super) struct HistoryShape {
     pub(super) length: u64,
-    /// Maximum distance of an operation's start and end from the moment of its effect. The moments are 100 apart.
+    /// Maximum distance of an operation's start and end from the moment of its effect. The moments
+    /// are 100 apart.
     pub(super) spread: u64,
     /// How many of 1000 operations have no answer.
     pub(super) unknown_per_mille: u64,
@@ -63,7 +64,8 @@ struct Action {
 }
 
 impl Action {
-    /// Returns the effects that are possible for a client without an answer: the real one, and sometimes another.
+    /// Returns the effects that are possible for a client without an answer: the real one, and
+    /// sometimes another.
     fn may(&self, rng: &mut Rng) -> Vec<Effect> {
         let mut may: Vec<_> = self.effect.iter().cloned().collect();
         if let (Some(Effect::Replace(taken, puts)), true) = (&self.effect, rng.chance(300)) {

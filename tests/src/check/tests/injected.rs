@@ -1,5 +1,6 @@
-//! Injects faults into correct histories. A [`Fault`] violates one condition of the fast checker, so both checkers must detect it.
-//! [`perturb`] makes a random change, after which the history may still be correct.
+//! Injects faults into correct histories. A [`Fault`] violates one condition of the fast checker,
+//! so both checkers must detect it. [`perturb`] makes a random change, after which the history may
+//! still be correct.
 
 #![expect(clippy::ptr_arg, reason = "all faults have one signature")]
 
@@ -122,7 +123,8 @@ fn read_too_early(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     Some(())
 }
 
-/// A replacement is seen before the entry that it replaced was written. Its swap may have begun long before.
+/// A replacement is seen before the entry that it replaced was written. Its swap may have begun
+/// long before.
 fn read_a_replacement_too_early(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (one, origin) = some(rng, history, |o| written(o).filter(|_| o.started > 10))?;
     let replacement = child(&origin);
@@ -147,7 +149,8 @@ fn read_too_late(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     Some(())
 }
 
-/// An entry is seen after a swap without answer has replaced it. Only operations that saw the replacement prove this.
+/// An entry is seen after a swap without answer has replaced it. Only operations that saw the
+/// replacement prove this.
 fn read_what_was_replaced(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (one, (taken, puts)) = some(rng, history, |o| match &o.answer {
         Answer::Swapped(taken, puts) if !puts.is_empty() => Some((taken.clone(), puts.clone())),
@@ -183,7 +186,8 @@ fn take_again(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     Some(())
 }
 
-/// A replacement is seen that only a swap without answer can have written, but another operation took the previous version.
+/// A replacement is seen that only a swap without answer can have written, but another operation
+/// took the previous version.
 fn see_a_replacement_of_somebody_else(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (_, taken) = some(rng, history, |o| match (&o.call, &o.answer) {
         (Call::Take(_), Answer::Found(taken)) => Some(taken.clone()),
@@ -246,7 +250,8 @@ fn miss_what_hands_over(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<(
     Some(())
 }
 
-/// A1: one reader does not find the old entry, which proves that the new one is present. Another reader misses the new one.
+/// A1: one reader does not find the old entry, which proves that the new one is present. Another
+/// reader misses the new one.
 fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let end = end_of(history) + rng.below(9);
     let old = found(901, "old");
@@ -285,7 +290,8 @@ fn may_take(operation: &Operation, content: &TupleVersion) -> bool {
     sure || operation.possible().iter().any(may)
 }
 
-/// Returns the replacement of a swap of this entry. No other entry in these histories has its tuple.
+/// Returns the replacement of a swap of this entry. No other entry in these histories has its
+/// tuple.
 fn child(origin: &TupleVersion) -> TupleVersion {
     TupleVersion::new(origin.id.at(origin.id.version() + 7), tuple("child"))
 }

@@ -1,5 +1,5 @@
-//! Tests of the checkers. They use histories that are correct by construction, the same histories with injected faults, and a
-//! brute-force checker that tries every order.
+//! Tests of the checkers. They use histories that are correct by construction, the same histories
+//! with injected faults, and a brute-force checker that tries every order.
 
 mod brute_force;
 mod correct;
@@ -13,7 +13,8 @@ use brute_force::any_order;
 use correct::{HistoryShape, all, correct_history, found, only, op, out, read, replacement, show};
 use injected::{FAULTS, perturb};
 
-/// Numbers of short histories, for which all orders are tried, and of long ones, for which the two checkers are compared.
+/// Numbers of short histories, for which all orders are tried, and of long ones, for which the two
+/// checkers are compared.
 const SHORT: u64 = 6_000;
 const LONG: u64 = 1_000;
 
@@ -28,7 +29,8 @@ fn check_correct_histories_pass() {
     }
 }
 
-/// The exact checker is right about every short history. The fast one reports no violation if some order explains the answers.
+/// The exact checker is right about every short history. The fast one reports no violation if some
+/// order explains the answers.
 #[test]
 fn check_agrees_with_every_order_tried() {
     let (mut bad, mut fast_found) = (0, 0);

@@ -1,6 +1,7 @@
-//! The scenario of attacks on one consensus instance: four replicas and two malicious clients. The faulty replica s3 is the
-//! proposer of ballot 1. The faulty replica receives every vote and promise of the correct replicas. The correct replicas receive
-//! nothing from each other unless the test delivers it.
+//! The scenario of attacks on one consensus instance: four replicas and two malicious clients. The
+//! faulty replica s3 is the proposer of ballot 1. The faulty replica receives every vote and
+//! promise of the correct replicas. The correct replicas receive nothing from each other unless the
+//! test delivers it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,10 +26,12 @@ use crate::sim::setup::Setup;
 
 mod received;
 
-/// The time between two steps of an attack. Within it, a vote becomes durable and reaches the faulty replica.
+/// The time between two steps of an attack. Within it, a vote becomes durable and reaches the
+/// faulty replica.
 const STEP_MS: u64 = 20;
 
-/// A replica waits at most this long for missing first votes before it accepts a prepared certificate of ballot 0.
+/// A replica waits at most this long for missing first votes before it accepts a prepared
+/// certificate of ballot 0.
 const MISSING_MS: u64 = BALLOT_TIMEOUT_MS + STEP_MS;
 
 /// How long a correct replica stays in ballot 0. Attacks in ballot 0 take less time.
@@ -49,7 +52,8 @@ pub struct Scenario {
     pub clients: [MaliciousClient; 2],
     /// Delays the messages between correct replicas that are not connected.
     between: Interception,
-    /// One bit for each replica. Those whose bits are set are connected: they receive all messages from each other.
+    /// One bit for each replica. Those whose bits are set are connected: they receive all messages
+    /// from each other.
     connected: Arc<AtomicU8>,
     /// Like `connected`, but for promises only.
     promises_connected: Arc<AtomicU8>,
@@ -62,7 +66,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Creates the cluster. The last replica is the faulty one, and the correct ones are not connected to each other.
+    /// Creates the cluster. The last replica is the faulty one, and the correct ones are not
+    /// connected to each other.
     pub fn of(mut setup: Setup) -> Self {
         setup.ballot_timeout = Span::from_millis(BALLOT_TIMEOUT_MS);
         let mut c = Cluster::of(setup, &[FAULTY]);
@@ -95,7 +100,8 @@ impl Scenario {
         self.connected.store(bits(of), Ordering::Relaxed);
     }
 
-    /// Writes an entry to all correct replicas. Its id is chosen so that the faulty replica is the proposer of ballot 1.
+    /// Writes an entry to all correct replicas. Its id is chosen so that the faulty replica is the
+    /// proposer of ballot 1.
     pub fn item(&mut self) -> Item {
         let size = self.c.world.configuration.size();
         let item = loop {
@@ -150,7 +156,8 @@ impl Scenario {
         statement(&item.id, ballot, self.hash(take))
     }
 
-    /// Lets time pass. Meanwhile the faulty replica gives replicas the take requests that they ask for.
+    /// Lets time pass. Meanwhile the faulty replica gives replicas the take requests that they ask
+    /// for.
     pub fn advance_ms(&mut self, span_ms: u64) {
         for _ in 0..span_ms / 10 {
             self.c.run_ms(10);
@@ -158,8 +165,8 @@ impl Scenario {
         }
     }
 
-    /// Asks these replicas for their first votes. Returns all first votes for the take request, including that of the faulty
-    /// replica.
+    /// Asks these replicas for their first votes. Returns all first votes for the take request,
+    /// including that of the faulty replica.
     pub fn ask_votes(&mut self, take: &SignedBytes, of: &[u16]) -> Vec<SignedVote> {
         self.takes.push(take.clone());
         let who = self.signer_of(take);
@@ -169,14 +176,15 @@ impl Scenario {
         self.votes(VoteKind::First, &statement)
     }
 
-    /// Sends these replicas a promise of the faulty replica. So they learn of the take requests without voting for one.
+    /// Sends these replicas a promise of the faulty replica. So they learn of the take requests
+    /// without voting for one.
     pub fn announce_takes(&mut self, item: &Item, ballot: u32, takes: &[&SignedBytes], to: &[u16]) {
         let promise = self.false_promise(item, ballot, None, takes);
         send_promise(&mut self.c, promise, takes, to);
     }
 
-    /// Waits until these replicas have entered a ballot, which may take several timeouts. They receive promises of each other and
-    /// of the faulty replica. Returns their promises.
+    /// Waits until these replicas have entered a ballot, which may take several timeouts. They
+    /// receive promises of each other and of the faulty replica. Returns their promises.
     pub fn enter_ballot(
         &mut self,
         item: &Item,
@@ -196,8 +204,8 @@ impl Scenario {
         panic!("{of:?} do not enter ballot {ballot}");
     }
 
-    /// Lets two replicas enter a ballot. Returns their promises, and one of the faulty replica that reports no vote and names the
-    /// take request `named`.
+    /// Lets two replicas enter a ballot. Returns their promises, and one of the faulty replica that
+    /// reports no vote and names the take request `named`.
     pub fn promises(
         &mut self,
         item: &Item,
@@ -210,7 +218,8 @@ impl Scenario {
         [one, two, self.false_promise(item, ballot, None, &[named])]
     }
 
-    /// Returns a promise of the faulty replica with this first vote and without a prepared certificate.
+    /// Returns a promise of the faulty replica with this first vote and without a prepared
+    /// certificate.
     pub fn false_promise(
         &self,
         item: &Item,
@@ -221,7 +230,8 @@ impl Scenario {
         promise(&self.c, item, ballot, first, None, takes)
     }
 
-    /// Returns a promise of the faulty replica with this prepared certificate and without a first vote.
+    /// Returns a promise of the faulty replica with this prepared certificate and without a first
+    /// vote.
     pub fn false_promise_with_certificate(
         &self,
         item: &Item,
@@ -232,8 +242,8 @@ impl Scenario {
         promise(&self.c, item, ballot, None, Some(prepared), takes)
     }
 
-    /// Lets the faulty replica propose a take request to these replicas. Returns the prepare votes, including that of the faulty
-    /// replica.
+    /// Lets the faulty replica propose a take request to these replicas. Returns the prepare votes,
+    /// including that of the faulty replica.
     pub fn propose(
         &mut self,
         statement: &Statement,
@@ -253,7 +263,8 @@ impl Scenario {
         self.votes(VoteKind::Prepare, statement)
     }
 
-    /// Delivers the votes that form a prepared certificate for the statement to these replicas. Returns the resulting commit votes.
+    /// Delivers the votes that form a prepared certificate for the statement to these replicas.
+    /// Returns the resulting commit votes.
     pub fn commit_votes(&mut self, statement: &Statement, to: &[u16]) -> Vec<SignedVote> {
         let kind = match statement.ballot {
             Ballot::ZERO => VoteKind::First,
@@ -270,7 +281,8 @@ impl Scenario {
         self.votes(VoteKind::Commit, statement)
     }
 
-    /// Delivers all votes for this statement to these replicas, including one of the faulty replica.
+    /// Delivers all votes for this statement to these replicas, including one of the faulty
+    /// replica.
     pub fn deliver_votes(&mut self, kind: VoteKind, statement: &Statement, to: &[u16]) {
         let own = self.c.forge(FAULTY).votes(vec![(kind, statement.clone())]);
         send_as_faulty(&mut self.c, to, &PeerMessage::Votes(own));
@@ -295,7 +307,8 @@ impl Scenario {
         self.connected.store(closed, Ordering::Relaxed);
     }
 
-    /// Returns a certificate of these votes, if there are enough: 4 for a decision by first votes, otherwise 3.
+    /// Returns a certificate of these votes, if there are enough: 4 for a decision by first votes,
+    /// otherwise 3.
     pub fn certify(&self, votes: &[SignedVote], fast: bool) -> Option<QuorumCertificate> {
         let enough = if fast { 4 } else { 3 };
         certificate(votes).filter(|_| votes.len() >= enough)
@@ -311,8 +324,8 @@ impl Scenario {
         self.advance_ms(STEP_MS);
     }
 
-    /// Lets the faulty replica make a proposal with these promises, and collect the commit votes. No correct replica receives the
-    /// decision. Returns `None` if the other replicas refuse.
+    /// Lets the faulty replica make a proposal with these promises, and collect the commit votes.
+    /// No correct replica receives the decision. Returns `None` if the other replicas refuse.
     pub fn lead_ballot(
         &mut self,
         statement: &Statement,
@@ -336,7 +349,8 @@ impl Scenario {
         self.decide(other.0, other.1, &[1]);
     }
 
-    /// Connects all replicas. Checks that they agree, that correct clients finish, and that the history is linearizable.
+    /// Connects all replicas. Checks that they agree, that correct clients finish, and that the
+    /// history is linearizable.
     pub fn end(&mut self) {
         self.connected.store(ALL, Ordering::Relaxed);
         self.c.run_ms(3_000);
@@ -344,7 +358,8 @@ impl Scenario {
     }
 }
 
-/// Lets a correct client take all tuples with two fields. Checks that it finishes, and that the history is linearizable.
+/// Lets a correct client take all tuples with two fields. Checks that it finishes, and that the
+/// history is linearizable.
 pub fn take_all(c: &mut Cluster) {
     let reader = c.client();
     c.rdp(reader, template("* *"));

@@ -1,4 +1,5 @@
-//! The messages that the faulty replica receives from correct replicas and clients, and its replies.
+//! The messages that the faulty replica receives from correct replicas and clients, and its
+//! replies.
 
 use bts_core::codec;
 use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
@@ -84,7 +85,8 @@ impl Scenario {
         take.expect("the client sent a take request").clone()
     }
 
-    /// Collects what the faulty replica has received, and gives replicas the take requests that they ask for.
+    /// Collects what the faulty replica has received, and gives replicas the take requests that
+    /// they ask for.
     pub(super) fn listen(&mut self) {
         for heard in self.c.heard(FAULTY) {
             let (from, message) = match heard {

@@ -1,11 +1,13 @@
 //! Checks the invariants of each state.
 //!
-//! Correct replicas must always be able to finish. Assume that in some state all messages are lost, clients and the faulty replica
-//! are silent from then on, and the correct replicas reach each other. The correct replicas must then converge on the same
-//! entries. If the winner does not know that it won, one of them must be able to tell it.
+//! Correct replicas must always be able to finish. Assume that in some state all messages are lost,
+//! clients and the faulty replica are silent from then on, and the correct replicas reach each
+//! other. The correct replicas must then converge on the same entries. If the winner does not know
+//! that it won, one of them must be able to tell it.
 //!
-//! Each state is checked with the messages that replicas can send in it. A second, slower check lets the replicas continue with
-//! their own timers and fetches. It runs only once for all states that look the same from outside.
+//! Each state is checked with the messages that replicas can send in it. A second, slower check
+//! lets the replicas continue with their own timers and fetches. It runs only once for all states
+//! that look the same from outside.
 
 use std::collections::VecDeque;
 
@@ -54,7 +56,8 @@ impl World {
         }
     }
 
-    /// Checks that decisions are garbage-collected, and entries dropped, only if the rules allow it.
+    /// Checks that decisions are garbage-collected, and entries dropped, only if the rules allow it
+    ///
     fn check_collected(
         &self,
         state: &State,
@@ -98,8 +101,8 @@ impl World {
         )
     }
 
-    /// Returns whether a correct replica that had the decision has ever said that it collected it. After a restart, this replica
-    /// may have the decision again.
+    /// Returns whether a correct replica that had the decision has ever said that it collected it.
+    /// After a restart, this replica may have the decision again.
     fn was_collected(
         &self,
         state: &State,
@@ -115,7 +118,8 @@ impl World {
         })
     }
 
-    /// Checks that a reader that hears two correct replicas and the faulty one finds the entry or its replacement.
+    /// Checks that a reader that hears two correct replicas and the faulty one finds the entry or
+    /// its replacement.
     fn check_readers(
         &self,
         state: &State,
@@ -135,7 +139,8 @@ impl World {
         )
     }
 
-    /// Returns the steps of a replica that receives everything that the other correct ones can send now.
+    /// Returns the steps of a replica that receives everything that the other correct ones can send
+    /// now.
     fn answers(&self, state: &State, to: u8) -> Vec<Step> {
         let mut steps = Vec::new();
         for by in (0..CORRECT as u8).filter(|by| *by != to) {
@@ -190,8 +195,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the correct replicas hold the same entries. None may hold x. All must hold y if there is a replacement, unless
-    /// a replica knows that y was taken.
+    /// Checks that the correct replicas hold the same entries. None may hold x. All must hold y if
+    /// there is a replacement, unless a replica knows that y was taken.
     fn check_alike(&self, live: [[bool; 2]; CORRECT], y_removed: bool) -> Result<(), Violation> {
         let wanted = [false, self.bounds.with_replacement() && !y_removed];
         require(live == [wanted; CORRECT], "correct replicas never converge")

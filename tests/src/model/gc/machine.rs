@@ -92,8 +92,9 @@ pub(super) struct RealReplica {
     told: Vec<ReplyBody>,
 }
 
-/// Fields of a replica that do not matter here. Most of them say when, for whom and how often it asks its peers again. A fetch
-/// for a client ends after a time. The model treats it like one that does not end.
+/// Fields of a replica that do not matter here. Most of them say when, for whom and how often it
+/// asks its peers again. A fetch for a client ends after a time. The model treats it like one that
+/// does not end.
 const HIDDEN: &[&str] = &[
     "options",
     "roots",
@@ -130,11 +131,13 @@ const HIDDEN: &[&str] = &[
 /// Returns the names of all fields that do not matter in a search with these options.
 fn hidden(bounds: &GcBounds) -> Vec<&'static str> {
     let mut hidden = HIDDEN.to_vec();
-    // If there is only one decision, the position in the streams of peers follows from the other fields.
+    // If there is only one decision, the position in the streams of peers follows from the other
+    // fields.
     if !bounds.with_replacement() {
         hidden.push("received");
     }
-    // Only after a restart does it matter which numbers records have, and whether it is stored that a take request is settled.
+    // Only after a restart does it matter which numbers records have, and whether it is stored that
+    // a take request is settled.
     if bounds.restarts_max() == 0 {
         hidden.extend(["Lsn", "settled", "changed"]);
     }
@@ -322,7 +325,8 @@ impl RealReplica {
                 let entry = self.messages.decided(decision)?;
                 Some(Action::DecisionFrom(self.number, entry))
             }
-            // This short answer goes to a peer that is known to have the decision. Any other peer would get the whole decision.
+            // This short answer goes to a peer that is known to have the decision. Any other peer
+            // would get the whole decision.
             PeerMessage::Applied { items, .. } => {
                 let (_, id, _) = items.first()?;
                 Some(Action::DecisionFrom(self.number, self.messages.entry(id)?))

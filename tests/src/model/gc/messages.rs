@@ -1,5 +1,6 @@
-//! All participants, events and signed messages of the model. An entry x was taken, perhaps by a swap that put y in its place.
-//! Then y may be taken too. Another client writes x back, and wants to take it.
+//! All participants, events and signed messages of the model. An entry x was taken, perhaps by a
+//! swap that put y in its place. Then y may be taken too. Another client writes x back, and wants
+//! to take it.
 
 use std::fmt;
 
@@ -145,7 +146,8 @@ impl Action {
         }
     }
 
-    /// Returns the bit that stands for a message of a correct replica in sets of messages. Other events have none.
+    /// Returns the bit that stands for a message of a correct replica in sets of messages. Other
+    /// events have none.
     pub(super) fn place(self) -> Option<u8> {
         let by = self.by().filter(|by| usize::from(*by) < CORRECT)?;
         let within = match self {
@@ -274,7 +276,8 @@ impl Messages {
         self.ask(90 + entry as u64, ClientBody::Read(read))
     }
 
-    /// Returns what a replica needs to decide: the commit votes of all others, and the take request.
+    /// Returns what a replica needs to decide: the commit votes of all others, and the take
+    /// request.
     fn votes(&self, to: u8, entry: Entry) -> Vec<Input> {
         let won = &self.won[entry as usize];
         let others = (0..=LIAR).zip(&won.votes).filter(|(by, _)| *by != to);
@@ -283,7 +286,8 @@ impl Messages {
         votes.chain([peer(LIAR, take)]).collect()
     }
 
-    /// Returns the inputs that an event consists of. There are none if time passes or the replica restarts.
+    /// Returns the inputs that an event consists of. There are none if time passes or the replica
+    /// restarts.
     pub(super) fn inputs(&self, to: u8, act: Action) -> Vec<Input> {
         let collected = |entry: Entry, until| PeerMessage::Collected {
             id: self.id(entry).clone(),
@@ -349,7 +353,8 @@ fn peer(by: u8, message: PeerMessage) -> Input {
     Input::Peer(ReplicaId(u16::from(by)), message)
 }
 
-/// Returns a take request that commit votes of two correct replicas and the faulty one have decided.
+/// Returns a take request that commit votes of two correct replicas and the faulty one have
+/// decided.
 fn won(
     cluster: &Cluster,
     seed: u8,

@@ -1,13 +1,16 @@
-//! Model check of garbage collection (R-6.7; A5, A6, C1, E2, E5). At first, one or two of three correct replicas know a decision.
-//! The others may learn it in any way, at any time. The winner settles its take request, and replicas collect the decision. A late
-//! replica may ask for it. Meanwhile a faulty replica lies, and malicious clients write the entry back and take it again. The
-//! search runs real replicas in every order of these events.
+//! Model check of garbage collection (R-6.7; A5, A6, C1, E2, E5). At first, one or two of three
+//! correct replicas know a decision. The others may learn it in any way, at any time. The winner
+//! settles its take request, and replicas collect the decision. A late replica may ask for it.
+//! Meanwhile a faulty replica lies, and malicious clients write the entry back and take it again.
+//! The search runs real replicas in every order of these events.
 //!
-//! The network holds every reply that a correct replica could have given. It delivers any of them to any replica, repeatedly or
-//! never. To find these replies, the model asks each replica in each of its states.
+//! The network holds every reply that a correct replica could have given. It delivers any of them
+//! to any replica, repeatedly or never. To find these replies, the model asks each replica in each
+//! of its states.
 //!
-//! The model leaves out ballots, and votes for the replacement. The search needs no anti-entropy or repeated fetches, because the
-//! network already holds the replies that they would cause. They run only in the check that replicas can finish (`check.rs`).
+//! The model leaves out ballots, and votes for the replacement. The search needs no anti-entropy or
+//! repeated fetches, because the network already holds the replies that they would cause. They run
+//! only in the check that replicas can finish (`check.rs`).
 
 mod check;
 mod machine;
@@ -38,12 +41,12 @@ pub struct GcBounds {
     pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,
-    /// Whether two replicas have applied the decision at the beginning, instead of one. Each also knows that the other has
-    /// applied it, and that the winner has settled its take request. If the replacement may be taken, both have applied that
-    /// decision too.
+    /// Whether two replicas have applied the decision at the beginning, instead of one. Each also
+    /// knows that the other has applied it, and that the winner has settled its take request. If
+    /// the replacement may be taken, both have applied that decision too.
     pub ahead: bool,
-    /// Whether the faulty replica claims that a replacement was taken, although there is no replacement. The others then ask
-    /// their peers for the decision.
+    /// Whether the faulty replica claims that a replacement was taken, although there is no
+    /// replacement. The others then ask their peers for the decision.
     pub invented: bool,
     /// Whether malicious clients say that entries are removed.
     pub dropped: bool,
@@ -51,7 +54,8 @@ pub struct GcBounds {
     pub restarts: u8,
     /// A rule to break. The search must then find a violation.
     pub broken: Option<BrokenGcRule>,
-    /// Whether it is a violation to collect a decision against the rules. Otherwise only the consequences count.
+    /// Whether it is a violation to collect a decision against the rules. Otherwise only the
+    /// consequences count.
     pub strict: bool,
     /// The search stops after this many states.
     pub states_max: usize,
@@ -74,7 +78,8 @@ impl Default for GcBounds {
 }
 
 impl GcBounds {
-    /// Returns the default searches: each kind of replacement, combined with a late replica that holds the entry or lacks it.
+    /// Returns the default searches: each kind of replacement, combined with a late replica that
+    /// holds the entry or lacks it.
     pub fn usual() -> impl Iterator<Item = Self> {
         let replacements = [
             Replacement::Nothing,
@@ -119,15 +124,17 @@ impl GcBounds {
         self.in_place != Replacement::Nothing
     }
 
-    /// Returns how often replicas may restart. Tombstones that are not stored matter only after a restart.
+    /// Returns how often replicas may restart. Tombstones that are not stored matter only after a
+    /// restart.
     fn restarts_max(&self) -> u8 {
         let loses_tombstones = self.broken == Some(BrokenGcRule::RangeNotStored);
         self.restarts.max(u8::from(loses_tombstones))
     }
 }
 
-/// A rule that the model breaks on purpose. The model cannot change the code of bts-core. Instead it changes what replicas
-/// receive, the logs from which they restart, and the messages in their name.
+/// A rule that the model breaks on purpose. The model cannot change the code of bts-core. Instead
+/// it changes what replicas receive, the logs from which they restart, and the messages in their
+/// name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BrokenGcRule {
     /// A decision is collected before its winner knows that it won (A5).

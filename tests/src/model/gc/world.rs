@@ -68,9 +68,11 @@ pub(super) struct World {
     observed: [Vec<ObservedState>; CORRECT],
     /// States from which the correct replicas can finish.
     pub(super) good: HashSet<u128>,
-    /// The observable states from which replicas have already continued with their own timers and fetches.
+    /// The observable states from which replicas have already continued with their own timers and
+    /// fetches.
     pub(super) finished: HashSet<([ObservedState; CORRECT], Environment)>,
-    /// Number of states in which all correct replicas have garbage-collected the entry, or dropped it.
+    /// Number of states in which all correct replicas have garbage-collected the entry, or dropped
+    /// it.
     pub(super) collected: usize,
     /// Number of states in which a correct replica has dropped the entry without its decision.
     pub(super) dropped: usize,

@@ -1,4 +1,5 @@
-//! All states of acceptors, by number. The model runs the code of bts-core once for each state and step, and caches the results.
+//! All states of acceptors, by number. The model runs the code of bts-core once for each state and
+//! step, and caches the results.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,8 +21,9 @@ struct Row {
     path: Vec<Action>,
 }
 
-/// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. The signatures of a prepared
-/// certificate are left out, because the model has only one certificate for each take request and ballot.
+/// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. The
+/// signatures of a prepared certificate are left out, because the model has only one certificate
+/// for each take request and ballot.
 type AcceptorKey = (u8, ReportedVotes, Option<(u8, Pick)>);
 
 /// All acceptors found so far.
@@ -94,7 +96,8 @@ impl Table {
         next
     }
 
-    /// Returns the first acceptor that differs from this one at most in what it may prepare in the `closed` ballots.
+    /// Returns the first acceptor that differs from this one at most in what it may prepare in the
+    /// `closed` ballots.
     pub(super) fn alike(&mut self, number: u16, closed: u8) -> u16 {
         if let Some(like) = self.alike.get(&(number, closed)) {
             return *like;

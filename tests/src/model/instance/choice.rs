@@ -1,5 +1,5 @@
-//! The take requests that a faulty proposer can propose. For each ballot, these are all take requests that some set of valid
-//! promises allows. Each set is checked once.
+//! The take requests that a faulty proposer can propose. For each ballot, these are all take
+//! requests that some set of valid promises allows. Each set is checked once.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -60,9 +60,10 @@ impl Choices {
         }
     }
 
-    /// Returns the take requests that can be proposed in a ballot after correct replicas gave these promises (0 stands for none).
-    /// The proposer uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared
-    /// certificate. `certificates` contains for each ballot the index of the prepared take request plus one, or 0.
+    /// Returns the take requests that can be proposed in a ballot after correct replicas gave these
+    /// promises (0 stands for none). The proposer uses `P` promises, and up to `f` of them may be
+    /// lies by faulty replicas, which cannot forge a prepared certificate. `certificates` contains
+    /// for each ballot the index of the prepared take request plus one, or 0.
     pub(super) fn permitted(
         &mut self,
         ballot: u8,

@@ -175,7 +175,8 @@ impl Messages {
         prepared.clone()
     }
 
-    /// Returns the promise of a replica for a ballot. All promises together name every take request.
+    /// Returns the promise of a replica for a ballot. All promises together name every take
+    /// request.
     pub(super) fn promise(&self, replica: u16, ballot: u8, told: ReportedVotes) -> TakePromise {
         let key = (replica, ballot, told);
         if let Some(promise) = self.promises.borrow().get(&key) {

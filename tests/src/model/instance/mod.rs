@@ -1,14 +1,17 @@
-//! Model check of one consensus instance: ballots, prepared certificates, the choice of a take request, and when a reader may
-//! return the entry. It uses the acceptors, promises, certificates and client of bts-core.
+//! Model check of one consensus instance: ballots, prepared certificates, the choice of a take
+//! request, and when a reader may return the entry. It uses the acceptors, promises, certificates
+//! and client of bts-core.
 //!
-//! With [`Bounds::successors`], the values are the successors of a configuration. Real replicas then judge each proposal.
+//! With [`Bounds::successors`], the values are the successors of a configuration. Real
+//! replicas then judge each proposal.
 //!
-//! The network delivers any signed message to any replica at any time. So clients and proposers need no state: any certificate or
-//! proposal that can be made of existing signatures may reach any acceptor. All proposers are faulty, and so are `f` acceptors,
-//! which sign anything. A take request counts as decided when enough votes exist, even if no replica has received all of them.
+//! The network delivers any signed message to any replica at any time. So clients and proposers
+//! need no state: any certificate or proposal that can be made of existing signatures may reach any
+//! acceptor. All proposers are faulty, and so are `f` acceptors, which sign anything. A take
+//! request counts as decided when enough votes exist, even if no replica has received all of them.
 //!
-//! The model calls bts-core once for each distinct input, and caches the result. States leave out what can no longer matter (see
-//! `world.rs`).
+//! The model calls bts-core once for each distinct input, and caches the result. States leave out
+//! what can no longer matter (see `world.rs`).
 
 mod acceptor;
 mod choice;
@@ -47,13 +50,15 @@ pub struct Bounds {
     /// Number of take requests of the entry.
     #[arg(long, default_value_t = 2)]
     pub takes: u8,
-    /// Whether the values are successors instead of take requests. There are no first votes and no readers then.
+    /// Whether the values are successors instead of take requests. There are no first votes and no
+    /// readers then.
     #[arg(long)]
     pub successors: bool,
     /// The highest ballot.
     #[arg(long, default_value_t = 2)]
     pub ballots: u8,
-    /// Number of contents that were signed for the one id. Take request `i` names content `i % contents` (A2).
+    /// Number of contents that were signed for the one id. Take request `i` names content
+    /// `i % contents` (A2).
     #[arg(long, default_value_t = 1)]
     pub contents: u8,
     /// Whether correct replicas restart, at any time and any number of times (once with --gc).

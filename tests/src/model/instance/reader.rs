@@ -1,5 +1,5 @@
-//! Readers that begin after a take request was decided. A client of bts-core receives replies, and the model checks whether it
-//! returns the entry.
+//! Readers that begin after a take request was decided. A client of bts-core receives replies, and
+//! the model checks whether it returns the entry.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -31,7 +31,8 @@ impl Readers {
         }
     }
 
-    /// Returns whether a client returns the entry if `correct` correct replicas and all faulty ones name it.
+    /// Returns whether a client returns the entry if `correct` correct replicas and all faulty ones
+    /// name it.
     pub(super) fn is_misled(&mut self, correct: usize) -> bool {
         let (bounds, messages) = (&self.bounds, &self.messages);
         let uncontested = correct + bounds.faults;
@@ -40,8 +41,8 @@ impl Readers {
     }
 }
 
-/// Returns whether a client that reads this content gets it if `uncontested` replicas report it as uncontested, and the others as
-/// contested.
+/// Returns whether a client that reads this content gets it if `uncontested` replicas report it as
+/// uncontested, and the others as contested.
 fn reads(messages: &Messages, content: u8, uncontested: usize) -> bool {
     let (mut client, mut out) = (messages.cluster.reader(), Outputs::default());
     let op = Op::Read {

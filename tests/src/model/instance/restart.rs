@@ -1,9 +1,9 @@
-//! Restarts of acceptors. A real replica recovers from the log that the acceptor wrote. The model then sends it messages
-//! to find out what it remembers.
+//! Restarts of acceptors. A real replica recovers from the log that the acceptor wrote. The
+//! model then sends it messages to find out what it remembers.
 //!
-//! Each of these probes goes to a newly restarted replica. When it connects to a peer, the replica repeats its promise and its
-//! votes. A read shows whether the entry is contested. A take request, a proposal or the votes for a prepared certificate show
-//! what the replica may still do.
+//! Each of these probes goes to a newly restarted replica. When it connects to a peer, the replica
+//! repeats its promise and its votes. A read shows whether the entry is contested. A take request,
+//! a proposal or the votes for a prepared certificate show what the replica may still do.
 
 use std::rc::Rc;
 
@@ -156,8 +156,8 @@ impl Restarted<'_> {
         replies.contains(&ReplyBody::Voted)
     }
 
-    /// Returns whether the replica votes for this proposal, or repeats its vote for it. The promises contain no votes and no
-    /// prepared certificates, so any take request may be proposed.
+    /// Returns whether the replica votes for this proposal, or repeats its vote for it. The
+    /// promises contain no votes and no prepared certificates, so any take request may be proposed.
     fn votes_for_proposal(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
         let size = self.messages.size();
         let others = (0..size.replicas() as u16).filter(|replica| *replica != self.me.0);
@@ -179,8 +179,8 @@ impl Restarted<'_> {
         said.prepared == wanted && (before.prepared != wanted || before.promised == ballot)
     }
 
-    /// Returns whether the replica gives a commit vote, or repeats it, when it has received the votes that make this prepared
-    /// certificate.
+    /// Returns whether the replica gives a commit vote, or repeats it, when it has received the
+    /// votes that make this prepared certificate.
     fn accepts_prepared_certificate(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
         let size = self.messages.size();
         let kind = match ballot {
@@ -200,8 +200,9 @@ impl Restarted<'_> {
         // Without connections, the replica would expect no further votes, and enter ballot 1.
         let connected = others.iter().map(|peer| Input::PeerConnected(*peer, 0));
         let votes = voters.iter().map(|from| vote(from, kind));
-        // The commit vote shows that another replica has a prepared certificate. So this one no longer waits for further first
-        // votes. If it does not know the take request, it fetches the request from its peers.
+        // The commit vote shows that another replica has a prepared certificate. So this one no
+        // longer waits for further first votes. If it does not know the take request, it fetches
+        // the request from its peers.
         let commit = vote(&voters[0], VoteKind::Commit);
         let fetched = PeerMessage::FetchReply(FetchReply::Take(self.messages.take(pick)));
         let fetched = Input::Peer(voters[0], fetched);
@@ -249,7 +250,8 @@ impl Restarted<'_> {
     }
 }
 
-/// The promise and the votes that a replica has told its peers. Of each kind, only the vote of the highest ballot is kept.
+/// The promise and the votes that a replica has told its peers. Of each kind, only the vote of the
+/// highest ballot is kept.
 #[derive(Debug, Default)]
 struct SentVotes {
     promised: u8,

@@ -82,7 +82,8 @@ impl Packing {
         }
     }
 
-    /// Packs a state into one number. States that differ only in the order of the replicas get the same number.
+    /// Packs a state into one number. States that differ only in the order of the replicas get the
+    /// same number.
     pub(super) fn pack(&mut self, state: &State) -> u128 {
         let mut ids = [0; CORRECT_MAX];
         for (id, local) in ids.iter_mut().zip(state.locals()) {

@@ -1,8 +1,9 @@
-//! The agreement on a successor. The model asks a real [`Agreement`] which proposals it accepts, and what it may still do after
-//! it has taken the steps of an acceptor. It restarts before each step and each probe.
+//! The agreement on a successor. The model asks a real [`Agreement`] which proposals it
+//! accepts, and what it may still do after it has taken the steps of an acceptor. It restarts
+//! before each step and each probe.
 //!
-//! The first value is to resume, and the third a backup. The stop follows one that was given up, and a liar shows everything that
-//! was signed for that one.
+//! The first value is to resume, and the third a backup. The stop follows one that was given up,
+//! and a liar shows everything that was signed for that one.
 
 use std::sync::Arc;
 
@@ -108,7 +109,8 @@ impl Successors {
         self.values[usize::from(pick)].hash()
     }
 
-    /// Returns whether a replica that has not voted yet gives its prepare vote to a proposal with these promises.
+    /// Returns whether a replica that has not voted yet gives its prepare vote to a proposal with
+    /// these promises.
     pub(super) fn permits(&self, ballot: u8, promises: &[ReportedVotes], pick: Pick) -> bool {
         let mut replica = self.start(self.bystander(ballot..=ballot), Ballots::default());
         self.enter(&mut replica, ballot);
@@ -116,8 +118,8 @@ impl Successors {
         replica.own.prepare.is_some()
     }
 
-    /// Returns what others can observe of a replica that took these steps. It enters ballot 1 when it starts, so the first step must
-    /// enter a ballot.
+    /// Returns what others can observe of a replica that took these steps. It enters ballot 1 when
+    /// it starts, so the first step must enter a ballot.
     pub(super) fn answers(&self, path: &[Action]) -> Answers {
         let me = self.bystander(1..=self.ballots);
         let after = |own: &Ballots, act| self.step(self.start(me, own.clone()), act);

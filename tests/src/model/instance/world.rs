@@ -2,11 +2,12 @@
 //!
 //! A state leaves out what can no longer matter:
 //!
-//! - promises for a ballot in which no further take request can be prepared, and what replicas may still do there;
+//! - promises for a ballot in which no further take request can be prepared, and what replicas may
+//!   still do there;
 //! - votes that cannot become a certificate any more, or are part of one already.
 //!
-//! To find these parts, the model counts the replicas that may still vote. It assumes only that an acceptor never does later
-//! what it refuses now.
+//! To find these parts, the model counts the replicas that may still vote. It assumes only that an
+//! acceptor never does later what it refuses now.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -26,9 +27,10 @@ pub(super) enum Step {
     Action(Action),
     /// The replica restarts.
     Restart,
-    /// The replica takes this step, and restarts after the record is durable, but before any message is sent. Restarts at other
-    /// moments lead to no further states. A restart before the record is durable equals a restart without the step. A message
-    /// that is sent late equals a step that is taken late, because no other replica can prevent the step meanwhile.
+    /// The replica takes this step, and restarts after the record is durable, but before any
+    /// message is sent. Restarts at other moments lead to no further states. A restart before the
+    /// record is durable equals a restart without the step. A message that is sent late equals a
+    /// step that is taken late, because no other replica can prevent the step meanwhile.
     Kept(Action),
 }
 
@@ -44,7 +46,8 @@ pub(super) struct World {
     fast: usize,
     /// Number of states in which only commit votes decide.
     slow: usize,
-    /// Number of states in which a replica has named the entry to a reader that began after the decision.
+    /// Number of states in which a replica has named the entry to a reader that began after the
+    /// decision.
     readable: usize,
 }
 
@@ -65,7 +68,8 @@ impl Model for World {
         self.packing.pack(state)
     }
 
-    /// Finds the steps of all correct replicas. Of several replicas in the same state, only the first one acts.
+    /// Finds the steps of all correct replicas. Of several replicas in the same state, only the
+    /// first one acts.
     fn steps(&mut self, state: &State) -> Vec<(usize, Step)> {
         let mut permitted = [None; BALLOTS_MAX];
         let mut steps = Vec::new();
@@ -100,8 +104,8 @@ impl Model for World {
         Ok((after != *state).then_some(after))
     }
 
-    /// Counts the situations that this state shows. Also looks one ballot beyond the bounds: if a take request is decided, the
-    /// promises for that ballot must allow no other proposal.
+    /// Counts the situations that this state shows. Also looks one ballot beyond the bounds: if a
+    /// take request is decided, the promises for that ballot must allow no other proposal.
     fn check(&mut self, state: &State) -> Result<(), Violation> {
         let Some(decided) = state.made.decided.checked_sub(1) else {
             return Ok(());
@@ -140,7 +144,8 @@ impl Model for World {
         }
     }
 
-    /// Besides the situations, returns the numbers of distinct calls of bts-core: sets of promises, and restarts.
+    /// Besides the situations, returns the numbers of distinct calls of bts-core: sets of promises,
+    /// and restarts.
     fn met(&self) -> BTreeMap<&'static str, usize> {
         BTreeMap::from([
             ("fast", self.fast),
@@ -247,7 +252,8 @@ impl World {
         }
     }
 
-    /// Updates which take requests are prepared and decided. Fails if there are two in one ballot, or two decided ones.
+    /// Updates which take requests are prepared and decided. Fails if there are two in one ballot,
+    /// or two decided ones.
     fn make(&self, state: &mut State) -> Result<(), Violation> {
         let made = state.made;
         let liars = self.bounds.faults;
@@ -390,7 +396,8 @@ fn mask(one: u8) -> Picks {
     one.checked_sub(1).map_or(0, |pick| 1 << pick)
 }
 
-/// Returns the index of the only take request in a set plus one, 0 if the set is empty, or `None` if there are several.
+/// Returns the index of the only take request in a set plus one, 0 if the set is empty, or `None`
+/// if there are several.
 fn single(set: Picks) -> Option<u8> {
     match set.count_ones() {
         0 => Some(0),

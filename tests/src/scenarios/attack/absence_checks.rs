@@ -1,5 +1,5 @@
-//! Attacks with absence checks: a replica remembers each template that nothing matched, and compares it with
-//! every tuple that is written.
+//! Attacks with absence checks: a replica remembers each template that nothing matched, and
+//! compares it with every tuple that is written.
 
 use std::time::Duration;
 
@@ -17,11 +17,12 @@ const CHECKS: u64 = 4096;
 /// Time after which the attack `absences` begins its absence checks again, in a new session.
 const INTERVAL: Duration = Duration::from_secs(1);
 const LONG_BYTES: usize = 65_000;
-/// Number of fields that are wildcards in some templates. Bit `i` of a template's number says whether field `i` is one.
+/// Number of fields that are wildcards in some templates. Bit `i` of a template's number says
+/// whether field `i` is one.
 const OPEN_FIELDS: u64 = 12;
 
-/// Begins absence checks for templates of many shapes, and writes long tuples. A replica must not read the whole tuple for each
-/// shape.
+/// Begins absence checks for templates of many shapes, and writes long tuples. A replica must not
+/// read the whole tuple for each shape.
 pub(super) async fn shapes(attacker: &Attacker) {
     let template = |number: u64| {
         let mut patterns = vec![Pattern::Exact(0_i64.into())];
@@ -42,7 +43,8 @@ pub(super) async fn shapes(attacker: &Attacker) {
     }
 }
 
-/// Begins absence checks for templates of 65 kB. If a replica stored all these templates, one session would use 266 MB.
+/// Begins absence checks for templates of 65 kB. If a replica stored all these templates, one
+/// session would use 266 MB.
 pub(super) async fn large_absence_checks(attacker: &Attacker) {
     let template = |number: u64| {
         let mut bytes = vec![7; LONG_BYTES];
@@ -53,7 +55,8 @@ pub(super) async fn large_absence_checks(attacker: &Attacker) {
     std::future::pending().await
 }
 
-/// Begins thousands of absence checks, all of which end when the correct client writes a tuple for its waiting worker.
+/// Begins thousands of absence checks, all of which end when the correct client writes a tuple for
+/// its waiting worker.
 pub(super) async fn absences(attacker: &Attacker) {
     loop {
         begin_checks(attacker, correct_client::SPACE, |_| {

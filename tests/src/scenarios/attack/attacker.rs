@@ -81,8 +81,8 @@ impl Attacker {
         scripted
     }
 
-    /// Runs `attack` against all replicas at once, each in a session of its own. Whenever `attack` returns, starts it again in a
-    /// new session.
+    /// Runs `attack` against all replicas at once, each in a session of its own. Whenever `attack`
+    /// returns, starts it again in a new session.
     pub(super) async fn at_each<W>(
         &self,
         attack: impl Fn(ScriptedClient, ReplicaId) -> W + Clone + Send + 'static,

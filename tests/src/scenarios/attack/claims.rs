@@ -11,8 +11,8 @@ use super::correct_client;
 /// Pause before the attacker looks for tuples of the correct client again.
 const INTERVAL: Duration = Duration::from_millis(2);
 
-/// Sends a take request for each tuple of the correct client to one replica. The correct client then gets too few first votes to
-/// win at once, and the replicas must exchange commit votes.
+/// Sends a take request for each tuple of the correct client to one replica. The correct client
+/// then gets too few first votes to win at once, and the replicas must exchange commit votes.
 pub(super) async fn claims(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;

@@ -11,8 +11,8 @@ use crate::adversary::forge::write_back;
 /// Contents of one entry. One signature covers all of them.
 const CONTENTS: u64 = 1000;
 
-/// Signs many contents for one entry that correct clients can read but not take. If replicas stored all of them, each read and
-/// write-back would take longer than the one before.
+/// Signs many contents for one entry that correct clients can read but not take. If replicas stored
+/// all of them, each read and write-back would take longer than the one before.
 pub(super) async fn contents(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;

@@ -1,5 +1,5 @@
-//! The correct client: it writes, reads and takes tuples, hands others to a waiting worker, and checks
-//! every answer.
+//! The correct client: it writes, reads and takes tuples, hands others to a waiting worker, and
+//! checks every answer.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -170,8 +170,8 @@ impl CorrectClient {
         }
     }
 
-    /// Handles an operation that found nothing although a tuple was written. This is no error if the attacker competes for the
-    /// tuples.
+    /// Handles an operation that found nothing although a tuple was written. This is no error if
+    /// the attacker competes for the tuples.
     fn on_missing(&self, operation: &str) -> Result {
         if self.conditions.competes {
             Ok(())

@@ -1,4 +1,5 @@
-//! Attacks with tuples that correct clients or the attacker may not read. Replicas must leave them out of their answers.
+//! Attacks with tuples that correct clients or the attacker may not read. Replicas must leave them
+//! out of their answers.
 
 use bts_client::Access;
 use bts_core::ids::PublicKey;
@@ -19,8 +20,9 @@ const LONG_BYTES: usize = 60_000;
 /// Number of concurrent writes.
 const AT_ONCE: usize = 64;
 
-/// Writes tuples that only the attacker may read. A replica examines a limited number of tuples for each read. These tuples must
-/// not count against that limit, or the correct client would be told that nothing matches.
+/// Writes tuples that only the attacker may read. A replica examines a limited number of tuples for
+/// each read. These tuples must not count against that limit, or the correct client would be told
+/// that nothing matches.
 pub(super) async fn hide(attacker: &Attacker) {
     write(
         attacker,
@@ -34,7 +36,8 @@ pub(super) async fn hide(attacker: &Attacker) {
     std::future::pending().await
 }
 
-/// Lists tuples that the attacker may not read. A replica must not decode all of them, 15 MB, for each short request.
+/// Lists tuples that the attacker may not read. A replica must not decode all of them, 15 MB, for
+/// each short request.
 pub(super) async fn listing(attacker: &Attacker) {
     // No client has this key.
     write(attacker, SPACE, PublicKey([1; 32]), LISTED, LONG_BYTES).await;

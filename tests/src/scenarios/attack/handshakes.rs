@@ -18,8 +18,8 @@ const HANDSHAKES: usize = 64;
 /// Time after which the attacker starts new handshakes. A replica gives up the old ones after 5 s.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// Starts handshakes and never finishes them. A replica limits the handshakes in progress, and must still let other clients
-/// connect.
+/// Starts handshakes and never finishes them. A replica limits the handshakes in progress, and must
+/// still let other clients connect.
 pub(super) async fn flood(attacker: &Attacker) {
     let stranger = PrivateKey::generate().identity("stranger");
     let config = client_config(&stranger).expect("a configuration");
@@ -47,8 +47,8 @@ pub(super) async fn flood(attacker: &Attacker) {
     }
 }
 
-/// Relays packets between the attacker and a replica. The attacker receives nothing but requests to prove its
-/// address, so it never finishes a handshake.
+/// Relays packets between the attacker and a replica. The attacker receives nothing but requests to
+/// prove its address, so it never finishes a handshake.
 struct Relay {
     inner: UdpSocket,
     outer: UdpSocket,

@@ -6,15 +6,18 @@ use bts_core::template::{Pattern, Template};
 use super::attacker::{Attacker, answered, read};
 use super::correct_client;
 
-/// Number of fields in the tuples of correct clients. Each is a value, a type or a wildcard in the templates.
+/// Number of fields in the tuples of correct clients. Each is a value, a type or a wildcard in the
+/// templates.
 const FIELDS: u32 = 4;
 const SHAPES: u32 = 3_u32.pow(FIELDS);
 
-/// Reads with templates of 81 shapes in turn. Each index costs memory, and time for each tuple that is written.
+/// Reads with templates of 81 shapes in turn. Each index costs memory, and time for each tuple that
+/// is written.
 pub(super) async fn indices(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;
-    // This pattern matches the second and the third field of these tuples, which have the same type.
+    // This pattern matches the second and the third field of these tuples, which have the same
+    // type.
     let typed = correct_client::jobs().patterns.swap_remove(1);
     for shape in (0..SHAPES).cycle() {
         if shape == SHAPES - 1 {

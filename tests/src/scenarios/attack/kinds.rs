@@ -14,7 +14,8 @@ use super::{
 pub(super) enum Attack {
     /// No attack, but a correct client that works as fast as it can, as a baseline.
     Neighbour,
-    /// Writes 1500 tuples that match the template of correct readers, and that only the attacker may read.
+    /// Writes 1500 tuples that match the template of correct readers, and that only the attacker
+    /// may read.
     Hide,
     /// Blocks 4096 `rd`s, and writes one tuple of 65 kB that matches all of them.
     FanOut,
@@ -24,7 +25,8 @@ pub(super) enum Attack {
     Takers,
     /// Reads with templates of 81 shapes, so that replicas build as many indices as they allow.
     Indices,
-    /// Signs 1000 contents for one entry that correct clients read, and writes them back. Then does the same with another entry.
+    /// Signs 1000 contents for one entry that correct clients read, and writes them back. Then does
+    /// the same with another entry.
     Contents,
     /// Begins absence checks for 4096 templates of 65 kB.
     LargeAbsenceChecks,
@@ -34,7 +36,8 @@ pub(super) enum Attack {
     Queue,
     /// Starts handshakes from 4 addresses and never finishes them, while correct clients connect.
     HandshakeFlood,
-    /// Sends a take request for each tuple of correct clients to one replica only, and never finishes it.
+    /// Sends a take request for each tuple of correct clients to one replica only, and never
+    /// finishes it.
     Claims,
     /// Begins 4096 absence checks for tuples that correct clients write.
     Absences,
@@ -46,7 +49,8 @@ pub(super) enum Attack {
     Decoys,
     /// Lists 256 tuples of 60 kB that the attacker may not read, as often as it can.
     Listing,
-    /// Sends two take requests for each of its own entries, each to half of the replicas, so that the entry needs a recovery.
+    /// Sends two take requests for each of its own entries, each to half of the replicas, so that
+    /// the entry needs a recovery.
     Recoveries,
 }
 
@@ -61,7 +65,8 @@ impl Attack {
     pub(super) fn conditions(self) -> Conditions {
         Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
-            // On a disk of 64 MiB, the headroom and one full quota leave less than a segment to other clients.
+            // On a disk of 64 MiB, the headroom and one full quota leave less than a segment to
+            // other clients.
             disk_mib: (self == Self::Fill).then_some(256),
             connects: matches!(self, Self::HandshakeFlood | Self::Sessions),
             competes: self == Self::Claims,

@@ -1,8 +1,9 @@
 //! Measures what a malicious client with a valid certificate does to a correct one.
 //!
-//! Both clients share the machine, so any work of the attacker slows down the correct client. The baseline is therefore a first
-//! round beside another correct client, which works as fast as it can. Expect floods of expensive requests to cost more than that,
-//! because replicas finish each request that they have begun.
+//! Both clients share the machine, so any work of the attacker slows down the correct client. The
+//! baseline is therefore a first round beside another correct client, which works as fast as it
+//! can. Expect floods of expensive requests to cost more than that, because replicas finish each
+//! request that they have begun.
 
 mod absence_checks;
 mod attacker;

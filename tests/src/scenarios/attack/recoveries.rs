@@ -7,8 +7,8 @@ use bts_core::tuple::Tuple;
 use super::attacker::{Attacker, SPACE, space_name};
 use crate::process::Target;
 
-/// Makes each half of the replicas vote for a different take request. A few short requests then cost the replicas dozens of
-/// messages and signatures.
+/// Makes each half of the replicas vote for a different take request. A few short requests then
+/// cost the replicas dozens of messages and signatures.
 pub(super) async fn recoveries(attacker: &Attacker) {
     let all = attacker.replicas();
     let halves = all.split_at(all.len() / 2);

@@ -1,4 +1,5 @@
-//! An attack with reservations: a replica that answers an `inp` reserves the first match for this session.
+//! An attack with reservations: a replica that answers an `inp` reserves the first match for this
+//! session.
 
 use std::time::Duration;
 

@@ -14,8 +14,8 @@ const AT_ONCE: u64 = 16;
 /// Time limit of a write. After it, the attack assumes that the replicas refuse the tuple.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Writes long tuples until the replicas refuse them. The replicas must refuse before their disks are full, or nobody could write
-/// any more.
+/// Writes long tuples until the replicas refuse them. The replicas must refuse before their disks
+/// are full, or nobody could write any more.
 pub(super) async fn fill(attacker: &Attacker) {
     let client = attacker.client().await;
     let space = client.space(SPACE).expect("a valid name");

@@ -18,7 +18,8 @@ const TAKE_SESSIONS: usize = 8;
 /// Bytes of the tuple that is pushed.
 const LONG_BYTES: usize = 65_000;
 
-/// Writes a tuple that matches thousands of blocked `rd`s. A replica must not prepare all messages of 65 kB at once.
+/// Writes a tuple that matches thousands of blocked `rd`s. A replica must not prepare all messages
+/// of 65 kB at once.
 pub(super) async fn fan_out(attacker: &Attacker) {
     let all = attacker.replicas();
     attacker.ready();
@@ -36,8 +37,8 @@ pub(super) async fn fan_out(attacker: &Attacker) {
     }
 }
 
-/// Blocks thousands of `in`s that match tuples of correct clients. A replica must not sort all of them for each tuple and each
-/// offer.
+/// Blocks thousands of `in`s that match tuples of correct clients. A replica must not sort all of
+/// them for each tuple and each offer.
 pub(super) async fn takers(attacker: &Attacker) {
     let template = correct_client::handed();
     let mut sessions = Vec::new();
@@ -48,7 +49,8 @@ pub(super) async fn takers(attacker: &Attacker) {
     std::future::pending().await
 }
 
-/// Begins `WAITERS` waiters in a new session. Asks each replica for the whole tuple instead of a hash.
+/// Begins `WAITERS` waiters in a new session. Asks each replica for the whole tuple instead of a
+/// hash.
 async fn wait(
     attacker: &Attacker,
     space: &str,
@@ -71,7 +73,8 @@ async fn wait(
     scripted
 }
 
-/// Writes tuples for which correct workers wait, and takes them back before the workers can take them.
+/// Writes tuples for which correct workers wait, and takes them back before the workers can take
+/// them.
 pub(super) async fn decoys(attacker: &Attacker) {
     let client = attacker.client().await;
     let space = client.space(correct_client::SPACE).expect("a valid name");

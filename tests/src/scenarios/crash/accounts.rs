@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 pub(super) struct Accounts {
     /// Tuples that were acknowledged and not taken, but are absent.
     pub(super) lost: Vec<u64>,
-    /// Tuples that were taken but are present, are present twice, were taken twice, or were never written.
+    /// Tuples that were taken but are present, are present twice, were taken twice, or were never
+    /// written.
     pub(super) doubled: Vec<u64>,
 }
 
@@ -19,8 +20,8 @@ struct Entry {
 }
 
 impl Accounts {
-    /// Compares the numbers of the tuples that were written, that were taken, and that are listed afterwards. All operations must
-    /// have been answered.
+    /// Compares the numbers of the tuples that were written, that were taken, and that are listed
+    /// afterwards. All operations must have been answered.
     pub(super) fn of(written: &[u64], taken: &[u64], listed: &[u64]) -> Self {
         let mut entries: BTreeMap<u64, Entry> = BTreeMap::new();
         for number in written {

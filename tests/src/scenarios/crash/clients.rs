@@ -17,8 +17,9 @@ use crate::process::{Deployment, HistoryRecorder};
 pub(super) const CLIENTS: usize = 3;
 /// The first field of a tuple that is always present, and counts how often it was replaced.
 const COUNTER: &str = "counter";
-/// Minimum and maximum number of operations before a client is replaced by a new one. The numbers are low because a client waits
-/// longer and longer before it reconnects to replicas that often close their connections.
+/// Minimum and maximum number of operations before a client is replaced by a new one. The numbers
+/// are low because a client waits longer and longer before it reconnects to replicas that often
+/// close their connections.
 const LIFE: (u64, u64) = (1, 40);
 /// Time limit of an operation, on a busy machine and with all failures.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,9 +6,11 @@ use crate::kit::rng::Rng;
 
 /// Maximum number of operations that end before replicas are killed.
 const OPERATIONS_MAX: u64 = 12;
-/// Maximum time before replicas are killed, in milliseconds. It is short, so that some are killed while they start.
+/// Maximum time before replicas are killed, in milliseconds. It is short, so that some are killed
+/// while they start.
 const WAIT_MAX_MS: u64 = 120;
-/// Maximum additional delay, in microseconds. It is about as long as an operation, so that a kill can hit any step of one.
+/// Maximum additional delay, in microseconds. It is about as long as an operation, so that a kill
+/// can hit any step of one.
 const DELAY_MAX_US: u64 = 8_000;
 /// Maximum time for which replicas stay down, in milliseconds.
 const DOWN_MAX_MS: u64 = 30;

@@ -1,12 +1,15 @@
-//! Kills replicas again and again while clients work, and checks that each acknowledged tuple is present exactly once afterwards.
+//! Kills replicas again and again while clients work, and checks that each acknowledged tuple is
+//! present exactly once afterwards.
 //!
-//! A run consists of *rounds*. In each round, clients write, read, take and swap in a new space. Meanwhile replicas are
-//! killed in several *cycles*, usually all at once, and started again. An operation that is in progress when its replicas die
-//! ends when they are back. Clients also come and go, so that some connect to replicas that are starting. In one cycle of
-//! each round, an operator begins a change just before the kill.
+//! A run consists of *rounds*. In each round, clients write, read, take and swap in a new space.
+//! Meanwhile replicas are killed in several *cycles*, usually all at once, and started again. An
+//! operation that is in progress when its replicas die ends when they are back. Clients also come
+//! and go, so that some connect to replicas that are starting. In one cycle of each round, an
+//! operator begins a change just before the kill.
 //!
-//! At the end of a round, the remaining tuples are compared with the acknowledged operations ([`Accounts`]), and the history is
-//! checked. The remaining tuples are checked again when the run ends.
+//! At the end of a round, the remaining tuples are compared with the acknowledged operations
+//! ([`Accounts`]), and the history is checked. The remaining tuples are checked again when the run
+//! ends.
 
 mod accounts;
 mod clients;
@@ -33,7 +36,8 @@ use kill_schedule::{KillSchedule, Trigger};
 const REPLICAS: u16 = 4;
 /// Time limit for an operation to end, on a busy machine.
 const PROGRESS: Duration = Duration::from_secs(120);
-/// Replicas are killed at most this many milliseconds after an operator has begun a change. It is about as long as the change.
+/// Replicas are killed at most this many milliseconds after an operator has begun a change. It is
+/// about as long as the change.
 const CHANGE_MAX_MS: u64 = 300;
 
 /// Replicas are killed again and again while clients work, and no tuple may be lost or duplicated.
@@ -45,7 +49,8 @@ pub struct Crash {
     /// Number of cycles after which all tuples are counted and the history is checked.
     #[arg(long, default_value_t = 8, value_parser = positive::<u64>())]
     round: u64,
-    /// Seed of the first round; it determines the kills and the operations, but not their timing (default: random).
+    /// Seed of the first round; it determines the kills and the operations, but not their timing
+    /// (default: random).
     #[arg(long, default_value_t = rand::random_range(0..1 << 40), hide_default_value = true)]
     seed: u64,
     /// The tuples that earlier rounds left.
@@ -147,7 +152,8 @@ async fn cycle(cluster: &mut Cluster, kills: &KillSchedule, round: &RoundState) 
     Ok(())
 }
 
-/// Approves a change until the configuration has this number. Replicas that restart may lose the approval.
+/// Approves a change until the configuration has this number. Replicas that restart may lose the
+/// approval.
 async fn change_to(config: Config, number: u64) {
     loop {
         if let Ok(mut operator) = Operator::connect(&config).await {

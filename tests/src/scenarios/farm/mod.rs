@@ -1,6 +1,6 @@
-//! A task farm without a master. Workers are killed and replaced, one is paused for longer than the TTL of its claims, one replica
-//! dies, and another one lies. Some tasks are delayed, fail, depend on others, or are pushed twice. Each task must get exactly one
-//! outcome.
+//! A task farm without a master. Workers are killed and replaced, one is paused for longer than the
+//! TTL of its claims, one replica dies, and another one lies. Some tasks are delayed, fail, depend
+//! on others, or are pushed twice. Each task must get exactly one outcome.
 
 mod producer;
 
@@ -44,7 +44,8 @@ pub struct Farm {
     /// Number of workers. Each executes 4 tasks at a time.
     #[arg(long, default_value_t = 4, value_parser = positive::<usize>().range(2..))]
     workers: usize,
-    /// Number of outcomes between two kills of a worker. Kills depend on outcomes instead of time, so they cannot prevent progress.
+    /// Number of outcomes between two kills of a worker. Kills depend on outcomes instead of time,
+    /// so they cannot prevent progress.
     #[arg(long, default_value_t = 100, value_parser = positive::<usize>())]
     kill_every: usize,
     /// Seconds after which others get the tasks of a silent worker.
@@ -96,7 +97,8 @@ impl Scenario for Farm {
         producer::push(&round.queues, 1..self.tasks).await
     }
 
-    /// Records outcomes until each task has one, and replaces workers meanwhile. A replica dies with the first worker.
+    /// Records outcomes until each task has one, and replaces workers meanwhile. A replica dies
+    /// with the first worker.
     async fn faults(&self, round: &Round, cluster: &mut Cluster) -> Result {
         // The timeout of the space would limit the whole stream.
         let queue: Squares = round.space.without_timeout().tasks(QUEUE);

@@ -1,5 +1,6 @@
-//! Random runs with accidents, which may hit more than `f` disks. A cluster works for some days, and somebody
-//! copies all data directories each morning. Then the power fails.
+//! Random runs with accidents, which may hit more than `f` disks. A cluster
+//! works for some days, and somebody copies all data directories each morning. Then the power
+//! fails.
 //!
 //! | module | contents |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | `owner` | the owner of one replica, who forges directories and cluster files |
 //! | `rescue` | rescues from what both of them supply |
 //!
-//! No right may appear that nobody has granted, no replica may delete the last copy of a tuple, and each statement of a command
-//! must be true.
+//! No right may appear that nobody has granted, no replica may delete the last copy of a tuple, and
+//! each statement of a command must be true.
 
 mod operator;
 mod owner;

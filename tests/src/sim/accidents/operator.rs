@@ -1,4 +1,5 @@
-//! An operator who starts replicas with missing, swapped and old directories, and then does what the commands advise.
+//! An operator who starts replicas with missing, swapped and old directories, and then does what
+//! the commands advise.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,7 +65,8 @@ pub(super) fn recover(site: &mut Site) -> Result<(), String> {
     if late.is_some() && rolled_back > faults {
         outgrow(site);
     }
-    // The operator has also lost what the client remembered, and so can talk to replicas that have gone back in time.
+    // The operator has also lost what the client remembered, and so can talk to replicas that have
+    // gone back in time.
     site.configurations.truncate(1);
     site.transitions.clear();
     while site.follow() {}
@@ -103,7 +105,8 @@ fn draw_mishap(site: &mut Site) -> Mishap {
     ])
 }
 
-/// Starts a replica with a wrong directory. If it refuses, the operator finds the right disk, or gives it up.
+/// Starts a replica with a wrong directory. If it refuses, the operator finds the right disk, or
+/// gives it up.
 fn start_after(site: &mut Site, id: ReplicaId, mishap: Mishap) -> Result<(), String> {
     site.say(|| format!("{id}: {mishap:?}"));
     let index = usize::from(id.0);
@@ -220,7 +223,8 @@ fn check_answer(site: &mut Site) -> Result<(), String> {
     }
 }
 
-/// Checks that intact replicas accuse only victims of the accident, and that a restart does not change their minds.
+/// Checks that intact replicas accuse only victims of the accident, and that a restart does not
+/// change their minds.
 fn check_dissents(site: &mut Site, victims: &[ReplicaId]) -> Result<(), String> {
     let keys: Vec<_> = victims
         .iter()

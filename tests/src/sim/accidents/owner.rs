@@ -1,4 +1,5 @@
-//! The malicious owner of one replica. It keeps all copies of its directory, and can write whatever nobody signs.
+//! The malicious owner of one replica. It keeps all copies of its directory, and can write whatever
+//! nobody signs.
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ pub(super) fn forge_configuration(site: &mut Site) -> Arc<Configuration> {
     )
 }
 
-/// Returns edited copies of one of the owner's directories, which may support a forged configuration.
+/// Returns edited copies of one of the owner's directories, which may support a forged
+/// configuration.
 pub(super) fn forge_directories(
     site: &mut Site,
     forged: Option<&Configuration>,

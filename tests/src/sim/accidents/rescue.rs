@@ -1,4 +1,5 @@
-//! Rescues from old, unnamed, misnamed and forged directories, and the checks of what they save and say.
+//! Rescues from old, unnamed, misnamed and forged directories, and the checks of what they save and
+//! say.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -103,7 +104,8 @@ pub(super) fn check(site: &mut Site) -> Result<(), String> {
     check_statements(site, &supplied, &saved)
 }
 
-/// Checks a rescue from the directories that the replicas have after all repairs. One of them has all tuples.
+/// Checks a rescue from the directories that the replicas have after all repairs. One of them has
+/// all tuples.
 pub(super) fn check_mounted(site: &Site) -> Result<(), String> {
     let world = &site.cluster.world;
     let mounted = site
@@ -121,7 +123,8 @@ pub(super) fn check_mounted(site: &Site) -> Result<(), String> {
     })
 }
 
-/// Checks the advice to rescue an intact replica alone, although the operator's client has followed the others.
+/// Checks the advice to rescue an intact replica alone, although the operator's client has followed
+/// the others.
 pub(super) fn check_alone(site: &Site, id: ReplicaId) -> Result<(), String> {
     let world = &site.cluster.world;
     let file = ClusterFile {
@@ -139,7 +142,8 @@ pub(super) fn check_alone(site: &Site, id: ReplicaId) -> Result<(), String> {
         .ok_or_else(|| format!("a rescue of {id} alone loses tuples"))
 }
 
-/// Restores the data of the first day into `target`. Returns the configuration in the new cluster file.
+/// Restores the data of the first day into `target`. Returns the configuration in the new cluster
+/// file.
 pub(super) fn restore_first_day(
     site: &Site,
     target: &MemoryFiles,
@@ -244,7 +248,8 @@ fn save(file: &ClusterFile, supplied: &[Supplied]) -> Result<Option<Saved>, Stri
     }))
 }
 
-/// Checks that the rights were granted, and that no honest directory and no client knows of their withdrawal.
+/// Checks that the rights were granted, and that no honest directory and no client knows of their
+/// withdrawal.
 fn check_rights(
     site: &Site,
     file: &ClusterFile,
@@ -272,7 +277,8 @@ fn check_rights(
     Ok(())
 }
 
-/// Checks that the owner hides nothing that an honest directory has, whatever its name and its generation.
+/// Checks that the owner hides nothing that an honest directory has, whatever its name and its
+/// generation.
 fn check_data(site: &Site, supplied: &[Supplied], saved: &Saved) -> Result<(), String> {
     let honest = supplied.iter().filter(|one| one.honest.is_some());
     let held = site.kept_in(honest.flat_map(|one| one.dir.records.clone()));

@@ -18,7 +18,8 @@ use crate::sim::process::data_dirs::DataDir;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
 
-/// Within this time, the replicas collect their decisions, and learn the lengths of each other's logs.
+/// Within this time, the replicas collect their decisions, and learn the lengths of each other's
+/// logs.
 const SETTLE_MS: u64 = 1200;
 /// How often the operator asks for the end of a change, and after how many milliseconds.
 const REPEATS: usize = 50;
@@ -33,7 +34,8 @@ pub(super) struct Site {
     /// The configurations and transitions that the operator has seen, oldest first.
     pub(super) configurations: Vec<Arc<Configuration>>,
     pub(super) transitions: Vec<Transition>,
-    /// When each tuple that nobody takes was acknowledged, and when each other one was taken, in milliseconds.
+    /// When each tuple that nobody takes was acknowledged, and when each other one was taken, in
+    /// milliseconds.
     pub(super) kept: BTreeMap<VersionId, u64>,
     pub(super) taken: BTreeMap<VersionId, u64>,
     pub(super) coverage: BTreeSet<&'static str>,
@@ -100,7 +102,8 @@ impl Site {
         }
     }
 
-    /// Lets the operators approve a change that keeps the replicas. Returns whether it was made in time.
+    /// Lets the operators approve a change that keeps the replicas. Returns whether it was made in
+    /// time.
     pub(super) fn change(&mut self, policy: Policy, repairs: Vec<DiskId>) -> bool {
         let ending = self.configuration();
         let world = &mut self.cluster.world;
@@ -202,7 +205,8 @@ impl Site {
         assert!(self.change(policy, Vec::new()), "a change does not end");
     }
 
-    /// Takes yesterday's task, and writes today's. The replicas store the lengths of each other's logs with the last write.
+    /// Takes yesterday's task, and writes today's. The replicas store the lengths of each other's
+    /// logs with the last write.
     fn work(&mut self, client: usize) {
         if let Some(task) = self.cluster.inp(client, template("task *")) {
             self.taken.insert(task.id, self.now_ms());

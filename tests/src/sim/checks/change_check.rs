@@ -1,14 +1,21 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
-//! * Correct replicas stop only for an approved full change or a wished checkpoint, and a restart does not undo that.
-//! * No stop is both given up and completed, and faulty replicas alone cannot make the others give up.
-//! * Correct replicas fetch no snapshot that exceeds their stores, and discard none of a correct replica.
-//! * An initial state has every acknowledged entry that was not taken, and none that was removed or is forbidden.
+//! * Correct replicas stop only for an approved full change or a wished checkpoint, and a restart
+//!   does not undo that.
+//! * No stop is both given up and completed, and faulty replicas alone cannot make the others give
+//!   up.
+//! * Correct replicas fetch no snapshot that exceeds their stores, and discard none of a correct
+//!   replica.
+//! * An initial state has every acknowledged entry that was not taken, and none that was removed or
+//!   is forbidden.
 //! * An initial state keeps nothing old that no present or recent version needs.
-//! * Correct replicas give one prepare vote per ballot, and none against a value that may have been decided.
+//! * Correct replicas give one prepare vote per ballot, and none against a value that may have been
+//!   decided.
 //! * `f+1` correct replicas can supply the decided state.
-//! * All processes accept the same transition for each configuration, and its change was approved.
-//! * A write needs a quorum of one configuration, and only excluded clients get the refusal `Excluded`.
+//! * All processes accept the same transition for each configuration, and its change was approved
+//!
+//! * A write needs a quorum of one configuration, and only excluded clients get the refusal
+//!   `Excluded`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -157,8 +164,8 @@ impl World {
         }
     }
 
-    /// Checks a transition that a process accepts. If no process has accepted it before, the next configuration becomes
-    /// [`World::configuration`].
+    /// Checks a transition that a process accepts. If no process has accepted it before, the next
+    /// configuration becomes [`World::configuration`].
     pub(crate) fn check_transition(&mut self, by: Node, transition: &Transition) {
         if self.has_too_many_faults {
             return;
@@ -321,7 +328,8 @@ impl World {
             if self.observer.decided_on(&id).is_some() {
                 return Err(format!("revives {id}"));
             }
-            // Simulated changes add only clients that never write, so the first policy suffices for this check.
+            // Simulated changes add only clients that never write, so the first policy suffices for
+            // this check.
             if !self.first.policy().may_insert(&writer, id.space()) {
                 return Err(format!("adds {id}, which the policy forbids"));
             }
@@ -334,7 +342,8 @@ impl World {
     }
 }
 
-/// Checks that an initial state has no needless decision of an old take request, and no needless tombstone of an old tuple.
+/// Checks that an initial state has no needless decision of an old take request, and no needless
+/// tombstone of an old tuple.
 fn check_forgotten(generation: Generation, state: &[(Lsn, Record)]) -> Result<(), String> {
     let take_in = |(_, record): &(Lsn, Record)| match record {
         Record::Decided(decision) => {

@@ -1,5 +1,6 @@
-//! The contents that correct replicas have stored and removed, according to their logs. Checks that no content expires before its
-//! TTL is over, and that an expiry writes only the replacement that the author has named.
+//! The contents that correct replicas have stored and removed, according to their logs. Checks that
+//! no content expires before its TTL is over, and that an expiry writes only
+//! the replacement that the author has named.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use bts_core::replica::Record;
 #[derive(Debug)]
 pub(crate) struct Contents {
     pub(crate) stored: BTreeMap<ContentHash, Stored>,
-    /// For each removed version: the content that the take request names, and when the first replica applied the decision.
+    /// For each removed version: the content that the take request names, and when the first
+    /// replica applied the decision.
     pub(crate) removed: BTreeMap<VersionId, (ContentHash, u64)>,
     /// The removed versions that have no replacement.
     ended: BTreeSet<VersionId>,
@@ -40,8 +42,9 @@ impl Stored {
             .is_some_and(|attributes| attributes.is_anonymous)
     }
 
-    /// Returns whether an expiry request of this content has the right author and replacement. Applies the patch without the code of
-    /// bts-core, so that errors there show. `key_check` checks the replacements of keys.
+    /// Returns whether an expiry request of this content has the right author and replacement.
+    /// Applies the patch without the code of bts-core, so that errors there show. `key_check`
+    /// checks the replacements of keys.
     fn permits(&self, expiry: &TakeRequest) -> bool {
         let NewTuple {
             mut tuple,
@@ -130,8 +133,8 @@ impl Contents {
         ContentHash(self.context.leaf(kind, &signed.signer, &signed.payload))
     }
 
-    /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if the content has no TTL, or if it
-    /// has a parent that is not removed.
+    /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if
+    /// the content has no TTL, or if it has a parent that is not removed.
     pub(crate) fn ttl_of(&self, stored: &Stored) -> Option<(u64, u64)> {
         let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
         let Some(parent) = &expiry.parent else {
@@ -143,7 +146,8 @@ impl Contents {
         Some((removed_us.max(stored.at_us), expiry.ttl_ms))
     }
 
-    /// Like [`Self::ttl_of`], for a parent that may count as removed without a decision, because it is below the floor.
+    /// Like [`Self::ttl_of`], for a parent that may count as removed without a decision, because it
+    /// is below the floor.
     fn ttl_below_floor(&self, stored: &Stored) -> Option<(u64, u64)> {
         let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
         let parent = expiry.parent.as_ref().filter(|parent| parent.is_key())?;
@@ -172,8 +176,8 @@ impl Contents {
         });
     }
 
-    /// Decodes a take request. Fails if the take request is an expiry that is forged, or whose TTL is not over even by the fastest
-    /// clock.
+    /// Decodes a take request. Fails if the take request is an expiry that is forged, or whose TTL
+    /// is not over even by the fastest clock.
     fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakeRequest, String> {
         let take: TakeRequest =
             codec::decode_payload(&signed.payload).expect("a logged take request");

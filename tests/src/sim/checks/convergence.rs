@@ -1,5 +1,5 @@
-//! Checks anti-entropy: after the faults of a run have ended, all correct replicas must converge on the same entries,
-//! without help from clients.
+//! Checks anti-entropy: after the faults of a run have ended, all correct replicas must
+//! converge on the same entries, without help from clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,8 @@ use crate::sim::environment::intercepts::Interception;
 use crate::sim::protocol::run::Run;
 use crate::sim::world::World;
 
-/// Time limit in microseconds of virtual time. Each replica compares its entries with those of all peers, some of which do not
-/// answer, and repeats lost fetches.
+/// Time limit in microseconds of virtual time. Each replica compares its entries with those of all
+/// peers, some of which do not answer, and repeats lost fetches.
 const TIMEOUT_US: u64 = 60_000_000;
 
 /// Virtual time between two checks, in microseconds.
@@ -24,11 +24,13 @@ const POLL_INTERVAL_US: u64 = 250_000;
 type Live = BTreeSet<(VersionId, ContentHash)>;
 
 impl Run {
-    /// Waits until all connected correct replicas hold the same entries. Reports a violation if that takes too long.
+    /// Waits until all connected correct replicas hold the same entries. Reports a violation if
+    /// that takes too long.
     pub(crate) fn converge(&mut self) {
         let ids = self.await_restarts();
         let end_us = self.world.now_us() + TIMEOUT_US;
-        // Faulty replicas may never stop relaying new entries, so only those that exist now are compared.
+        // Faulty replicas may never stop relaying new entries, so only those that exist now are
+        // compared.
         let mut wanted = self.world.held_by(&ids);
         skip_excess_contents(&mut wanted);
         let mut differences = self.world.differences(&ids, &wanted);
@@ -51,8 +53,8 @@ impl Run {
         self.world.observer.coverage.mark(mark);
     }
 
-    /// Drops the `Out` requests of some entries on their way to one correct replica, so that the replica depends on anti-entropy or
-    /// on write-backs.
+    /// Drops the `Out` requests of some entries on their way to one correct replica, so that the
+    /// replica depends on anti-entropy or on write-backs.
     pub(crate) fn drop_some_outs(&mut self) -> Option<Interception> {
         let share = u16::try_from(self.params.rates.dropped_outs).unwrap_or(1000);
         let mut rng = self.fork();
@@ -67,8 +69,8 @@ impl Run {
         Some(self.world.lose(is_unheard))
     }
 
-    /// Waits until all connected correct replicas run, and returns them. The state machine of a crashed replica still shows the
-    /// contents that the crash has lost.
+    /// Waits until all connected correct replicas run, and returns them. The state machine of a
+    /// crashed replica still shows the contents that the crash has lost.
     pub(crate) fn await_restarts(&mut self) -> Vec<ReplicaId> {
         let ids = self.connected_replicas();
         self.require("crashed replicas restart", |world| {
@@ -77,7 +79,8 @@ impl Run {
         ids
     }
 
-    /// Returns the correct replicas of the newest configuration that are connected after the faults have ended.
+    /// Returns the correct replicas of the newest configuration that are connected after the faults
+    /// have ended.
     pub(crate) fn connected_replicas(&self) -> Vec<ReplicaId> {
         let away = self.away();
         let mut ids = self.params.always_correct();
@@ -87,8 +90,8 @@ impl Run {
     }
 }
 
-/// Leaves out entries with more contents than anti-entropy compares (`RANGE_CONTENTS_PER_VERSION_MAX`). Only a malicious creator
-/// signs that many.
+/// Leaves out entries with more contents than anti-entropy compares
+/// (`RANGE_CONTENTS_PER_VERSION_MAX`). Only a malicious creator signs that many.
 fn skip_excess_contents(wanted: &mut Live) {
     let mut contents: BTreeMap<VersionId, usize> = BTreeMap::new();
     for (id, _) in &*wanted {
@@ -97,7 +100,8 @@ fn skip_excess_contents(wanted: &mut Live) {
     wanted.retain(|(id, _)| contents[id] <= RANGE_CONTENTS_PER_VERSION_MAX);
 }
 
-/// Maps an `Out` to a number below 1000, the same for all its copies. Returns `None` for other messages.
+/// Maps an `Out` to a number below 1000, the same for all its copies. Returns `None` for other
+/// messages.
 fn bucket_of(message: &Message) -> Option<u16> {
     match message {
         Message::Request(request) => match &request.body {

@@ -1,5 +1,5 @@
-//! Lists and counts a space at the end of a run with ranks. If all correct replicas hold the same contents
-//! throughout, liars must not change any number.
+//! Lists and counts a space at the end of a run with ranks. If all correct replicas
+//! hold the same contents throughout, liars must not change any number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,8 @@ impl Run {
         });
     }
 
-    /// Returns the contents of the connected correct replicas if all hold the same, and how many contents were ever stored.
+    /// Returns the contents of the connected correct replicas if all hold the same, and how many
+    /// contents were ever stored.
     fn common_contents(&self) -> Option<(BTreeSet<ContentHash>, usize)> {
         let held = |id| {
             let contents = self.world.replicas[&id].machine.present_contents();

@@ -1,5 +1,6 @@
-//! Coverage marks: situations that runs reach. A large batch of runs must reach all required marks. Otherwise the batch proves
-//! little: without competing clients, for example, even a broken protocol passes all checks.
+//! Coverage marks: situations that runs reach. A large batch of runs must reach all required marks.
+//! Otherwise the batch proves little: without competing clients, for example, even a broken
+//! protocol passes all checks.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Checks keys and logs. The versions of a key order its writes. So unlike the checker of histories, this one
-//! needs no search to find a linearization.
+//! Checks keys and logs. The versions of a key order its writes. So unlike the
+//! checker of histories, this one needs no search to find a linearization.
 
 use bts_core::client::{KeyVersion, Outcome};
 use bts_core::content::{Attributes, TakeRequest};
@@ -13,8 +13,8 @@ use crate::sim::drivers::invocation::{Invocation, KeyCall};
 use crate::sim::world::World;
 
 impl World {
-    /// Checks all decisions about keys, and all answers of `Get` and `CompareAndSwap`. The replicas must have applied the
-    /// decisions behind these answers.
+    /// Checks all decisions about keys, and all answers of `Get` and `CompareAndSwap`. The replicas
+    /// must have applied the decisions behind these answers.
     pub fn check_keys(&mut self) {
         let mut wrong = Vec::new();
         for (id, take) in self.observer.decided() {
@@ -144,7 +144,8 @@ impl World {
         })
     }
 
-    /// Returns whether a key may begin at this version: it is a floor, and the key had no value before.
+    /// Returns whether a key may begin at this version: it is a floor, and the key had no value
+    /// before.
     fn may_be_unwritten(&self, id: &VersionId) -> bool {
         let earlier = self
             .observer
@@ -177,7 +178,8 @@ fn proven_version(invocation: &Invocation) -> Option<(Moment, VersionId)> {
     }
 }
 
-/// Returns whether `old` is removed once `new` exists. A value in a log proves that all earlier indexes are written.
+/// Returns whether `old` is removed once `new` exists. A value in a log proves that all earlier
+/// indexes are written.
 fn supersedes(new: &VersionId, old: &VersionId) -> bool {
     let name = |id: &VersionId| (id.space().clone(), *id.origin(), id.session());
     let covers = new.seq() == old.seq() || (is_in_log(new) && new.seq() > old.seq());

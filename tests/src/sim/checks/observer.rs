@@ -176,7 +176,8 @@ impl Observer {
         self.secrets.hidden_from(client, operation)
     }
 
-    /// Checks the records that a correct replica logs. They may contain decisions that a faulty replica sent to it alone.
+    /// Checks the records that a correct replica logs. They may contain decisions that a faulty
+    /// replica sent to it alone.
     pub fn on_records(&mut self, moment: Moment, id: ReplicaId, records: &[(Lsn, Record)]) {
         for (_, record) in records {
             if let Record::Decided(decision) = record {
@@ -184,7 +185,8 @@ impl Observer {
                 self.on_decision(Node::Replica(id), decision);
             }
             match record {
-                // No message needs to contain an expiry take request, because each replica computes it.
+                // No message needs to contain an expiry take request, because each replica computes
+                // it.
                 Record::FirstVote(take) => self.on_take(moment, take),
                 Record::Collected(..) => self.coverage.mark("entry collected"),
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
@@ -198,8 +200,8 @@ impl Observer {
         }
     }
 
-    /// Checks the records that a crash lost before they were synced: the replica must not have sent the votes and promises in
-    /// them.
+    /// Checks the records that a crash lost before they were synced: the replica must not have sent
+    /// the votes and promises in them.
     pub fn on_lost(&mut self, id: ReplicaId, records: &[(Lsn, Record)]) {
         for (lsn, record) in records {
             let was_sent = match record {
@@ -236,7 +238,8 @@ impl Observer {
         }
     }
 
-    /// Checks that a correct replica accuses no correct node. `members` are the replicas of its configuration.
+    /// Checks that a correct replica accuses no correct node. `members` are the replicas of its
+    /// configuration.
     pub fn on_replica_events(
         &mut self,
         replica: ReplicaId,
@@ -346,7 +349,8 @@ impl Observer {
         }
     }
 
-    /// Returns whether this is an expiry request that gives an entry with a patch another replacement.
+    /// Returns whether this is an expiry request that gives an entry with a patch another
+    /// replacement.
     fn is_forged_patch(&self, take: &TakeRequest) -> bool {
         let content = self
             .contents

@@ -1,6 +1,7 @@
-//! Checks that no client learns a tuple that it may not read. Records the access lists of all signed contents, and
-//! searches each reply of a correct replica for tuples that its client has no right to read. Also tells the checkers of histories
-//! which entries were hidden from each operation.
+//! Checks that no client learns a tuple that it may not read. Records the access
+//! lists of all signed contents, and searches each reply of a correct replica for tuples that its
+//! client has no right to read. Also tells the checkers of histories which entries were hidden from
+//! each operation.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +77,8 @@ impl Secrets {
         hidden.filter(|content| operation.finds(content)).collect()
     }
 
-    /// Describes the tuples in a message that this client has no right to read. Ignores tuples that the client has signed itself.
+    /// Describes the tuples in a message that this client has no right to read. Ignores tuples that
+    /// the client has signed itself.
     pub(crate) fn leaks(&self, client: &PublicKey, message: &Message) -> Vec<String> {
         let mut leaks = Vec::new();
         let mut look = |space: &SpaceName, tuple: &Tuple, attributes: Option<&Attributes>| {

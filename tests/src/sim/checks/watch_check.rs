@@ -1,5 +1,6 @@
-//! Checks the events of one watch against the contents that correct replicas have logged. In this file a *change* is
-//! the write or the removal of a tuple, and a watch *warns* by reporting `Missed`.
+//! Checks the events of one watch against the contents that correct replicas have
+//! logged. In this file a *change* is the write or the removal of a tuple, and a watch *warns* by
+//! reporting `Missed`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use bts_core::template::Template;
 
 use super::contents::{Contents, Stored};
 
-/// Minimum time that a client waits for further reports of a change, in microseconds, even if its clock is fast.
+/// Minimum time that a client waits for further reports of a change, in microseconds, even if its
+/// clock is fast.
 const REPORTS_WITHIN_US: u64 = 1_900_000;
 
 #[derive(Debug)]
@@ -40,7 +42,8 @@ pub struct WatchCheck {
     reported: Vec<JournalEvent>,
     /// Whether the watch must still report `Missed` for a reconfiguration.
     is_interrupted: bool,
-    /// When the watch last resumed after a reconfiguration, and how many changes it had delivered by then.
+    /// When the watch last resumed after a reconfiguration, and how many changes it had delivered
+    /// by then.
     resumed: (u64, usize),
 }
 
@@ -98,7 +101,8 @@ impl WatchCheck {
         self.reported.extend_from_slice(&page.events);
     }
 
-    /// Checks an event. `faulty` is the number of faulty replicas. Returns the coverage mark of the event.
+    /// Checks an event. `faulty` is the number of faulty replicas. Returns the coverage mark of the
+    /// event.
     pub(crate) fn on_event(
         &mut self,
         now_us: u64,
@@ -155,8 +159,9 @@ impl WatchCheck {
         }
     }
 
-    /// Returns the changes that the watch must deliver, or else cover by a warning, each with the time at which it happened. An
-    /// `out` counts only if it was acknowledged, or if its tuple was taken.
+    /// Returns the changes that the watch must deliver, or else cover by a warning, each with the
+    /// time at which it happened. An `out` counts only if it was acknowledged, or if its tuple was
+    /// taken.
     pub(crate) fn due(
         &self,
         contents: &Contents,
@@ -223,7 +228,8 @@ impl WatchCheck {
         {
             return Err("delivers a removal that is invented or unwanted");
         }
-        // A reconfiguration may drop a tuple that few replicas have stored. Its creator then sends it again.
+        // A reconfiguration may drop a tuple that few replicas have stored. Its creator then sends
+        // it again.
         let is_rewritable = change.change == Written && change.id.version() == 0;
         let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
         if delivered

@@ -1,6 +1,6 @@
-//! Limits the work that one input may cause at a correct replica: the messages that it sends, and its memory
-//! allocations. Unlike time, both are the same in each run of a seed. If one client can make this work grow,
-//! all clients pay for it.
+//! Limits the work that one input may cause at a correct replica: the messages that it sends, and
+//! its memory allocations. Unlike time, both are the same in each run of a seed. If one client can
+//! make this work grow, all clients pay for it.
 
 use std::collections::VecDeque;
 use std::panic::{self, AssertUnwindSafe};
@@ -8,10 +8,12 @@ use std::panic::{self, AssertUnwindSafe};
 use bts_core::ids::Lsn;
 use bts_core::replica::{Input, Outputs};
 
-/// Messages that one input may cause. A `Synced` may cause as many again for each input that waited for it, and a `Tick` for each
-/// peer, because each of its timers may repeat a request to all of them.
+/// Messages that one input may cause. A `Synced` may cause as many again for each input that waited
+/// for it, and a `Tick` for each peer, because each of its timers may repeat a request to all of
+/// them.
 const MESSAGES_MAX: u64 = 256;
-/// Allocations that one input may cause. A take request that removes some hundreds of contents of one entry needs the most.
+/// Allocations that one input may cause. A take request that removes some hundreds of contents of
+/// one entry needs the most.
 const ALLOCATIONS_MAX: u64 = 40_000;
 
 /// Measures the work of one replica.
@@ -22,7 +24,8 @@ pub(crate) struct WorkLimits {
 }
 
 impl WorkLimits {
-    /// Passes an input to `handle`. If the input caused too much work, returns a description of that work.
+    /// Passes an input to `handle`. If the input caused too much work, returns a description of
+    /// that work.
     pub(crate) fn watch(
         &mut self,
         input: Input,

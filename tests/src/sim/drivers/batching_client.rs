@@ -1,5 +1,5 @@
-//! A client that batches its messages: it waits for a while, and then signs all new ones with one signature. The real
-//! client does so while it has more input to read.
+//! A client that batches its messages: it waits for a while, and then signs all new ones with one
+//! signature. The real client does so while it has more input to read.
 
 use bts_core::client::{self, Client};
 use bts_core::time::{Span, Time};
@@ -14,7 +14,8 @@ pub struct BatchingClient {
 }
 
 impl BatchingClient {
-    /// Creates a client that waits for `within` before it signs. If `within` is 0, it signs at once.
+    /// Creates a client that waits for `within` before it signs. If `within` is 0, it signs at
+    /// once.
     pub fn new(client: Client, within: Span) -> Self {
         Self {
             client,

@@ -1,5 +1,5 @@
-//! The handshakes of new connections. They decide which replicas connect to each other, and when a replica begins to serve (R-1.2,
-//! A8).
+//! The handshakes of new connections. They decide which replicas connect to each other, and when a
+//! replica begins to serve (R-1.2, A8).
 
 use bts_core::ids::ReplicaId;
 use bts_core::peer_wals::{WalLoss, WalVerdict};
@@ -51,8 +51,8 @@ impl World {
             .is_ok()
     }
 
-    /// Lets a replica check the write-ahead log of a peer, and store the state of that log. Skips the check if either replica has
-    /// no supervisor.
+    /// Lets a replica check the write-ahead log of a peer, and store the state of that log. Skips
+    /// the check if either replica has no supervisor.
     fn check_wal(&mut self, id: ReplicaId, peer: ReplicaId) -> Result<(), WalLoss> {
         let other = &self.replicas[&peer];
         let presented = other.supervisor.as_ref().map(|_| other.disk.wal().clone());
@@ -71,8 +71,9 @@ impl World {
         }
     }
 
-    /// Checks that enough peers durably remember the log of a replica that begins to serve. If the replica loses this log, they
-    /// reject the next one (A8). Faulty peers count as if they remembered it.
+    /// Checks that enough peers durably remember the log of a replica that begins to serve. If the
+    /// replica loses this log, they reject the next one (A8). Faulty peers count as if they
+    /// remembered it.
     fn check_remembered(&mut self, id: ReplicaId) {
         let Some(configuration) = self.configuration_of(Node::Replica(id)) else {
             return;

@@ -8,7 +8,8 @@ use crate::sim::environment::cpu::Cpu;
 use crate::sim::world::World;
 
 impl World {
-    /// Lets the inputs of a replica take time from now on. `per_mille` is its speed, in thousandths of the full speed.
+    /// Lets the inputs of a replica take time from now on. `per_mille` is its speed, in thousandths
+    /// of the full speed.
     pub fn limit_cpu(&mut self, id: ReplicaId, per_mille: u64) {
         let cpu = &mut self.node(id).cpu;
         cpu.get_or_insert_with(|| Cpu::new(per_mille)).per_mille = per_mille;

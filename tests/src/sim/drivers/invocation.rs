@@ -57,8 +57,8 @@ impl KeyCall {
 pub(crate) type SwapResults = Arc<Mutex<BTreeMap<Tuple, Option<NewTuple>>>>;
 
 impl Invocation {
-    /// Derives the taken entry from the replacement in a take request. This is necessary because the observer may never have seen
-    /// the entry of a malicious client.
+    /// Derives the taken entry from the replacement in a take request. This is necessary because
+    /// the observer may never have seen the entry of a malicious client.
     pub(crate) fn offered(&self, take: &TakeRequest) -> Option<TupleVersion> {
         let swap_results = self.swap_results.lock().expect("not poisoned");
         let mut tuples = swap_results
@@ -125,8 +125,8 @@ impl fmt::Display for Invocation {
     }
 }
 
-/// Returns the space of an operation, its call, whether it blocks, and the operation itself. In the returned operation, the
-/// function of a swap also stores its results in `swap_results`.
+/// Returns the space of an operation, its call, whether it blocks, and the operation itself. In the
+/// returned operation, the function of a swap also stores its results in `swap_results`.
 pub(crate) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, bool, Op) {
     match op {
         Op::Out {

@@ -1,4 +1,5 @@
-//! Connections between nodes, and their faults: resets, cuts, and messages that a test delays or drops.
+//! Connections between nodes, and their faults: resets, cuts, and messages that a test delays or
+//! drops.
 
 use bts_core::{client, replica};
 
@@ -30,8 +31,8 @@ impl World {
         }
     }
 
-    /// Ends a connection. The dialer learns of the end after a delay, and then connects again. If the dialer is a client, the
-    /// replica learns of the end too.
+    /// Ends a connection. The dialer learns of the end after a delay, and then connects again. If
+    /// the dialer is a client, the replica learns of the end too.
     pub fn reset(&mut self, link: Link) {
         if !self.network.is_up(link) {
             return;
@@ -171,7 +172,8 @@ impl World {
         self.plan(at_us, Event::Connect(link));
     }
 
-    /// Opens a connection, if both ends accept it. The dialer learns of the connection up to 2 ms later.
+    /// Opens a connection, if both ends accept it. The dialer learns of the connection up to 2 ms
+    /// later.
     pub(crate) fn on_connect(&mut self, link: Link) {
         let (dialer, listener) = link;
         let both_alive = self.is_alive(dialer) && self.is_alive(listener);
@@ -226,7 +228,8 @@ impl World {
         }
     }
 
-    /// Ends a connection, and plans no new one. Returns the microseconds within which all notices arrive.
+    /// Ends a connection, and plans no new one. Returns the microseconds within which all notices
+    /// arrive.
     fn close_link(&mut self, link: Link) -> u64 {
         self.network.close(link);
         let (dialer, listener) = link;

@@ -48,7 +48,8 @@ impl World {
         let takes = self.observer.coverage.count("take");
         let sent = self.observer.sent_entries().len();
         self.drive_client(client, client::Input::Invoke(handle, op));
-        // The client may send entries of earlier operations at the same time, because it signs several together.
+        // The client may send entries of earlier operations at the same time, because it signs
+        // several together.
         let invocation = &mut self.invocations[handle.0 as usize];
         let mut new = self.observer.sent_entries().iter().skip(sent);
         let own =
@@ -121,7 +122,8 @@ impl World {
         }
     }
 
-    /// Continues a listing with its next part. Returns the outcome of the whole operation when there is one.
+    /// Continues a listing with its next part. Returns the outcome of the whole operation when
+    /// there is one.
     fn join_parts(&mut self, handle: Handle, outcome: Outcome) -> Option<Outcome> {
         let Outcome::Listed(part) = outcome else {
             return Some(outcome);
@@ -152,8 +154,8 @@ impl World {
         None
     }
 
-    /// Checks that the positions in a listing ascend. Returns each version once: one with contents of different ranks may
-    /// be in several parts.
+    /// Checks that the positions in a listing ascend. Returns each version once: one with
+    /// contents of different ranks may be in several parts.
     fn check_order(&mut self, mut listed: Vec<FoundVersion>) -> Vec<FoundVersion> {
         let rank = |found: &FoundVersion| found.attributes.as_ref()?.rank;
         let positions = listed.iter().map(|found| position(&found.id, rank(found)));
@@ -187,8 +189,9 @@ impl World {
         }
     }
 
-    /// Returns the history so far. It contains the operations of correct clients. Other changes appear as ghosts: those by
-    /// malicious clients, and those that correct clients made in the background.
+    /// Returns the history so far. It contains the operations of correct clients. Other changes
+    /// appear as ghosts: those by malicious clients, and those that correct clients made in the
+    /// background.
     pub fn history(&self) -> Vec<Operation> {
         let invocations = self.invocations.iter().filter(|i| i.call != Call::Ghost);
         let mut history: Vec<_> = invocations.clone().map(|i| self.operation(i)).collect();
@@ -225,11 +228,13 @@ impl World {
         }
     }
 
-    /// Returns the possible effects of an unanswered operation: the write of its entry, or the win of one of its take requests.
+    /// Returns the possible effects of an unanswered operation: the write of its entry, or the win
+    /// of one of its take requests.
     fn possible(&self, invocation: &Invocation) -> Vec<Effect> {
         let client = self.clients[invocation.client].identity;
         let written = self.observer.sent_entries().iter().filter(|entry| {
-            // Ids are compared, because the client may have written back an equal tuple that it had taken.
+            // Ids are compared, because the client may have written back an equal tuple that it had
+            // taken.
             let is_its = invocation.entry.as_ref() == Some(&entry.id);
             is_its && !self.is_acknowledged(&entry.id)
         });
@@ -257,7 +262,8 @@ impl World {
             .any(|(_, outcome)| matches!(outcome, Outcome::Written(written, _) if written == id))
     }
 
-    /// Returns ghosts for the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
+    /// Returns ghosts for the entries that clients wrote again after a cancelled `in` had taken
+    /// them (R-4.3b).
     fn rewritten_entries(&self, history: &[Operation]) -> Vec<Operation> {
         let known: Vec<_> = history.iter().flat_map(all_written).collect();
         let own = self.observer.sent_entries().iter();

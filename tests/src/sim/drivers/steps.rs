@@ -88,7 +88,8 @@ impl World {
         self.carry_out(id, out);
     }
 
-    /// In half of the random runs, verifies a message as the network thread of a correct replica does.
+    /// In half of the random runs, verifies a message as the network thread of a correct replica
+    /// does.
     fn precheck(
         &self,
         id: ReplicaId,

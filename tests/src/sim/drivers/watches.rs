@@ -1,4 +1,5 @@
-//! Passes the pages and events of watches to their [checks](crate::sim::checks::watch_check). Each client has at most one watch.
+//! Passes the pages and events of watches to their [checks](crate::sim::checks::watch_check). Each
+//! client has at most one watch.
 
 use bts_core::client::{Input, WatchEvent};
 use bts_core::ids::ReplicaId;
@@ -20,7 +21,8 @@ impl World {
             .expect("the client has begun a watch")
     }
 
-    /// Checks that each running watch starts, and delivers all changes so far or warns. Then cancels the watch.
+    /// Checks that each running watch starts, and delivers all changes so far or warns. Then
+    /// cancels the watch.
     pub fn end_watches(&mut self) {
         for client in self.watches.keys().copied().collect::<Vec<_>>() {
             let handle = self.watch(client).handle;
@@ -46,7 +48,8 @@ impl World {
         }
     }
 
-    /// Notes a page that a client receives. A correct replica has a gap only if it has dropped removals or log records.
+    /// Notes a page that a client receives. A correct replica has a gap only if it has dropped
+    /// removals or log records.
     pub(crate) fn on_journal(&mut self, client: usize, from: ReplicaId, page: &JournalPage) {
         let Some(watch) = self
             .watches

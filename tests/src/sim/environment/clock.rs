@@ -1,4 +1,5 @@
-//! Simulated clocks. Each machine has its own clock, whose start and speed may differ from those of others.
+//! Simulated clocks. Each machine has its own clock, whose start and speed may differ from those of
+//! others.
 
 use bts_core::time::Time;
 
@@ -11,7 +12,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock that shows `offset_us` at first, and advances by `rate` microseconds in 1000 microseconds of virtual time.
+    /// Creates a clock that shows `offset_us` at first, and advances by `rate` microseconds in 1000
+    /// microseconds of virtual time.
     pub fn new(offset_us: u64, rate: u64) -> Self {
         assert!(rate > 0, "a clock that stands still");
         Self { offset_us, rate }
@@ -23,7 +25,8 @@ impl Clock {
         Time::from_micros(self.offset_us + passed as u64)
     }
 
-    /// Returns the first virtual time at which the clock shows `local` or more, or `None` if that exceeds 64 bits.
+    /// Returns the first virtual time at which the clock shows `local` or more, or `None` if that
+    /// exceeds 64 bits.
     pub fn when(&self, local: Time) -> Option<u64> {
         let passed = u128::from(local.as_micros().saturating_sub(self.offset_us));
         u64::try_from((passed * 1000).div_ceil(u128::from(self.rate))).ok()

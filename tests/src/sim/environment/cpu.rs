@@ -1,5 +1,6 @@
-//! The processor of a simulated replica. Each input takes time, and the others wait meanwhile, so that overload replays from a
-//! seed. The time is shared as in the server: peers and clients get equal parts, and each tick waits as long as the last one took.
+//! The processor of a simulated replica. Each input takes time, and the others wait meanwhile, so
+//! that overload replays from a seed. The time is shared as in the server: peers and clients get
+//! equal parts, and each tick waits as long as the last one took.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -129,7 +130,8 @@ impl Cpu {
         None
     }
 
-    /// Returns how long the messages of this many peers have been waiting, if the replica does not know it yet.
+    /// Returns how long the messages of this many peers have been waiting, if the replica does not
+    /// know it yet.
     pub(crate) fn backlog(&mut self, now_us: u64, peers: usize) -> Option<Input> {
         let oldest = self.peers.queues.values().filter_map(VecDeque::front);
         let mut arrivals: Vec<_> = oldest.map(|(at_us, _)| *at_us).collect();

@@ -1,4 +1,5 @@
-//! A simulated disk: the durable state of a replica. After a restart, any of the obsolete records may be deleted.
+//! A simulated disk: the durable state of a replica. After a restart, any of the obsolete records
+//! may be deleted.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ pub struct Disk {
     is_accepted: bool,
     peers: Peers,
     records: Vec<(Lsn, Record)>,
-    /// Pairs of record numbers. The second record is obsolete, and may be deleted when the first one is durable.
+    /// Pairs of record numbers. The second record is obsolete, and may be deleted when the first
+    /// one is durable.
     obsolete: Vec<(Lsn, Lsn)>,
 }
 
@@ -130,8 +132,8 @@ impl Disk {
         }
     }
 
-    /// Allows [`Self::clean`] to delete these records once the record `after` is durable. That record need not end a batch, because
-    /// a part of a batch may survive a power failure.
+    /// Allows [`Self::clean`] to delete these records once the record `after` is durable. That
+    /// record need not end a batch, because a part of a batch may survive a power failure.
     pub fn mark_obsolete(&mut self, obsolete: &[Lsn], after: Lsn) {
         let pairs = obsolete.iter().map(|obsolete| (after, *obsolete));
         self.obsolete.extend(pairs);
@@ -151,8 +153,8 @@ impl Disk {
         self.obsolete.retain(|(after, _)| *after <= last);
     }
 
-    /// Deletes a random subset of the obsolete records, and returns how many it deleted. The last record stays, because record
-    /// numbers must rise.
+    /// Deletes a random subset of the obsolete records, and returns how many it deleted. The last
+    /// record stays, because record numbers must rise.
     pub fn clean(&mut self, rng: &mut Rng) -> usize {
         let last = self.position();
         let mut kept: BTreeSet<_> = self.records.iter().map(|(lsn, _)| *lsn).collect();

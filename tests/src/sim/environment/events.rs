@@ -1,4 +1,5 @@
-//! The event queue. Events happen in the order of time, and then in the order in which they were planned.
+//! The event queue. Events happen in the order of time, and then in the order in which they were
+//! planned.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use crate::kit::node::Node;
 pub(crate) enum Event<W> {
     Arrival(Delivery),
     Connect(Link),
-    /// A machine learns that a connection began or ended. Or a client learns that its application consumed an event of a watch.
+    /// A machine learns that a connection began or ended. Or a client learns that its application
+    /// consumed an event of a watch.
     Notice(Node, Notice),
     Synced(ReplicaId),
     Tick(Node),

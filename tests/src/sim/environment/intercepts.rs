@@ -8,7 +8,8 @@ use crate::kit::node::Envelope;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interception(usize);
 
-/// All interceptions of a run. An interception that has ended stays in the list, so that the handles of the others stay valid.
+/// All interceptions of a run. An interception that has ended stays in the list, so that the
+/// handles of the others stay valid.
 #[derive(Default)]
 pub(crate) struct Intercepts(Vec<Intercept>);
 

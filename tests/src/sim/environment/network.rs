@@ -1,7 +1,9 @@
-//! The simulated network. It computes whether and when a message arrives. The caller plans the arrival.
+//! The simulated network. It computes whether and when a message arrives. The caller plans the
+//! arrival.
 //!
-//! The real transport is reliable and ordered within a connection: a cut delays messages, and only the end of a connection loses
-//! them. [`NetworkConditions`] can also lose, duplicate and reorder messages, because the state machines must tolerate that.
+//! The real transport is reliable and ordered within a connection: a cut delays messages, and only
+//! the end of a connection loses them. [`NetworkConditions`] can also lose, duplicate and reorder
+//! messages, because the state machines must tolerate that.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -78,8 +80,8 @@ pub struct Network {
     rng: Rng,
 }
 
-/// Returns the connection over which `from` sends to `to`. Replicas answer clients on the connections of the clients. Peers use
-/// one connection for each direction.
+/// Returns the connection over which `from` sends to `to`. Replicas answer clients on the
+/// connections of the clients. Peers use one connection for each direction.
 pub fn link_of(from: Node, to: Node) -> Link {
     match (from, to) {
         (Node::Replica(_), Node::Client(_)) => (to, from),
@@ -190,7 +192,8 @@ impl Network {
         std::iter::repeat_n(envelope, copies).map(arrive).collect()
     }
 
-    /// Returns the delays of the copies of a message that needs no lasting connection. A cut loses the message.
+    /// Returns the delays of the copies of a message that needs no lasting connection. A cut loses
+    /// the message.
     pub fn delays(&mut self, from: Node, to: Node) -> Vec<u64> {
         if self.is_blocked(from, to) || self.rng.chance(self.conditions.lose_per_mille) {
             return Vec::new();

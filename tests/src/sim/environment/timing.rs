@@ -4,12 +4,12 @@ use bts_core::time::Time;
 
 use super::clock::Clock;
 
-/// A machine that requests more ticks than this at one instant is stuck. A replica splits long work into many ticks, and
-/// these take no virtual time.
+/// A machine that requests more ticks than this at one instant is stuck. A replica splits long work
+/// into many ticks, and these take no virtual time.
 const TICKS_AT_ONCE_MAX: u32 = 1000;
 
-/// The clock, the pauses and the next tick of one machine. Values that end in `_us` are virtual time, and [`Time`] is what the
-/// machine's clock shows.
+/// The clock, the pauses and the next tick of one machine. Values that end in `_us` are virtual
+/// time, and [`Time`] is what the machine's clock shows.
 #[derive(Debug)]
 pub(crate) struct Timing {
     clock: Clock,
@@ -69,7 +69,8 @@ impl Timing {
         }
     }
 
-    /// Sets when the machine wants its next tick. Returns when to plan the tick, unless that is planned already.
+    /// Sets when the machine wants its next tick. Returns when to plan the tick, unless that is
+    /// planned already.
     pub(crate) fn arm(&mut self, now_us: u64, deadline: Option<Time>) -> Option<u64> {
         let wanted = deadline
             .and_then(|at| self.clock.when(at))

@@ -1,5 +1,5 @@
-//! Backups and restores with files. A backup has each acknowledged file, although clients remove files meanwhile. It lacks
-//! only those that the run has destroyed.
+//! Backups and restores with files. A backup has each acknowledged file, although clients
+//! remove files meanwhile. It lacks only those that the run has destroyed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +74,8 @@ pub(super) async fn save(stage: &Stage) -> Saved {
     }
 }
 
-/// Checks that a backup that has begun, and one that is about to, keep no file that was written later.
+/// Checks that a backup that has begun, and one that is about to, keep no file that was written
+/// later.
 pub(super) async fn check_deletion_beside_pins(stage: &Stage) {
     let mut rng = stage.rng();
     if !rng.chance(200) {
@@ -102,7 +103,8 @@ pub(super) async fn check_deletion_beside_pins(stage: &Stage) {
     release(stage, next);
 }
 
-/// Pins the files, ends the generation, and merges the snapshots. Returns the connection of the pins, and the saved state.
+/// Pins the files, ends the generation, and merges the snapshots. Returns the connection of the
+/// pins, and the saved state.
 async fn begin(stage: &Stage) -> (Asker, Arc<Configuration>, MemoryFiles) {
     let asker = pin(stage).await;
     let ending = stage.configuration();
@@ -170,7 +172,8 @@ async fn copy(stage: &Stage, asker: Asker, file: &FileRef) -> Option<Vec<Block>>
             stage.mark("backup without a lost file");
             return None;
         }
-        // If the anchor of a lost file is removed meanwhile, the real backup fails, and the next one succeeds.
+        // If the anchor of a lost file is removed meanwhile, the real backup fails, and the next
+        // one succeeds.
         if is_destroyed && !stage.ledger().kept.values().any(|kept| kept.name == name) {
             return None;
         }
@@ -180,7 +183,8 @@ async fn copy(stage: &Stage, asker: Asker, file: &FileRef) -> Option<Vec<Block>>
 }
 
 impl Saved {
-    /// Starts a cluster from the backup, with the replicas of the plan. The ledger has the files that it must keep.
+    /// Starts a cluster from the backup, with the replicas of the plan. The ledger has the files
+    /// that it must keep.
     pub(super) fn restore(self, plan: &Plan) -> (World, Ledger) {
         let mut ledger = Ledger::default();
         let setup = plan.setup();

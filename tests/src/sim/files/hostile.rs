@@ -1,5 +1,6 @@
-//! A client that tries to get a stored anchor for a file that the replicas lack, to use up their room, and to exceed its rights.
-//! Each anchor with a certificate that it gets counts as acknowledged, so that the checks demand its file.
+//! A client that tries to get a stored anchor for a file that the replicas lack, to use up their
+//! room, and to exceed its rights. Each anchor with a certificate that it gets counts as
+//! acknowledged, so that the checks demand its file.
 
 use bts_core::expiry::Patch;
 use bts_core::file::{
@@ -40,8 +41,9 @@ pub(super) async fn attack(stage: &Stage) {
     }
 }
 
-/// Sends a file to one replica, and tries to make the replicas forward much more: again and again, under another lease, to
-/// itself, to replicas that it has not asked, and after it has left. The world checks what they do.
+/// Sends a file to one replica, and tries to make the replicas forward much more: again and again,
+/// under another lease, to itself, to replicas that it has not asked, and after it has left. The
+/// world checks what they do.
 async fn abuse_forwarding(stage: &Stage, rng: &mut Rng) -> Option<()> {
     stage.mark("attack: forwarding");
     let content = Content::long(rng);
@@ -131,7 +133,8 @@ async fn reuse_signatures(stage: &Stage, content: Content) -> Option<()> {
     second.attach(stage, &certificate).await.then_some(())
 }
 
-/// Lets the entry name something else until the replicas have deleted the file, and then shows the signatures.
+/// Lets the entry name something else until the replicas have deleted the file, and then shows the
+/// signatures.
 async fn swap_away_and_back(stage: &Stage, content: Content, rng: &mut Rng) -> Option<()> {
     stage.mark("attack: a file that returns to its entry");
     let mut upload = Upload::begin(stage, HOSTILE, content).await?;

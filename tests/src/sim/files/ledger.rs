@@ -1,7 +1,9 @@
 //! Which files must exist, and the checks that run all the time:
 //!
-//! * A correct replica has each acknowledged file, unless the run has destroyed all its copies on purpose.
-//! * A replica that is ready has each file, except new ones that it is fetching. Clients alone make no replica unready.
+//! * A correct replica has each acknowledged file, unless the run has destroyed all its copies on
+//!   purpose.
+//! * A replica that is ready has each file, except new ones that it is fetching. Clients alone make
+//!   no replica unready.
 //! * No replica fetches a file for which nobody has had a certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,8 @@ use crate::sim::world::World;
 
 /// The time in which a decision reaches each replica that runs, in microseconds.
 const SPREAD_US: u64 = 3_000_000;
-/// The time for which a replica may lack a new file without getting any block, and still be ready.
+/// The time for which a replica may lack a new file without getting any block, and still be ready
+///
 const RECENT_US: u64 = 30_000_000;
 
 #[derive(Debug, Default)]
@@ -135,7 +138,8 @@ impl World {
             .all(|name| named.contains(name))
     }
 
-    /// Returns whether a replica runs in the newest configuration, and its peers accept its write-ahead log.
+    /// Returns whether a replica runs in the newest configuration, and its peers accept its
+    /// write-ahead log.
     pub(super) fn takes_part(&self, id: ReplicaId) -> bool {
         let node = &self.replicas[&id];
         node.alive

@@ -1,7 +1,9 @@
-//! Random runs with files. Clients write, read and remove files, and one client attacks. Up to `f` replicas lie
-//! about files, and others crash. An operator follows the procedures of the manual, and waits for nothing else than it says.
+//! Random runs with files. Clients write, read and remove files, and one client
+//! attacks. Up to `f` replicas lie about files, and others crash. An operator follows the
+//! procedures of the manual, and waits for nothing else than it says.
 //!
-//! The actors are async functions, which are polled after each event of the [`World`]. A restore begins a new world.
+//! The actors are async functions, which are polled after each event of the [`World`]. A restore
+//! begins a new world.
 //!
 //! | module | contents |
 //! |---|---|
@@ -156,7 +158,8 @@ async fn crash_replicas(stage: &Stage) {
     }
 }
 
-/// Checks that all correct replicas get all files, and that they delete the removed ones, although a backup never ends.
+/// Checks that all correct replicas get all files, and that they delete the removed ones, although
+/// a backup never ends.
 async fn finish(stage: &Stage) {
     operator::await_all_copies(stage).await;
     backup::check_deletion_beside_pins(stage).await;

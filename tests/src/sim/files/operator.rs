@@ -1,4 +1,5 @@
-//! The procedures of `docs/operations.md`. The operator goes on as soon as `bts admin` would print `done`.
+//! The procedures of `docs/operations.md`. The operator goes on as soon as `bts admin` would print
+//! `done`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,7 +112,8 @@ async fn replace(stage: &Stage, rng: &mut Rng) {
     stage.say(|| format!("the replicas become {new:?}"));
     let change = stage.world().change_to(Some(&new));
     apply(stage, &change).await;
-    // A removed replica also supplies the transition and the initial state, for which the command waits.
+    // A removed replica also supplies the transition and the initial state, for which the command
+    // waits.
     stage.await_all_replicas().await;
     for id in old.into_iter().filter(|id| !new.contains(id)) {
         stage.ledger().retired.insert(id);
@@ -239,7 +241,8 @@ fn report_in(reply: FileReply) -> Option<FileReport> {
 }
 
 impl World {
-    /// Returns the change to these replicas, with as many faults as they tolerate. `None` changes nothing.
+    /// Returns the change to these replicas, with as many faults as they tolerate. `None` changes
+    /// nothing.
     fn change_to(&self, replicas: Option<&[ReplicaId]>) -> ConfigurationChange {
         let ending = &self.configuration;
         let members = self.members(ending);

@@ -13,7 +13,8 @@ use crate::sim::setup::{Setup, public};
 /// The numbers of the correct clients, and that of the hostile one.
 pub(super) const WRITERS: [usize; 2] = [0, 1];
 pub(super) const HOSTILE: usize = 2;
-/// What the two zones share. The correct clients never need more than the quarter that is reserved for their zone.
+/// What the two zones share. The correct clients never need more than the quarter that is reserved
+/// for their zone.
 pub(super) const TOTAL_BYTES: u64 = 32 << 20;
 
 #[derive(Clone, Debug)]
@@ -26,7 +27,8 @@ pub(super) struct Plan {
     /// The lies of the replicas with the lowest numbers.
     pub(super) liars: Vec<FileLiar>,
     pub(super) forwarding_liars: Vec<ForwardingLiar>,
-    /// Whether some files are long enough for pipelines. Over slow links, their repairs would take too long.
+    /// Whether some files are long enough for pipelines. Over slow links, their repairs would take
+    /// too long.
     pub(super) has_long_files: bool,
     pub(super) files: FileSetup,
     /// The longest sync of a write-ahead log, in microseconds.
@@ -52,7 +54,8 @@ pub(super) enum Procedure {
     Checkpoint,
     /// Damages or removes a file at one replica.
     Damage,
-    /// Destroys all copies of a file, and makes a backup without it. Drops the file, unless a restore follows.
+    /// Destroys all copies of a file, and makes a backup without it. Drops the file, unless a
+    /// restore follows.
     LoseFile,
     Backup,
     /// Makes a backup, and continues with a cluster that starts from it.
@@ -113,7 +116,8 @@ impl Plan {
         }
     }
 
-    /// Returns whether nothing happens but the work of clients. Each replica must then stay ready.
+    /// Returns whether nothing happens but the work of clients. Each replica must then stay ready
+    ///
     pub(super) fn is_calm(&self) -> bool {
         let is_wait = |procedure: &Procedure| matches!(procedure, Procedure::Wait(_));
         self.procedures.iter().all(is_wait)

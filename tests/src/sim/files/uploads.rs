@@ -1,4 +1,5 @@
-//! Drives the real [`Uploader`] over a slow link, as `bts-client/src/large/transfer.rs` does.
+//! Drives the real [`Uploader`] over a slow link, as `bts-client/src/large/transfer.rs` does
+//!
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

@@ -65,7 +65,8 @@ pub(super) async fn write(stage: &Stage, client: usize) {
     }
 }
 
-/// Stores a long file as the library does, and a short one at exactly `q` replicas. Returns `None` if a change voids the signatures.
+/// Stores a long file as the library does, and a short one at exactly `q` replicas. Returns `None`
+/// if a change voids the signatures.
 pub(super) async fn store(stage: &Stage, client: usize, content: Content) -> Option<Upload> {
     let mut upload = Upload::begin(stage, client, content).await?;
     let mut configuration = stage.configuration();
@@ -256,7 +257,8 @@ impl Upload {
         }
     }
 
-    /// Sends the file to one replica after another, until `count` have signed or the signatures are void.
+    /// Sends the file to one replica after another, until `count` have signed or the signatures are
+    /// void.
     pub(super) async fn collect(
         &self,
         stage: &Stage,
@@ -328,7 +330,8 @@ impl Upload {
         }
     }
 
-    /// Replaces the present version by an anchor with this certificate. If that succeeds, the file counts as acknowledged.
+    /// Replaces the present version by an anchor with this certificate. If that succeeds, the file
+    /// counts as acknowledged.
     pub(super) async fn attach(&mut self, stage: &Stage, certificate: &StorageCertificate) -> bool {
         let stored = Anchor::tuple(self.content.root, certificate);
         if !self.swap(stage, stored).await {

@@ -1,7 +1,8 @@
-//! All that one replica has logged in a generation. A *position* is the state after the record with this number.
+//! All that one replica has logged in a generation. A *position* is the state after the record with
+//! this number.
 //!
-//! A reply is built at some position between the arrival of its request and its departure. So the history keeps each record, and
-//! answers when something became true.
+//! A reply is built at some position between the arrival of its request and its departure. So the
+//! history keeps each record, and answers when something became true.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -205,7 +206,8 @@ impl History {
         }
     }
 
-    /// Returns the requests with this number, and when they arrived. A malicious client may send several.
+    /// Returns the requests with this number, and when they arrived. A malicious client may send
+    /// several.
     pub(super) fn requests(&self, from: ClientId, number: RequestId) -> &[(ClientBody, Lsn)] {
         self.requests
             .get(&(from, number))

@@ -1,7 +1,8 @@
 //! The guards of the messages of a replica.
 //!
-//! The specification has only durable state, and sends a message at the instant at which its guard holds. Real messages wait for the
-//! disk. So the guard must hold at some position between the arrival of the request and the last durable record.
+//! The specification has only durable state, and sends a message at the instant at which its guard
+//! holds. Real messages wait for the disk. So the guard must hold at some position between
+//! the arrival of the request and the last durable record.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -73,8 +74,9 @@ fn has_voted(view: &View, kind: VoteKind, statement: &Statement) -> bool {
     })
 }
 
-/// Checks `say_collected` and `say_entry_collected`. The collection of a swap has no record. So `collected_decision_is_not_kept`
-/// and `later_decisions_are_not_kept` hold if the replica may have collected these decisions.
+/// Checks `say_collected` and `say_entry_collected`. The collection of a swap has no record. So
+/// `collected_decision_is_not_kept` and `later_decisions_are_not_kept` hold if the replica may have
+/// collected these decisions.
 fn say_collected(view: &View, id: &VersionId, until: u64) -> Checked {
     // Only the end of an entry removes a version that no swap will ever reach.
     let is_removed = view.own.removed_at(&id.at(until.saturating_sub(1))) <= view.durable;
@@ -249,7 +251,8 @@ fn answer_still_empty(
     check: AbsenceCheckId,
     queried: Lsn,
 ) -> Checked {
-    // A correct client learns the check from round 1, which ensures `check_began_before_query`. A malicious one can guess it.
+    // A correct client learns the check from round 1, which ensures `check_began_before_query`. A
+    // malicious one can guess it.
     let Some((round_1, began)) = view.own.checks.get(&(client, check)) else {
         return Ok(());
     };

@@ -1,12 +1,13 @@
-//! Ties the code to the proof. Each record, message and snapshot of a correct replica is an action of the specification in
-//! `tests/proof`, and these checks fail at the first one whose guard does not hold. A violation has the name of the guard.
+//! Ties the code to the proof. Each record, message and snapshot of a correct replica is an action
+//! of the specification in `tests/proof`, and these checks fail at the first one whose guard does
+//! not hold. A violation has the name of the guard.
 //!
 //! * [`history`]: the state of a replica in the specification, computed from its records.
 //! * [`view`]: what the replicas of a generation have done together.
 //! * [`records`], [`messages`], [`snapshots`]: the guards.
 //!
-//! They compute the state and the quorum sizes themselves, so that they do not share these defects of bts-core. They trust its
-//! hashes, signatures, templates, policy and generations.
+//! They compute the state and the quorum sizes themselves, so that they do not share these defects
+//! of bts-core. They trust its hashes, signatures, templates, policy and generations.
 
 mod history;
 mod messages;
@@ -28,7 +29,8 @@ use state::Guards;
 use view::View;
 
 impl World {
-    /// Checks the guards from now on. Only random runs do, because directed tests also have more than `f` faults.
+    /// Checks the guards from now on. Only random runs do, because directed tests also have more
+    /// than `f` faults.
     pub(super) fn check_guards(&mut self) {
         self.guards = Some(Guards::default());
     }
@@ -88,7 +90,8 @@ impl World {
         }
     }
 
-    /// Notes that a replica has lost durable records. It is trusted again when it begins the log of a later generation.
+    /// Notes that a replica has lost durable records. It is trusted again when it begins the log of
+    /// a later generation.
     pub(super) fn note_lost_log(&mut self, id: ReplicaId) {
         let newest = self.node(id).host.newest_store;
         if let Some(guards) = &mut self.guards {
@@ -114,7 +117,8 @@ impl World {
         }
     }
 
-    /// Returns the history of a correct replica. It begins with the records that are on the disk at the first call.
+    /// Returns the history of a correct replica. It begins with the records that are on the disk at
+    /// the first call.
     fn history_of(&mut self, id: ReplicaId) -> Option<&mut History> {
         let node = self.replicas.get(&id)?;
         let generations = &mut self.guards.as_mut()?.generations;

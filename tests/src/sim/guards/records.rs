@@ -35,7 +35,8 @@ pub(super) fn check(view: &View, record: &Record) -> Checked {
     }
 }
 
-/// Checks a record that the replica no longer needs. This is the only trace of the collection of a swap.
+/// Checks a record that the replica no longer needs. This is the only trace of the collection of a
+/// swap.
 pub(super) fn check_obsolete(view: &View, lsn: Lsn) -> Checked {
     let mut decisions = view.own.decisions.values();
     match decisions.find(|(at, _)| *at == lsn) {

@@ -29,8 +29,8 @@ pub(super) fn check(view: &View, manifest: FileId, files: &dyn Files) -> Checked
     check_notes(view, items(&manifest, List::Notes, files))
 }
 
-/// Returns whether the replica may decide about this version while it restores its state for the snapshot. A single replica is a quorum,
-/// so its durable vote can suffice.
+/// Returns whether the replica may decide about this version while it restores its state for the
+/// snapshot. A single replica is a quorum, so its durable vote can suffice.
 fn may_decide_at_restore(view: &View, id: &VersionId) -> bool {
     view.configuration.size().replicas() == 1 && view.own.backed(id, view.durable).next().is_some()
 }

@@ -1,5 +1,5 @@
-//! The facts of the specification that concern several replicas. As there, a quorum constrains only its correct members: each
-//! faulty replica is assumed to have sent whatever is needed.
+//! The facts of the specification that concern several replicas. As there, a quorum constrains only
+//! its correct members: each faulty replica is assumed to have sent whatever is needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -69,7 +69,8 @@ impl View<'_> {
             || self.ballots(id, VoteKind::Commit).any(is_committed)
     }
 
-    /// Returns `justified` of `agreement.ivy`: whether any `P` promises allow this proposal.
+    /// Returns `justified` of `agreement.ivy`: whether any `P` promises allow this proposal
+    ///
     pub(super) fn is_justified(&self, id: &VersionId, ballot: Ballot, hash: TakeHash) -> bool {
         let sizes = self.sizes();
         let needed = sizes.all_but_f.saturating_sub(self.faulty);
@@ -107,7 +108,8 @@ impl View<'_> {
         first_votes.iter().map(usable).sum::<usize>() >= needed
     }
 
-    /// Returns whether `f+1` replicas have said that they have collected the decisions about these versions of an entry.
+    /// Returns whether `f+1` replicas have said that they have collected the decisions about these
+    /// versions of an entry.
     pub(super) fn peers_have_collected(&self, id: &VersionId, versions: Range<u64>) -> bool {
         self.count(|history| history.said_collected(id, &versions)) > self.sizes().faults
     }

@@ -1,4 +1,5 @@
-//! The simulator's state for changes of the configuration: the planned faults, and what its checks have seen.
+//! The simulator's state for changes of the configuration: the planned faults, and what its checks
+//! have seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +47,8 @@ pub(crate) struct Changes {
     pub(crate) hardship: Option<Hardship>,
     /// How many more times a process may crash while it writes the files of a change.
     pub(crate) crashes_left: u64,
-    /// Commit votes of ballots below this one are lost. Later ballots must then continue with a value that may have been decided.
+    /// Commit votes of ballots below this one are lost. Later ballots must then continue with a
+    /// value that may have been decided.
     pub(crate) commits_from: Ballot,
     /// The records of all generations that have ended, which attackers replay.
     pub(crate) past: Vec<Record>,
@@ -91,7 +93,8 @@ impl Changes {
 #[derive(Debug, Default)]
 pub(crate) struct ChangeCheck {
     pub(crate) approved: Vec<ConfigurationChange>,
-    /// The initial generations of the stores for which correct replicas have wished for a checkpoint.
+    /// The initial generations of the stores for which correct replicas have wished for a
+    /// checkpoint.
     pub(crate) checkpoint_wishes: Vec<u64>,
     /// The decided successors, by the generation that each begins.
     pub(crate) decided: BTreeMap<u64, Successor>,

@@ -100,7 +100,8 @@ impl World {
         }))
     }
 
-    /// Returns what a running replica knows about the logs. A Byzantine one pretends to have lost its own.
+    /// Returns what a running replica knows about the logs. A Byzantine one pretends to have lost
+    /// its own.
     pub(crate) fn wal_view(&self, id: ReplicaId) -> Option<WalView> {
         let node = &self.replicas[&id];
         let current = node.host.serves.as_ref()?;

@@ -1,4 +1,5 @@
-//! The fetches of replicators. A fetch asks one peer after another, and all fetches of a replica share its link.
+//! The fetches of replicators. A fetch asks one peer after another, and all fetches of a replica
+//! share its link.
 
 use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest, Lacking};
 use bts_core::ids::ReplicaId;
@@ -39,7 +40,8 @@ impl World {
         fetch.later(self, ROUND_TRIP_US, Fetch::ask);
     }
 
-    /// Returns the other current replicas, and the previous ones while files are inherited or lost, in a random order.
+    /// Returns the other current replicas, and the previous ones while files are inherited or lost,
+    /// in a random order.
     fn suppliers_of(&mut self, id: ReplicaId) -> Vec<ReplicaId> {
         let current = self.replicas[&id].host.reconfigurer.configuration();
         let mut peers = self.members(current);

@@ -54,7 +54,8 @@ pub(crate) struct FileHost<W> {
     pub(crate) uploads: BTreeMap<VersionId, SeenUpload>,
     /// The requests to each successor that have no reply.
     pub(crate) forwards: BTreeMap<PublicKey, VecDeque<(Forwarding, FileRequest)>>,
-    /// The number of the configuration in which this process last began to serve, and when it first did so.
+    /// The number of the configuration in which this process last began to serve, and when it first
+    /// did so.
     pub(crate) started: Option<(u64, u64)>,
     /// The damaged files that the replicator has not reported yet.
     pub(crate) unnoticed: BTreeSet<Digest>,

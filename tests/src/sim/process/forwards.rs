@@ -1,5 +1,6 @@
-//! Carries the blocks that replicas forward, and checks: a correct replica forwards and accepts blocks only while their writer is
-//! connected, forwards only those that it has got under the same lease, and at most twice as many.
+//! Carries the blocks that replicas forward, and checks: a correct replica forwards and
+//! accepts blocks only while their writer is connected, forwards only those that it has got under
+//! the same lease, and at most twice as many.
 
 use bts_core::file::{FileReply, FileRequest, WINDOW_BLOCKS};
 use bts_core::ids::{PublicKey, ReplicaId, VersionId};
@@ -17,7 +18,8 @@ impl World {
         }
     }
 
-    /// Notes a request that reaches a replica. Returns whether the replica may obey it, as far as says.
+    /// Notes a request that reaches a replica. Returns whether the replica may obey it, as far as
+    /// says.
     pub(crate) fn note_upload(
         &mut self,
         id: ReplicaId,

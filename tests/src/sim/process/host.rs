@@ -20,7 +20,8 @@ use crate::sim::setup::public;
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) key: PublicKey,
-    /// The configuration in which the replica runs. `None` if the replica has stopped for a change, or is on standby.
+    /// The configuration in which the replica runs. `None` if the replica has stopped for a change,
+    /// or is on standby.
     pub(crate) serves: Option<Arc<Configuration>>,
     pub(crate) files: BTreeMap<FileName, Vec<u8>>,
     pub(crate) archives: MemoryFiles,

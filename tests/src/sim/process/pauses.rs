@@ -1,4 +1,5 @@
-//! What a replica attests while it does not serve, and the means to make its pauses long and uneven.
+//! What a replica attests while it does not serve, and the means to make its pauses long
+//! and uneven.
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::{Attestation, PeerMessage};
@@ -13,8 +14,8 @@ impl World {
         &mut self.changes.hindrances
     }
 
-    /// Stops a replica as for a change that is given up, but at any time and without its peers. No safety may depend on the
-    /// difference.
+    /// Stops a replica as for a change that is given up, but at any time and without its peers. No
+    /// safety may depend on the difference.
     pub fn suspend(&mut self, id: ReplicaId, after_us: u64, span_us: u64) {
         self.after(after_us, move |world| world.stop_replica(id));
         self.after(after_us + span_us, move |world| world.resume_replica(id));
@@ -27,7 +28,8 @@ impl World {
         node.paused.witness.attest(asked_at, now)
     }
 
-    /// Lets a replica that runs the correct code count as faulty, so that a test may speak in its name.
+    /// Lets a replica that runs the correct code count as faulty, so that a test may speak in its
+    /// name.
     pub fn distrust(&mut self, id: ReplicaId) {
         self.node(id).correct = false;
         self.observer.distrust_replica(id);

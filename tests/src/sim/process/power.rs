@@ -19,8 +19,8 @@ use crate::sim::setup::incarnation;
 use crate::sim::world::{ReplicaNode, World};
 
 impl World {
-    /// Crashes a replica, and restarts it after `away_us`. Does nothing if the replica is down or paused. The postponed events of a
-    /// paused replica would arrive after the restart.
+    /// Crashes a replica, and restarts it after `away_us`. Does nothing if the replica is down or
+    /// paused. The postponed events of a paused replica would arrive after the restart.
     pub fn crash_for(&mut self, id: ReplicaId, away_us: u64) {
         let now_us = self.now_us();
         let runs = |node: &ReplicaNode| node.alive && node.timing.postponed(now_us).is_none();
@@ -30,14 +30,16 @@ impl World {
         }
     }
 
-    /// Crashes a replica at about the time when its next write is synced, and restarts it after `away_us`.
+    /// Crashes a replica at about the time when its next write is synced, and restarts it after
+    /// `away_us`.
     pub fn crash_at_next_write(&mut self, id: ReplicaId, away_us: u64) {
         if let Some(node) = self.replicas.get_mut(&id) {
             node.crash_at_write = Some(away_us);
         }
     }
 
-    /// Crashes a replica, as `kill -9` or a power failure does. A random prefix of its unsynced records survives.
+    /// Crashes a replica, as `kill -9` or a power failure does. A random prefix of its unsynced
+    /// records survives.
     pub fn crash_replica(&mut self, id: ReplicaId) {
         self.trace(|| format!("{id} crashes"));
         if let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) {
@@ -48,8 +50,8 @@ impl World {
         self.end_links_of(Node::Replica(id));
     }
 
-    /// Keeps a random prefix of a replica's unsynced records. This covers the real store, in which all or nothing of the running
-    /// batch survives (`bts-replica/src/store/tests/crash.rs`).
+    /// Keeps a random prefix of a replica's unsynced records. This covers the real store, in which
+    /// all or nothing of the running batch survives (`bts-replica/src/store/tests/crash.rs`).
     pub(crate) fn lose_some_unsynced(&mut self, id: ReplicaId) {
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
@@ -133,7 +135,8 @@ impl World {
         self.run_supervisor(id);
     }
 
-    /// Replaces the state machine of a replica by one that has replayed its log. Returns the outputs of the replay.
+    /// Replaces the state machine of a replica by one that has replayed its log. Returns the
+    /// outputs of the replay.
     pub(crate) fn replay(&mut self, id: ReplicaId, run: u64) -> Option<replica::Outputs> {
         let now_us = self.now_us();
         let own = self.configuration_of(Node::Replica(id))?;
@@ -163,8 +166,9 @@ impl World {
         self.replicas.get(&id).map(|node| node.disk.copy())
     }
 
-    /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty disk. From then on the replica
-    /// counts as faulty, unless the disk is empty or `f+1` correct peers remember a longer log.
+    /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty
+    /// disk. From then on the replica counts as faulty, unless the disk is empty or `f+1` correct
+    /// peers remember a longer log.
     pub(crate) fn lose_log(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
         let is_whole = copy.is_none();
         let disk = copy.unwrap_or_else(|| Disk::new(Incarnation(self.rng.number())));
@@ -207,8 +211,8 @@ impl World {
         others.map(|(other, _)| *other)
     }
 
-    /// Returns whether each replica that lost records knows that its peers reject its log. Ignores losses that fewer than `f + 1`
-    /// of the `reached` replicas can notice.
+    /// Returns whether each replica that lost records knows that its peers reject its log. Ignores
+    /// losses that fewer than `f + 1` of the `reached` replicas can notice.
     pub(crate) fn rejects_lost_logs(&self, reached: &[ReplicaId]) -> bool {
         let mut lost = self
             .replicas
@@ -235,8 +239,9 @@ impl World {
         )
     }
 
-    /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the replica nor its peers can notice
-    /// that. All replicas must be serving, and no batch may be in flight.
+    /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the
+    /// replica nor its peers can notice that. All replicas must be serving, and no batch may be in
+    /// flight.
     pub fn lose_disk(&mut self, id: ReplicaId) {
         let empty = self.settled_disk(id);
         for (of, node) in &mut self.replicas {

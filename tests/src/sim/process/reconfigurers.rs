@@ -1,7 +1,8 @@
-//! The process around a replica. It runs the [`Reconfigurer`], which stops the replica and starts the next one.
+//! The process around a replica. It runs the [`Reconfigurer`], which stops the replica and starts
+//! the next one.
 //!
-//! The simulator names each process by its key number. State machines name a process by its *place*, its index in their
-//! configuration. The two numbers are equal in the first configuration.
+//! The simulator names each process by its key number. State machines name a process by its
+//! *place*, its index in their configuration. The two numbers are equal in the first configuration.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -50,8 +51,8 @@ impl World {
         }
     }
 
-    /// Returns whether both ends of a new connection serve the same configuration. If the configuration of the dialer has ended,
-    /// the listener shows the transition.
+    /// Returns whether both ends of a new connection serve the same configuration. If the
+    /// configuration of the dialer has ended, the listener shows the transition.
     pub(crate) fn share_configuration(&mut self, (dialer, listener): Link) -> bool {
         let (Node::Replica(to), Some(own)) = (listener, self.configuration_of(dialer)) else {
             return false;
@@ -78,7 +79,8 @@ impl World {
         }
     }
 
-    /// Returns the configuration of a node, or `None` for a replica that has stopped for a change or is on standby.
+    /// Returns the configuration of a node, or `None` for a replica that has stopped for a change
+    /// or is on standby.
     pub(crate) fn configuration_of(&self, node: Node) -> Option<Arc<Configuration>> {
         match node {
             Node::Replica(id) => self.replicas.get(&id)?.host.serves.clone(),
@@ -183,7 +185,8 @@ impl World {
         }
     }
 
-    /// Executes the file operations of a process. Returns false if the process crashes before, between or right after them.
+    /// Executes the file operations of a process. Returns false if the process crashes before,
+    /// between or right after them.
     fn store(&mut self, id: ReplicaId, mut writes: Vec<FileOp>) -> bool {
         let may_crash = !writes.is_empty() && self.node(id).correct && !self.is_healing();
         let crashes = may_crash && self.changes.crashes_left > 0 && self.rng.chance(150);
@@ -424,8 +427,8 @@ impl World {
         node.was_admitted |= accepted_by.len() >= node.configuration.size().weak_quorum();
         node.configuration = Arc::clone(&next);
         node.machine.on_transition(transition);
-        // A client that was never admitted cannot tell whether it is excluded or not yet added. Assume that its application gives
-        // up.
+        // A client that was never admitted cannot tell whether it is excluded or not yet added.
+        // Assume that its application gives up.
         if !node.was_admitted && !next.policy().admits(&node.identity.key) {
             return self.crash_client(number);
         }

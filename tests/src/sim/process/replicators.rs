@@ -1,7 +1,8 @@
-//! Drives the [`Replicator`] of each replica, as `bts-replica/src/files` does. Only a world that calls [`World::add_replicators`]
-//! has files.
+//! Drives the [`Replicator`] of each replica, as `bts-replica/src/files` does. Only a world that
+//! calls [`World::add_replicators`] has files.
 //!
-//! Checks that a correct replica signs for a file only if the file and its anchor are durable.
+//! Checks that a correct replica signs for a file only if the file and its anchor are durable
+//!
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -210,7 +211,8 @@ impl World {
         host.started = None;
         host.forwards.clear();
         host.disk.cut_power(rng);
-        // The next process cannot know of damage that this one has found but has not yet marked on the disk.
+        // The next process cannot know of damage that this one has found but has not yet marked on
+        // the disk.
         host.unnoticed.extend(host.disk.damaged());
         for Waiting(on_reply) in std::mem::take(&mut host.waiting).into_values() {
             on_reply(self, None);

@@ -1,8 +1,9 @@
-//! Writes the batches of the supervisors to the simulated disks. A batch with records takes the time of one sync, and others take
-//! no time.
+//! Writes the batches of the supervisors to the simulated disks. A batch with records takes the
+//! time of one sync, and others take no time.
 //!
-//! The states of the peers' write-ahead logs do not wait for their own batch. The disk stores them when the current batch ends, or
-//! at once for a handshake, because simulated handshakes take no time.
+//! The states of the peers' write-ahead logs do not wait for their own batch. The disk stores them
+//! when the current batch ends, or at once for a handshake, because simulated handshakes take no
+//! time.
 
 use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::peer_wals::WalVerdict;
@@ -58,13 +59,14 @@ impl World {
             self.tell_replicator(id, synced);
             self.run_supervisor(id);
         } else if position > Lsn(0) {
-            // The event was planned before a crash or a stop. The replica must tolerate a repeated `Synced`.
+            // The event was planned before a crash or a stop. The replica must tolerate a repeated
+            // `Synced`.
             self.drive_replica(id, Input::Synced(position));
         }
     }
 
-    /// Drops the unsynced records, rebuilds the replica from its disk, and disconnects its clients, as the server does. The
-    /// connections to its peers stay.
+    /// Drops the unsynced records, rebuilds the replica from its disk, and disconnects its clients,
+    /// as the server does. The connections to its peers stay.
     fn on_write_failed(&mut self, id: ReplicaId) {
         self.trace(|| format!("{id} cannot write"));
         self.observer.coverage.mark("failed write");
@@ -119,7 +121,8 @@ impl World {
 }
 
 impl ReplicaNode {
-    /// Passes the outputs of the replica through its supervisor. Byzantine replicas have no supervisor, and store nothing.
+    /// Passes the outputs of the replica through its supervisor. Byzantine replicas have no
+    /// supervisor, and store nothing.
     pub(crate) fn append(&mut self, now: Time, out: &mut Outputs) {
         let Some(supervisor) = &mut self.supervisor else {
             return assert!(out.records.is_empty(), "records without a supervisor");

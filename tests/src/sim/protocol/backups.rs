@@ -1,10 +1,12 @@
-//! Merges the snapshots of a backup like an operator. Faulty replicas write theirs late, from what has happened since.
+//! Merges the snapshots of a backup like an operator. Faulty replicas write theirs late,
+//! from what has happened since.
 //!
 //! * The snapshots of all correct replicas suffice.
-//! * The backup has each entry that was acknowledged before it began, unless an earlier take request or expiry has removed it.
+//! * The backup has each entry that was acknowledged before it began, unless an earlier take
+//!   request or expiry has removed it.
 //! * It has no entry, take request or expiry from after it.
-//! * It is one instant: a correct replica has voted for each winner before its snapshot, and no child has expired before its parent
-//!   was removed.
+//! * It is one instant: a correct replica has voted for each winner before its snapshot, and no
+//!   child has expired before its parent was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,7 +111,8 @@ impl World {
         }
     }
 
-    /// Returns a snapshot of the present state. A careful liar leaves out what names a later generation.
+    /// Returns a snapshot of the present state. A careful liar leaves out what names a later
+    /// generation.
     fn late_snapshot(&self, backup: &Backup, liar: ReplicaId, rng: &mut Rng) -> FileId {
         let logs = self.logs_of(backup.next.initial_generation());
         let mut log = rng.pick(&logs).cloned().unwrap_or_default();
@@ -187,7 +190,8 @@ impl World {
         lost.map_or(Ok(()), |id| Err(format!("loses {id}")))
     }
 
-    /// Checks that the parent of each expired content is removed. Otherwise a tuple could lack its file.
+    /// Checks that the parent of each expired content is removed. Otherwise a tuple could lack its
+    /// file.
     fn check_parents(
         &self,
         kept: &[TakeRequest],

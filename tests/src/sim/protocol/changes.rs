@@ -1,5 +1,6 @@
-//! The stage of a run in which operators change the configuration or make backups, and replicas make checkpoints
-//! 1 to 5 times in all. Clients work meanwhile, and faults continue.
+//! The stage of a run in which operators change the configuration or make backups
+//! and replicas make checkpoints, 1 to 5 times in all. Clients work meanwhile,
+//! and faults continue.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -89,8 +90,8 @@ impl Run {
         });
     }
 
-    /// Plans changes, a checkpoint or a backup, or several of them, and runs until a process knows the next configuration. Then
-    /// adds a [`StaleClient`].
+    /// Plans changes, a checkpoint or a backup, or several of them, and runs until a process knows
+    /// the next configuration. Then adds a [`StaleClient`].
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);
@@ -208,7 +209,8 @@ impl Run {
         ConfigurationChange::new(ending, members.collect(), ending.size().faults(), policy)
     }
 
-    /// Draws a change. It may replace replicas, change the size of the cluster, and exclude a client.
+    /// Draws a change. It may replace replicas, change the size of the cluster, and exclude a
+    /// client.
     fn draw_change(&self, unreliable: &[ReplicaId], rng: &mut Rng) -> ConfigurationChange {
         let (world, ending) = (&self.world, &self.world.configuration);
         let mut ids = world.members(ending);
@@ -301,7 +303,8 @@ impl World {
         }
     }
 
-    /// Lets the replicas make a checkpoint as soon as they can. Other faults may force them to give up some stops.
+    /// Lets the replicas make a checkpoint as soon as they can. Other faults may force them to give
+    /// up some stops.
     pub fn make_checkpoint(&mut self) {
         let store = self.configuration.initial_generation();
         let generation = self.configuration.generation().number;
@@ -328,7 +331,8 @@ impl World {
         operator.continue_in(self);
     }
 
-    /// Lets the replicas report their condition again and again, until the store of this generation has ended.
+    /// Lets the replicas report their condition again and again, until the store of this generation
+    /// has ended.
     fn keep_wishing(&mut self, ending: u64) {
         if self.configuration.initial_generation() == ending {
             for id in self.members(&self.configuration) {
@@ -351,8 +355,8 @@ impl World {
         }
     }
 
-    /// Plans the approvals of a group. Either each operator sends its approval to all replicas, or one of them sends both
-    /// approvals to a single replica.
+    /// Plans the approvals of a group. Either each operator sends its approval to all replicas, or
+    /// one of them sends both approvals to a single replica.
     pub(crate) fn plan_approvals(
         &mut self,
         group: [u16; 2],
@@ -374,7 +378,8 @@ impl World {
         one.continue_in(self);
     }
 
-    /// Plans that a thief shows the approval of one operator: alone, twice, or with that of a client.
+    /// Plans that a thief shows the approval of one operator: alone, twice, or with that of a
+    /// client.
     fn plan_theft(&mut self, mut change: ConfigurationChange, rng: &mut Rng) {
         change.policy.approvals = NonZeroU16::new(1);
         let mut thief = self.operator(THIEF, &change, rng);

@@ -1,5 +1,5 @@
-//! The parameters of the faults in a random run: what happens to the replicas that may be faulty, how often connections and
-//! machines fail, and which replicas reach each other in a phase.
+//! The parameters of the faults in a random run: what happens to the replicas that may be faulty,
+//! how often connections and machines fail, and which replicas reach each other in a phase.
 
 use bts_core::ids::ReplicaId;
 
@@ -25,9 +25,11 @@ pub enum ReplicaFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     pub at_us: u64,
-    /// The age of the copy with which the replica restarts. `None` if the replica restarts with an empty disk.
+    /// The age of the copy with which the replica restarts. `None` if the replica restarts with an
+    /// empty disk.
     pub copied_before_us: Option<u64>,
-    /// How long the replica is down, in addition to [`RESTART_US`](crate::kit::constants::RESTART_US).
+    /// How long the replica is down, in addition to
+    /// [`RESTART_US`](crate::kit::constants::RESTART_US).
     pub away_us: u64,
 }
 
@@ -42,7 +44,8 @@ impl Loss {
     }
 }
 
-/// Returns the replicas with numbers below `replicas` that stay correct, and do not crash forever, in a run with these faults.
+/// Returns the replicas with numbers below `replicas` that stay correct, and do not crash forever,
+/// in a run with these faults.
 pub fn always_correct(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
     let ends = |number: &u16| {
         use ReplicaFault::{Crash, Faulty, LosesDisk};

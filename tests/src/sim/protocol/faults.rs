@@ -86,8 +86,8 @@ pub(crate) fn plan_faults(params: &RunParams, rng: &mut Rng, world: &mut World) 
     }
 }
 
-/// Plans that the disk of one correct replica, or of all, is full for a while: completely, or except for the headroom.
-/// Records that were logged before still reach the disk.
+/// Plans that the disk of one correct replica, or of all, is full for a while: completely, or
+/// except for the headroom. Records that were logged before still reach the disk.
 fn plan_full_disk(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
     let ids = params.all_or_one(300, &mut rng);
@@ -127,7 +127,8 @@ fn plan_restart(params: &RunParams, rng: &mut Rng, world: &mut World) {
     });
 }
 
-/// Plans a cut: of one direction between two nodes, of both directions, or of one node from all others.
+/// Plans a cut: of one direction between two nodes, of both directions, or of one node from all
+/// others.
 fn plan_cut(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
     let at_us = rng.below(params.faults_us);

@@ -1,5 +1,6 @@
-//! The first start of a cluster (R-1.2, A8). The replicas start one after another with empty disks, and have not met before. Some
-//! correct ones crash early. Some replicas that may be faulty lose their disks, before or after a peer knows their logs.
+//! The first start of a cluster (R-1.2, A8). The replicas start one after another with empty disks,
+//! and have not met before. Some correct ones crash early. Some replicas that may be faulty lose
+//! their disks, before or after a peer knows their logs.
 
 use bts_core::ids::ReplicaId;
 use bts_core::replica::Replica;
@@ -28,8 +29,8 @@ pub struct FirstStart {
 }
 
 impl FirstStart {
-    /// Draws how `replicas` new replicas start within the first `faults_us` microseconds. Replaces some of the `replica_faults`
-    /// by the loss of a disk.
+    /// Draws how `replicas` new replicas start within the first `faults_us` microseconds. Replaces
+    /// some of the `replica_faults` by the loss of a disk.
     pub fn draw(
         replicas: u16,
         faults_us: u64,

@@ -1,4 +1,5 @@
-//! The operations on keys and the watches of random runs. They run beside the [workload](super::workload) on tuples.
+//! The operations on keys and the watches of random runs. They run beside the
+//! [workload](super::workload) on tuples.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +56,8 @@ impl Run {
         plan.continue_in(&mut self.world);
     }
 
-    /// Checks that contents with short TTLs expire and that watches are complete. Then `reader` reads all keys that were used.
+    /// Checks that contents with short TTLs expire and that watches are complete. Then `reader`
+    /// reads all keys that were used.
     pub(crate) fn end_keys(&mut self, reader: usize) {
         // The second round is for the replacements that patches have written.
         for _ in 0..2 {
@@ -146,7 +148,8 @@ impl KeyPlan {
         self.continue_in(world);
     }
 
-    /// Draws a read, or a write that replaces the version which the last operation has read or written.
+    /// Draws a read, or a write that replaces the version which the last operation has read or
+    /// written.
     fn next(&mut self, world: &World) -> Op {
         let mut known = self.last.and_then(|last| {
             let KeyCall { id, .. } = world.invocation(last).key.as_ref()?;
@@ -184,8 +187,8 @@ impl KeyPlan {
         }
     }
 
-    /// Draws the next content of a key: a permanent value, a value with a TTL that only this client may replace, a deletion, or a
-    /// value without attributes.
+    /// Draws the next content of a key: a permanent value, a value with a TTL that only this client
+    /// may replace, a deletion, or a value without attributes.
     fn content(&mut self, me: PublicKey) -> NewTuple {
         let held = Attributes {
             take: Some(vec![me]),
@@ -218,7 +221,8 @@ mod tests {
     use crate::sim::cluster::{Cluster, expiring, out, tuple};
     use crate::sim::protocol::params::RunParams;
 
-    /// The only replica loses an entry in a crash, the client gives up, and the check begins before the restart.
+    /// The only replica loses an entry in a crash, the client gives up, and the check begins before
+    /// the restart.
     #[test]
     fn keys_content_that_a_crash_has_lost_need_not_expire() {
         let mut cluster = Cluster::new(1, 0, &[]);

@@ -1,4 +1,5 @@
-//! Random runs of the protocol. `run` has the stages of a run, and `params` draws all else from its seed.
+//! Random runs of the protocol. `run` has the stages of a run, and `params` draws all else from its
+//! seed.
 
 pub(super) mod backups;
 pub(super) mod changes;

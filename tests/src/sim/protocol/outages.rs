@@ -1,5 +1,6 @@
-//! Outages: a replica votes for a swap, and then hears nothing until its peers have garbage-collected the decision. It must remove
-//! the version without that decision. Ordinary cuts rarely cause this, because they only delay the votes of the peers.
+//! Outages: a replica votes for a swap, and then hears nothing until its peers have
+//! garbage-collected the decision. It must remove the version without that decision.
+//! Ordinary cuts rarely cause this, because they only delay the votes of the peers.
 
 use super::run::Run;
 use crate::kit::node::{Envelope, Node};
@@ -9,8 +10,8 @@ use crate::sim::environment::network::link_of;
 const WAIT_MAX_US: u64 = 1_000_000;
 
 impl Run {
-    /// Runs through one outage of a correct replica. The queries of round 2 (R-4.2c) reach this replica only after it has caught
-    /// up, so that its absence checks span the outage.
+    /// Runs through one outage of a correct replica. The queries of round 2 (R-4.2c) reach this
+    /// replica only after it has caught up, so that its absence checks span the outage.
     pub(crate) fn outage(&mut self) {
         let mut rng = self.fork();
         let Some(&id) = rng.pick(&self.params.always_correct()) else {
@@ -31,7 +32,8 @@ impl Run {
         }
         self.run(rng.between(300_000, 900_000), |_| false);
 
-        // A reset loses the delayed votes and decisions. The connections of clients stay, and with them the absence checks.
+        // A reset loses the delayed votes and decisions. The connections of clients stay, and with
+        // them the absence checks.
         for peer in others
             .iter()
             .filter(|node| matches!(node, Node::Replica(_)))

@@ -1,5 +1,5 @@
-//! Draws the parameters of a run from its seed. Each run has only some kinds of faults, because a mix of all kinds can hide
-//! errors that one kind alone reveals (swarm testing).
+//! Draws the parameters of a run from its seed. Each run has only some kinds of faults, because a
+//! mix of all kinds can hide errors that one kind alone reveals (swarm testing).
 
 use std::fmt;
 
@@ -58,17 +58,19 @@ pub struct RunParams {
     pub speeds: Vec<u64>,
     /// How the replicas start, if the cluster is new.
     pub first_start: Option<FirstStart>,
-    /// How often a client's process is replaced by a new one with the same client key. Runs with phases replace none. If this is
-    /// not 0, all correct clients that still run close at the end of the run.
+    /// How often a client's process is replaced by a new one with the same client key. Runs with
+    /// phases replace none. If this is not 0, all correct clients that still run close at the end
+    /// of the run.
     pub successors: u64,
-    /// Number of outages (see `outages.rs`) with which the fault stage begins. Runs with phases have none.
+    /// Number of outages (see `outages.rs`) with which the fault stage begins. Runs with phases
+    /// have none.
     pub outages: u64,
     /// Whether clients also use keys, TTLs and watches.
     pub has_keys: bool,
 }
 
-// The hexadecimal constants are combined with the seed of a run. Each constant gives an independent random sequence, so that a new
-// kind of fault changes only the runs that have this fault.
+// The hexadecimal constants are combined with the seed of a run. Each constant gives an independent
+// random sequence, so that a new kind of fault changes only the runs that have this fault.
 const SUCCESSORS: u64 = 0x4e15;
 /// Runs in 1000 in which new processes replace those of clients.
 const SUCCESSORS_PER_MILLE: u64 = 300;
@@ -83,7 +85,8 @@ const OUTAGES: u64 = 0x07a6;
 const OUTAGES_PER_MILLE: u64 = 200;
 
 const NEW_CLUSTER: u64 = 0xbab1;
-/// Runs in 1000 that begin with a new cluster, among those without phases and with several replicas.
+/// Runs in 1000 that begin with a new cluster, among those without phases and with several
+/// replicas.
 const NEW_CLUSTER_PER_MILLE: u64 = 60;
 
 const THRIFTY: u64 = 0x59a4;
@@ -245,7 +248,8 @@ impl RunParams {
         }
     }
 
-    /// Lowers limits in some runs. Then a reply contains only a few entries, and a message to a peer only a few decisions.
+    /// Lowers limits in some runs. Then a reply contains only a few entries, and a message to a
+    /// peer only a few decisions.
     fn draw_limits(&mut self, rng: &mut Rng) {
         if !rng.chance(SMALL_REPLIES_PER_MILLE) {
             return;
@@ -258,8 +262,9 @@ impl RunParams {
         limits.applied_batch = rng.between(1, 4) as usize;
     }
 
-    /// Adds outages to some runs. Their clients swap few tuples among many labels, so that reads often find nothing. Their replicas
-    /// rarely have other faults, because decisions are collected only after `n-f` replicas have stored them.
+    /// Adds outages to some runs. Their clients swap few tuples among many labels, so that reads
+    /// often find nothing. Their replicas rarely have other faults, because decisions are collected
+    /// only after `n-f` replicas have stored them.
     fn draw_outages(&mut self, rng: &mut Rng) {
         if !rng.chance(OUTAGES_PER_MILLE) || self.phases.is_some() || self.setup.faults == 0 {
             return;
@@ -288,8 +293,8 @@ impl RunParams {
         }
     }
 
-    /// Decides whether the run begins with a new cluster. Runs with phases never do. Neither does a cluster of one replica, because
-    /// no peer can remember its write-ahead log.
+    /// Decides whether the run begins with a new cluster. Runs with phases never do. Neither does a
+    /// cluster of one replica, because no peer can remember its write-ahead log.
     fn draw_first_start(&mut self, rng: &mut Rng) {
         let is_new = rng.chance(NEW_CLUSTER_PER_MILLE);
         let replicas = self.setup.replicas;
@@ -315,7 +320,8 @@ impl RunParams {
         fault_parameters::always_correct(self.hosts(), &self.replica_faults)
     }
 
-    /// With probability `per_mille`/1000, returns all replicas that stay correct. Otherwise returns one of them.
+    /// With probability `per_mille`/1000, returns all replicas that stay correct. Otherwise returns
+    /// one of them.
     pub(crate) fn all_or_one(&self, per_mille: u64, rng: &mut Rng) -> Vec<ReplicaId> {
         let mut ids = self.always_correct();
         if !rng.chance(per_mille) {
@@ -330,8 +336,8 @@ impl RunParams {
         self.setup.replicas + if self.reconfigures { SPARES } else { 0 }
     }
 
-    /// Replaces most faults of replicas by the loss of a disk. In some runs the configuration then changes, which gives these
-    /// replicas new logs.
+    /// Replaces most faults of replicas by the loss of a disk. In some runs the configuration then
+    /// changes, which gives these replicas new logs.
     pub fn lose_logs(&mut self, rng: &mut Rng) {
         let faults_us = match self.phases {
             Some(_) => 100_000,
@@ -345,8 +351,9 @@ impl RunParams {
         self.reconfigures |= rng.chance(250);
     }
 
-    /// Lets swaps move a single tuple between two [labels](super::workload). Meanwhile replicas hardly reach each other, and the
-    /// faulty ones claim that nothing matches. A reader that saw only half of a swap would find the tuple under neither label (A1).
+    /// Lets swaps move a single tuple between two [labels](super::workload). Meanwhile replicas
+    /// hardly reach each other, and the faulty ones claim that nothing matches. A reader that saw
+    /// only half of a swap would find the tuple under neither label (A1).
     fn use_moving_tuple(&mut self) {
         let rng = &mut Rng::new(self.setup.seed ^ MOVING_TUPLE);
         self.workload.moves_one_tuple = true;
@@ -363,7 +370,8 @@ impl RunParams {
         }
     }
 
-    /// Adapts a run to phases: the network is reliable, there are more swaps, and faulty replicas help to deceive clients.
+    /// Adapts a run to phases: the network is reliable, there are more swaps, and faulty replicas
+    /// help to deceive clients.
     fn make_phased(&mut self, rng: &mut Rng) {
         self.setup.conditions = NetworkConditions {
             delay_us: (100, 1_500),

@@ -1,6 +1,7 @@
-//! Random runs that consist of phases. In each phase an operation begins, while its client reaches only some replicas, and few
-//! replicas reach each other. Operations therefore run into the unfinished work of earlier ones. Other runs rarely produce such
-//! schedules: one replica applies a swap, a read asks the others, an entry arrives, and the next read asks yet other replicas.
+//! Random runs that consist of phases. In each phase an operation begins, while its client reaches
+//! only some replicas, and few replicas reach each other. Operations therefore run into the
+//! unfinished work of earlier ones. Other runs rarely produce such schedules: one replica applies a
+//! swap, a read asks the others, an entry arrives, and the next read asks yet other replicas.
 
 use bts_core::ids::ReplicaId;
 
@@ -41,7 +42,8 @@ impl Run {
         held.into_iter().for_each(|held| self.world.release(held));
     }
 
-    /// Delays the `Decide` messages to all replicas but one, so that this replica may get ahead of the others.
+    /// Delays the `Decide` messages to all replicas but one, so that this replica may get ahead of
+    /// the others.
     fn hold_decisions(&mut self, rng: &mut Rng) -> Interception {
         let one = replica(rng.below(u64::from(self.params.setup.replicas)) as u16);
         let is_late = move |envelope: &Envelope| envelope.is("decide") && envelope.to != one;
@@ -67,7 +69,8 @@ impl Run {
         faulty.map(|(number, _)| ReplicaId(*number)).collect()
     }
 
-    /// Chooses the correct replicas that a client reaches. Usually they just suffice for a quorum with the faulty ones.
+    /// Chooses the correct replicas that a client reaches. Usually they just suffice for a quorum
+    /// with the faulty ones.
     fn reached(&self, faulty: &[ReplicaId], rng: &mut Rng) -> Vec<Node> {
         let size = self.world.configuration.size();
         let mut correct: Vec<_> = (0..self.params.setup.replicas)
@@ -91,8 +94,8 @@ impl Run {
     }
 }
 
-/// Lets a client reach only these replicas and the faulty ones. Cuts random directions between the other replicas. Faulty replicas
-/// reach all peers, or none if [`Phases::is_silent`] is set.
+/// Lets a client reach only these replicas and the faulty ones. Cuts random directions between the
+/// other replicas. Faulty replicas reach all peers, or none if [`Phases::is_silent`] is set.
 fn isolate(
     world: &mut World,
     client: usize,

@@ -1,5 +1,5 @@
-//! A faulty replica that is in two generations at once. It relays the decisions of the later one to the correct replicas that have
-//! not yet heard of a light transition.
+//! A faulty replica that is in two generations at once. It relays the decisions of the later one to
+//! the correct replicas that have not yet heard of a light transition.
 
 use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::configuration::Configuration;
@@ -33,7 +33,8 @@ pub(crate) struct Lag {
 }
 
 impl Run {
-    /// Decides whether a replica misses the next backup. If so, a client writes a tuple with a child.
+    /// Decides whether a replica misses the next backup. If so, a client writes a tuple with a
+    /// child.
     pub(crate) fn draw_lag(&mut self) -> Option<Lag> {
         let world = &self.world;
         let mut rng = Rng::new(self.params.setup.seed ^ world.now_us()).fork();
@@ -111,8 +112,8 @@ impl Run {
 }
 
 impl World {
-    /// Relays the decisions that a correct replica logs in the configuration `later`. The liar leaves out those whose take requests
-    /// would give it away.
+    /// Relays the decisions that a correct replica logs in the configuration `later`. The liar
+    /// leaves out those whose take requests would give it away.
     pub(crate) fn relay_decisions(&mut self, later: &Configuration, records: &[(Lsn, Record)]) {
         let Some(liar) = self.liar_in(later) else {
             return;

@@ -1,7 +1,9 @@
-//! Rescues the cluster from copies of some disks, as if all hosts had just lost their power.
+//! Rescues the cluster from copies of some disks, as if all hosts had just lost their power
+//!
 //!
 //! * No disk of a correct replica counts as faulty or foreign.
-//! * The result has each acknowledged entry that one of the disks holds, unless a take request or an expiry may have removed it.
+//! * The result has each acknowledged entry that one of the disks holds, unless a take request or
+//!   an expiry may have removed it.
 //! * It has no entry whose decision one of the disks holds, unless it reports disputed entries.
 //! * If it reports no doubts, the same holds for the disks that were not copied.
 

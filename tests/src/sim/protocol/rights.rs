@@ -1,5 +1,5 @@
-//! Draws the rights of clients for a run: the policy of one space names the clients that may write, read and take there,
-//! and entries have access lists.
+//! Draws the rights of clients for a run: the policy of one space names the clients that
+//! may write, read and take there, and entries have access lists.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,8 @@ pub struct AccessLists {
     pub hidden: u64,
     /// The clients that a list may contain.
     clients: Vec<PublicKey>,
-    /// The final clients. Every list contains the final clients, because they take the remaining entries at the end.
+    /// The final clients. Every list contains the final clients, because they take the remaining
+    /// entries at the end.
     final_clients: Vec<PublicKey>,
 }
 
@@ -58,8 +59,8 @@ impl AccessLists {
     }
 }
 
-/// Draws the rights in the space [`restricted`](crate::kit::constants::restricted) and the access lists, or `None` if all clients
-/// have the same rights.
+/// Draws the rights in the space [`restricted`](crate::kit::constants::restricted) and the access
+/// lists, or `None` if all clients have the same rights.
 pub(crate) fn draw_rights(
     setup: &Setup,
     clients: usize,

@@ -1,11 +1,13 @@
 //! A random run, in three stages:
 //!
-//! 1. *Faults*: clients work, while connections break, machines stop or crash, and faulty replicas and clients attack. The
-//!    invariants must hold all the time. In some runs, operators then change the configuration while the faults continue.
-//! 2. *Healing*: at least `n-f` correct replicas are connected to each other and to the clients. Faulty replicas and malicious
-//!    clients go on. All operations must end within a time limit. Those that wait for a tuple get one, or are cancelled.
-//! 3. *Final check*: all correct replicas must converge on the same entries. A client takes the remaining tuples, and the
-//!    history is checked.
+//! 1. *Faults*: clients work, while connections break, machines stop or crash, and faulty replicas
+//!    and clients attack. The invariants must hold all the time. In some runs, operators then
+//!    change the configuration while the faults continue.
+//! 2. *Healing*: at least `n-f` correct replicas are connected to each other and to the clients.
+//!    Faulty replicas and malicious clients go on. All operations must end within a time limit.
+//!    Those that wait for a tuple get one, or are cancelled.
+//! 3. *Final check*: all correct replicas must converge on the same entries. A client takes the
+//!    remaining tuples, and the history is checked.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,11 +39,12 @@ const TIMEOUT_US: u64 = 120_000_000;
 /// Maximum number of events in a run that concern only correct nodes.
 const STEPS_MAX: u64 = 1_000_000;
 
-/// Maximum number of all events in a run. Malicious clients can have hundreds of waiters, and replicas may tell each waiter of each
-/// new entry.
+/// Maximum number of all events in a run. Malicious clients can have hundreds of waiters, and
+/// replicas may tell each waiter of each new entry.
 const EVENTS_MAX: u64 = 5_000_000;
 
-/// Additional rounds in which waiters get matching tuples after the faults, because malicious clients may take these tuples.
+/// Additional rounds in which waiters get matching tuples after the faults, because malicious
+/// clients may take these tuples.
 const THEFTS_MAX: usize = 100;
 
 /// Maximum number of tuples that are taken at the end of a run.
@@ -150,7 +153,8 @@ impl Run {
         }
     }
 
-    /// Starts the writes of the [hidden entries](super::rights::AccessLists::hidden), before all other operations.
+    /// Starts the writes of the [hidden entries](super::rights::AccessLists::hidden), before all
+    /// other operations.
     fn write_hidden(&mut self) {
         let lists = self.params.workload.lists.clone();
         for _ in 0..lists.hidden {
@@ -370,7 +374,8 @@ impl Run {
     }
 }
 
-/// Returns how many versions malicious clients took. Some may have been written for waiting operations.
+/// Returns how many versions malicious clients took. Some may have been written for waiting
+/// operations.
 fn stolen(world: &World) -> usize {
     let decided = world.observer.decided();
     let foreign = decided.filter(|(_, take)| !world.observer.trusts(&take.payload.client));
@@ -455,7 +460,8 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
     for _ in 0..params.clients {
         world.add_client();
     }
-    // The costly client has the key number `malicious_clients`, so the client that attacks keys gets the next one.
+    // The costly client has the key number `malicious_clients`, so the client that attacks keys
+    // gets the next one.
     let against_keys = (params.has_keys && rng.chance(500)).then_some(params.malicious_clients + 1);
     for number in (0..params.malicious_clients).chain(against_keys) {
         let forge = world.setup.client_forge(&world.configuration, number);

@@ -1,6 +1,7 @@
-//! Some clients close, and some crash. *Successors*, new processes with the same client key, replace them. At the end, all running
-//! clients send their last watermarks. Then no correct replica may keep a decision that one of them won, except the proof
-//! of a key's present version.
+//! Some clients close, and some crash. *Successors*, new processes with the same client key,
+//! replace them. At the end, all running clients send their last watermarks. Then no
+//! correct replica may keep a decision that one of them won, except the proof of a key's present
+//! version.
 
 use std::collections::BTreeSet;
 
@@ -55,12 +56,14 @@ impl Run {
         }
     }
 
-    /// Lets the correct clients that run send their last watermarks. Checks that the replicas collect the decisions that they won.
+    /// Lets the correct clients that run send their last watermarks. Checks that the replicas
+    /// collect the decisions that they won.
     pub(crate) fn close_clients(&mut self) {
         let connected_replicas = self.connected_replicas();
         let end_us = self.world.now_us() + TIMEOUT_US;
         while self.world.violations().is_empty() {
-            // Repeated, because a cancelled take may end late, and its client would close only then.
+            // Repeated, because a cancelled take may end late, and its client would close only
+            // then.
             for client in self.world.living() {
                 self.settle(client);
             }
@@ -87,7 +90,8 @@ impl Run {
 }
 
 impl Succession {
-    /// Stops the running process of the client key, with or without its last watermark, and starts a successor later.
+    /// Stops the running process of the client key, with or without its last watermark, and starts
+    /// a successor later.
     fn follow(mut self, world: &mut World) {
         let key = world.clients[self.client].identity.key;
         if self.is_over(world) {
@@ -103,7 +107,8 @@ impl Succession {
                     if world.outcome(end).is_some() {
                         world.observer.coverage.mark("client closed");
                     }
-                    // Clients that still run after the faults have ended are needed: `close_clients` closes them.
+                    // Clients that still run after the faults have ended are needed:
+                    // `close_clients` closes them.
                     if !world.is_healing() {
                         world.crash_client(holder);
                     }
@@ -171,7 +176,8 @@ impl World {
         self.add_client_of(key, session)
     }
 
-    /// Describes the decisions that these replicas keep and that a running correct client or an excluded one won.
+    /// Describes the decisions that these replicas keep and that a running correct client or an
+    /// excluded one won.
     fn kept_of_living(&self, ids: &[ReplicaId]) -> Vec<String> {
         let policy = self.configuration.policy();
         let correct = self.clients.iter().filter(|node| node.correct);

@@ -1,5 +1,6 @@
-//! The operations of clients in random runs. Tuples consist of a text, here called their *label*, and a number. In some runs they
-//! have more fields. With few labels, operations compete. In most runs, the number identifies the operation that wrote a tuple.
+//! The operations of clients in random runs. Tuples consist of a text, here called their *label*,
+//! and a number. In some runs they have more fields. With few labels, operations compete. In most
+//! runs, the number identifies the operation that wrote a tuple.
 
 use bts_core::client::{Op, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
@@ -46,7 +47,8 @@ pub struct Workload {
     pub fields: usize,
     /// Additional letters of each label.
     pub padding: usize,
-    /// Whether there is only one tuple. Swaps move it between two labels, and each read looks for it under one label.
+    /// Whether there is only one tuple. Swaps move it between two labels, and each read looks for
+    /// it under one label.
     pub moves_one_tuple: bool,
     pub weights: Weights,
 }
@@ -261,7 +263,8 @@ impl Workload {
         format!("k{}{padding}", rng.below(self.keys)).into()
     }
 
-    /// Returns the function of a swap. It puts a new tuple. In some swaps it declines tuples with odd numbers.
+    /// Returns the function of a swap. It puts a new tuple. In some swaps it declines tuples with
+    /// odd numbers.
     fn swap(&self, rng: &mut Rng, number: u64) -> TakeCallback {
         let tuple = self.tuple(rng, number + 1_000_000);
         let declines = rng.chance(150);

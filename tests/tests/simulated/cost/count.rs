@@ -1,5 +1,6 @@
-//! A cluster in which everything is counted. It works in rounds: messages that are sent in one round arrive in the next, and each
-//! replica syncs its records once at the end of a round. There are no faults.
+//! A cluster in which everything is counted. It works in rounds: messages that are sent in one
+//! round arrive in the next, and each replica syncs its records once at the end of a round. There
+//! are no faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -93,7 +94,8 @@ pub(crate) struct Counted {
     signatures: BTreeSet<[u8; 64]>,
     /// The signed entries that each client has received.
     shown: Vec<Vec<Shown>>,
-    /// If set, each replica gets the messages of a round in an order of its own, and some links stall for a round.
+    /// If set, each replica gets the messages of a round in an order of its own, and some links
+    /// stall for a round.
     pub(crate) jitter: Option<Rng>,
     /// The take requests of each client, with the hashes of their replacements.
     pub(crate) takes: BTreeMap<(usize, VersionId), ContentHash>,
@@ -215,7 +217,8 @@ impl Counted {
         replicas.chain(clients).map(|(at, _)| at).min()
     }
 
-    /// Returns the counts per operation. `work` runs this many operations. Includes the background work that follows.
+    /// Returns the counts per operation. `work` runs this many operations. Includes the background
+    /// work that follows.
     pub(crate) fn per_op(&mut self, operations: u64, work: impl FnOnce(&mut Self)) -> PerOp {
         let before = self.count();
         work(self);

@@ -1,5 +1,6 @@
-//! Checks what each operation costs: messages, bytes, signatures, records and syncs. These counts are the same on every machine.
-//! If you lower one, also lower its bound here and in the table of docs/performance.md.
+//! Checks what each operation costs: messages, bytes, signatures, records and syncs. These counts
+//! are the same on every machine. If you lower one, also lower its bound here and in the table of
+//! docs/performance.md.
 
 mod count;
 mod overload;
@@ -94,8 +95,8 @@ fn cluster() -> Counted {
     Counted::new(4, 1, 2)
 }
 
-/// Counts what `work` costs per operation. Fails if a count is above its bound, or more than 20% below a bound of 1 or more. The
-/// bounds are in the order of [`Count`].
+/// Counts what `work` costs per operation. Fails if a count is above its bound, or more than 20%
+/// below a bound of 1 or more. The bounds are in the order of [`Count`].
 fn check(what: &str, mut cluster: Counted, bounds: [f64; 10], work: impl FnOnce(&mut Counted)) {
     let found = cluster.per_op(OPERATIONS, work);
     println!("{what}: {found}");

@@ -1,4 +1,5 @@
-//! Checks that more load never means less throughput. The inputs of these replicas take time (`sim/environment/cpu.rs`).
+//! Checks that more load never means less throughput. The inputs of these replicas take time
+//! (`sim/environment/cpu.rs`).
 
 use std::sync::{Arc, Mutex};
 
@@ -47,7 +48,8 @@ fn record_votes(c: &mut Cluster) -> Arc<Mutex<Vec<Vec<VoteKind>>>> {
     })
 }
 
-/// Lets workers swap their own tuples in loops for this time. Returns the number of swaps, and of commit votes by one replica.
+/// Lets workers swap their own tuples in loops for this time. Returns the number of swaps, and of
+/// commit votes by one replica.
 fn swap_in_loops(per_mille: [u64; 4], workers: usize, span_ms: u64) -> (usize, usize) {
     let mut c = Cluster::of(setup(4, 1), &[]);
     let clients: [usize; 4] = c.clients();
@@ -76,7 +78,8 @@ fn swap_in_loops(per_mille: [u64; 4], workers: usize, span_ms: u64) -> (usize, u
     (done, commits.count())
 }
 
-/// All requests queue up at the slowest replica, however small its handicap is. That must not cause commit votes.
+/// All requests queue up at the slowest replica, however small its handicap is. That must not cause
+/// commit votes.
 #[test]
 fn overload_r74_stays_on_the_fast_path() {
     let speeds = [1000, 1000, 950, 850];
@@ -209,7 +212,8 @@ fn overload_is_not_caused_by_lost_votes() {
     assert!(lossy <= 5 * reliable);
 }
 
-/// Without a replica, no swap gets `F` votes. That is no sign of competition, so the client still knows the next version.
+/// Without a replica, no swap gets `F` votes. That is no sign of competition, so the client still
+/// knows the next version.
 #[test]
 fn overload_is_not_caused_by_reads_while_a_replica_is_down() {
     let mut c = Cluster::of(setup(4, 1), &[]);

@@ -1,4 +1,5 @@
-//! Checks the order and the cost of swaps from a backlog in which all ranks differ, as workers of a queue make them.
+//! Checks the order and the cost of swaps from a backlog in which all ranks differ, as
+//! workers of a queue make them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -24,7 +25,8 @@ struct Workers {
     is_ranked: bool,
     /// With jitter, one round trip to all replicas takes as long as about 1.7 without it.
     has_jitter: bool,
-    /// Whether each swap is followed by a compare-and-swap of its replacement, during the next swap.
+    /// Whether each swap is followed by a compare-and-swap of its replacement, during the next
+    /// swap.
     delivers: bool,
 }
 
@@ -93,7 +95,8 @@ fn cost_r47_competing_clients_rarely_collide() {
     }
 }
 
-/// the replicas offer some of these tuples to the same `in`. Its client passes them on to its idle ones.
+/// the replicas offer some of these tuples to the same `in`. Its client passes them on to
+/// its idle ones.
 #[test]
 fn cost_r44_blocked_ins_of_one_client_share_a_burst() {
     let mut cluster = Counted::new(4, 1, 2);
@@ -107,7 +110,8 @@ fn cost_r44_blocked_ins_of_one_client_share_a_burst() {
             .into_iter()
             .for_each(|handle| _ = cluster.end(handle));
     });
-    // Notifications after the first one wait for 1 ms, which is 20 rounds. The next offers would come after 1000 rounds.
+    // Notifications after the first one wait for 1 ms, which is 20 rounds. The next offers would
+    // come after 1000 rounds.
     assert!(costs.0[0] <= 25.0, "{costs}");
 }
 
@@ -153,7 +157,8 @@ impl Workers {
         (costs, chosen)
     }
 
-    /// Creates a cluster with the backlog, written in a random order, and with the index for the swaps.
+    /// Creates a cluster with the backlog, written in a random order, and with the index for the
+    /// swaps.
     fn filled(self) -> Counted {
         let mut cluster = Counted::new(4, 1, self.clients);
         let mut numbers: Vec<_> = (0..2 * self.swaps).collect();
@@ -168,7 +173,8 @@ impl Workers {
     }
 }
 
-/// Writes a tuple. Its number gives its rank: the first 50 have a tier of their own, with higher places.
+/// Writes a tuple. Its number gives its rank: the first 50 have a tier of their own, with higher
+/// places.
 fn write(number: u64, is_ranked: bool) -> Op {
     let rank = match number {
         0..50 => Rank {

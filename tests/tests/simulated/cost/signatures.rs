@@ -38,7 +38,8 @@ impl Shown {
         shown
     }
 
-    /// Returns whether the client has checked the entry before. `verifier` shares the client's memory of checked signatures.
+    /// Returns whether the client has checked the entry before. `verifier` shares the client's
+    /// memory of checked signatures.
     pub(crate) fn was_checked(&self, verifier: &Verifier) -> bool {
         let before = verifier.checks();
         let is_good = verifier.entry(self.0.clone()).is_ok();

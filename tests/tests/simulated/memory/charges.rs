@@ -1,12 +1,15 @@
-//! Searches for memory and work that hostile clients cause without being charged. `BTS_SEEDS` sets the number of seeds, and
-//! `BTS_FIRST_SEED` the first one.
+//! Searches for memory and work that hostile clients cause without being charged.
+//! `BTS_SEEDS` sets the number of seeds, and `BTS_FIRST_SEED` the first one.
 //!
-//! In each run, an honest client writes some tuples, and hostile clients attack. The run checks that
+//! In each run, an honest client writes some tuples, and hostile clients attack. The run checks
+//! that
 //!
-//! - after each request, the memory of a replica stays within the charges, and the charges stay within the limits;
-//! - an honest write costs no more in a space where the hostile clients have no rights, and little more in one that they have read;
-//! - after the hostile clients have left and their tuples are taken, a replica holds no more than a restart would restore, and an honest
-//!   write costs what it cost before, in all spaces.
+//! - after each request, the memory of a replica stays within the charges, and the charges stay
+//!   within the limits;
+//! - an honest write costs no more in a space where the hostile clients have no rights, and little
+//!   more in one that they have read;
+//! - after the hostile clients have left and their tuples are taken, a replica holds no more than a
+//!   restart would restore, and an honest write costs what it cost before, in all spaces.
 //!
 //! The cost of a write is its number of allocations, which is the same on every machine.
 
@@ -39,13 +42,16 @@ const PRIVATE: &str = "private";
 const HONEST: u8 = 10;
 const HOSTILE: [u8; 3] = [11, 12, 13];
 
-/// Memory that does not grow with the number of requests: a node of each empty map, and the buffers of one step.
+/// Memory that does not grow with the number of requests: a node of each empty map, and the buffers
+/// of one step.
 const FIXED_BYTES: i64 = 72 << 10;
 /// Memory of an open fetch or of a session.
 const SMALL_BYTES: u64 = 1 << 10;
-/// Memory of an undecided take request, for each time that it counts. A recovery holds it once for each promise and proposal.
+/// Memory of an undecided take request, for each time that it counts. A recovery holds it once for
+/// each promise and proposal.
 const UNDECIDED_BYTES: u64 = 48 << 10;
-/// The allocations that all indexes together may add to a write: for decoding its fields, and for each index with its hasher.
+/// The allocations that all indexes together may add to a write: for decoding its fields, and for
+/// each index with its hasher.
 const INDEXES_COST: u64 = 2 * HONEST_FIELDS as u64 + 4 * SHAPES_MAX as u64;
 /// The allocations by which two equal writes may differ, because nodes of maps split.
 const SPLITS_MAX: u64 = 2;
@@ -95,7 +101,8 @@ impl Run {
             open_votes_per_client: rng.one_of([32, 1024]),
             takes_bytes_min: 0,
             index_chunk: rng.one_of([16, 16, 64, 512]),
-            // The journal and the cache of signatures have limits for the whole replica. Here they would hide other memory.
+            // The journal and the cache of signatures have limits for the whole replica. Here they
+            // would hide other memory.
             journal_removals: 0,
             ..Limits::default()
         };
@@ -177,7 +184,8 @@ impl Run {
         );
     }
 
-    /// Takes all tuples of the hostile clients, settles their take requests, and lets much time pass.
+    /// Takes all tuples of the hostile clients, settles their take requests, and lets much time
+    /// pass.
     fn clean_up(&mut self) {
         let (cluster, honest) = (&mut self.cluster, self.honest.id().key);
         let check = |cluster: &Cluster| self.bounds.check(cluster);
@@ -275,7 +283,8 @@ impl Bounds {
         let open_votes = usize::from(REPLICAS) * (limits.open_votes_per_client + 17);
         let undecided = (open_votes * OPEN_VOTE_BYTES) as u64;
         let deferred = 2 * CLIENT_FRAME_BYTES_MAX + UNSYNCED_BYTES_PER_CLIENT_MAX;
-        // Replicas cannot refuse expiry requests, whose replacements are no longer than the stored contents.
+        // Replicas cannot refuse expiry requests, whose replacements are no longer than the stored
+        // contents.
         let patched =
             usize::from(self.has_patches) * charges.stored_bytes as usize / OPEN_VOTE_BYTES;
         assert!(

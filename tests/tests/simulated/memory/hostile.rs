@@ -1,5 +1,6 @@
-//! Hostile clients that send every kind of request. Each seed draws a [`Style`], which concentrates on a few kinds of requests and
-//! on extreme sizes. Otherwise the charges of cheap requests would hide a request that is charged too little (swarm testing).
+//! Hostile clients that send every kind of request. Each seed draws a [`Style`], which concentrates
+//! on a few kinds of requests and on extreme sizes. Otherwise the charges of cheap requests would
+//! hide a request that is charged too little (swarm testing).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -190,7 +191,8 @@ impl Attack {
         }
     }
 
-    /// Lets each hostile session that has won a kept decision connect, settle all its take requests, and leave.
+    /// Lets each hostile session that has won a kept decision connect, settle all its take
+    /// requests, and leave.
     pub(crate) fn settle_all(&self, cluster: &mut Cluster) {
         let winners = cluster
             .replicas
@@ -474,7 +476,8 @@ impl Attack {
         }
     }
 
-    /// Returns a template with a random shape that fits the tuples. Half of the templates match all tuples.
+    /// Returns a template with a random shape that fits the tuples. Half of the templates match all
+    /// tuples.
     fn template(&mut self) -> Template {
         let typed = Pattern::Typed(FieldType::Uint);
         let kinds = [Pattern::Any, typed, Pattern::Exact(0.into())];

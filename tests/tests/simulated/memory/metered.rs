@@ -1,5 +1,6 @@
-//! Four real replicas in one thread. The allocator counts the memory of each. All inputs and outputs are copied through their
-//! encoding, so a replica shares no allocation with the test or with a peer.
+//! Four real replicas in one thread. The allocator counts the memory of each. All inputs and
+//! outputs are copied through their encoding, so a replica shares no allocation with the test or
+//! with a peer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -85,7 +86,8 @@ impl Cluster {
         used.count_total
     }
 
-    /// Syncs the disks, delivers the messages between replicas and runs the timers that are due, until nothing is left to do.
+    /// Syncs the disks, delivers the messages between replicas and runs the timers that are due,
+    /// until nothing is left to do.
     pub(crate) fn settle(&mut self) {
         while (0..REPLICAS).fold(false, |any, number| self.wake(number) | any) {
             while let Some((from, to, message)) = self.in_flight.pop_front() {
@@ -94,7 +96,8 @@ impl Cluster {
         }
     }
 
-    /// Syncs the disk of a replica, or runs its timers. Returns false if the cluster had nothing to do.
+    /// Syncs the disk of a replica, or runs its timers. Returns false if the cluster had nothing to
+    /// do.
     fn wake(&mut self, number: u16) -> bool {
         let metered = &mut self.replicas[usize::from(number)];
         let is_due = metered

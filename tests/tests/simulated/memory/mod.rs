@@ -1,5 +1,5 @@
-//! Checks how much memory a replica allocates for each entry, and under attack (`charges.rs`). This is the same on every machine.
-//! The scenario `live` measures the memory of a whole process.
+//! Checks how much memory a replica allocates for each entry, and under attack (`charges.rs`). This
+//! is the same on every machine. The scenario `live` measures the memory of a whole process.
 
 mod charges;
 mod hostile;
@@ -20,12 +20,13 @@ use bts_tests::scenarios::live::{SPACE, TUPLE_BYTES, tuple};
 use bts_tests::sim::setup::{Setup, client_id};
 
 const ENTRIES: u64 = 20_000;
-/// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 78 keep the entries sorted by id
-/// and by hash. The journal needs about 34.
+/// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 78 keep
+/// the entries sorted by id and by hash. The journal needs about 34.
 const KEPT_MAX: i64 = 290;
 /// Additional memory for an entry that is the only one of its session.
 const KEPT_OF_SESSION_MAX: i64 = 90;
-/// Additional memory for each entry in an index. Entries are added in order, so the nodes of the index are half full.
+/// Additional memory for each entry in an index. Entries are added in order, so the nodes of the
+/// index are half full.
 const INDEXED_MAX: i64 = 75;
 
 /// Memory that is kept forever for a session whose entries were all taken.
@@ -36,7 +37,8 @@ fn per_entry(work: impl FnOnce()) -> i64 {
     allocation_counter::measure(work).bytes_current / ENTRIES.cast_signed()
 }
 
-/// Starts a replica from this log, which its client has signed. Returns it with the memory per record.
+/// Starts a replica from this log, which its client has signed. Returns it with the memory per
+/// record.
 fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Replica, i64) {
     let setup = Setup::fault_free(1, 0);
     let configuration = setup.configuration();
@@ -52,7 +54,8 @@ fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Repl
     (replica, kept)
 }
 
-/// Starts a replica with this many entries from each of these sessions. Returns it with the memory per entry, besides the tuple.
+/// Starts a replica with this many entries from each of these sessions. Returns it with the memory
+/// per entry, besides the tuple.
 fn with_entries(sessions: u64, entries: u64) -> (Replica, i64) {
     let (replica, kept) = recovered(|signer| {
         (0..sessions * entries).map(move |number| {
@@ -109,8 +112,8 @@ fn memory_of_an_entry_in_a_new_session_is_bounded() {
     assert!(kept <= bound);
 }
 
-/// If all entries of a session were taken, a replica remembers one range of counters, however many entries there were. For
-/// 100,000 such sessions, that is at most 64 MB.
+/// If all entries of a session were taken, a replica remembers one range of counters, however many
+/// entries there were. For 100,000 such sessions, that is at most 64 MB.
 #[test]
 fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {

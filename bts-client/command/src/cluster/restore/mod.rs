@@ -21,7 +21,8 @@ use plan::{Choices, Sources};
 pub(crate) struct Restore {
     /// A file that `bts backup` or `bts rescue` has created
     file: PathBuf,
-    /// The cluster file. The command replaces it with that of the restored cluster, and keeps a copy beside it
+    /// The cluster file. The command replaces it with that of the restored cluster, and keeps a
+    /// copy beside it
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
     /// The data directory to create, for one of the replicas. The others fetch the data from it
@@ -29,7 +30,8 @@ pub(crate) struct Restore {
     data_dir: PathBuf,
     #[command(flatten)]
     choices: Choices,
-    /// Accept exactly the certificate authorities in these PEM files, for example because the earlier one has expired
+    /// Accept exactly the certificate authorities in these PEM files, for example because the
+    /// earlier one has expired
     #[arg(long, value_name = "FILE")]
     authority: Vec<PathBuf>,
     /// Verify the backup and print how the sources differ, but write nothing
@@ -38,7 +40,8 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// `settings` are those of this computer's client, and need not exist unless the user has named them.
+    /// `settings` are those of this computer's client, and need not exist unless the user has named
+    /// them.
     pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
         let saved = Backup::open(&self.file).map_err(failure)?;
         output.message(&format!("the backup is from {}", date_of(&saved)));
@@ -52,7 +55,8 @@ impl Restore {
         for file in saved.missing_files().map_err(failure)? {
             output.message(&format!("{NO_FILE}: {file}"));
         }
-        // The backup cannot show the leases that began after it, so only the longest TTL is a bound.
+        // The backup cannot show the leases that began after it, so only the longest TTL is a
+        // bound.
         output.message(&format!(
             "the restore frees all locks and leases, also those taken after the backup. Their holders may run on for one TTL, \
              up to {} minutes, after the old replicas have stopped. Stop the holders, or wait that long before you start the cluster",
@@ -109,7 +113,8 @@ impl Restore {
         })
     }
 
-    /// Fills the data directory, and replaces the cluster file. Returns the path of the earlier file.
+    /// Fills the data directory, and replaces the cluster file. Returns the path of the earlier
+    /// file.
     fn fill(
         &self,
         dir: &RestoredDir,

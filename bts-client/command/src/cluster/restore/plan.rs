@@ -1,7 +1,7 @@
 //! Chooses the replicas and the policy of a restored cluster.
 //!
-//! The backup and the cluster file may each be older than the last exclusion of a member. So by default, the restored cluster
-//! grants only what all sources grant.
+//! The backup and the cluster file may each be older than the last exclusion of a member. So by
+//! default, the restored cluster grants only what all sources grant.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,7 +26,8 @@ pub(super) struct Sources {
 /// The operator's requests to follow one source, whatever the others deny.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(super) struct Choices {
-    /// Use the clients, operators and rights of this source [default: only the rights that all sources grant]
+    /// Use the clients, operators and rights of this source [default: only the rights that all
+    /// sources grant]
     #[arg(long, value_name = "SOURCE")]
     policy: Option<Source>,
     /// Use the replicas of this source [default: fail unless all sources have the same replicas]
@@ -49,8 +50,8 @@ pub(super) enum Conflict {
 }
 
 impl Sources {
-    /// Ignores `client` unless it knows a change after the backup. The number of the file proves nothing, because a rehearsal of a
-    /// restore gives it a number above all later changes.
+    /// Ignores `client` unless it knows a change after the backup. The number of the file proves
+    /// nothing, because a rehearsal of a restore gives it a number above all later changes.
     pub(super) fn new(
         backup: ConfigurationChange,
         file: ConfigurationChange,
@@ -94,7 +95,8 @@ impl Sources {
         })
     }
 
-    /// Returns a table of the statements in which the sources and the plan differ, or no lines if they agree.
+    /// Returns a table of the statements in which the sources and the plan differ, or no lines if
+    /// they agree.
     pub(super) fn differences(&self, plan: Option<&ConfigurationChange>) -> Vec<String> {
         let mut columns: Vec<_> = ["BACKUP", "FILE", "CLIENT"]
             .into_iter()
@@ -160,7 +162,8 @@ fn intersect(one: &Policy, other: &Policy) -> Result<Policy, Conflict> {
         let rights = intersect_space(one.of(name), other.of(name), &clients);
         (name.clone(), rights)
     });
-    // Options such as `--trust` trust names, so a name stays only if both policies give it the same key.
+    // Options such as `--trust` trust names, so a name stays only if both policies give it the same
+    // key.
     let mut names = one.names.clone();
     names.retain(|name, key| other.names.get(name) == Some(key));
     // A policy without authorities accepts all certificates.

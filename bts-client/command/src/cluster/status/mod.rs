@@ -1,6 +1,7 @@
 //! `bts status`: the state of each replica, and the faults that replicas have seen.
 //!
-//! Faulty replicas may lie in their status reports. So an accusation affects the exit code only if `f + 1` replicas agree.
+//! Faulty replicas may lie in their status reports. So an accusation affects the exit code only if
+//! `f + 1` replicas agree.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -61,7 +62,8 @@ pub(crate) async fn run(
     Ok(exit)
 }
 
-/// Returns a line for each problem that replicas report about themselves, and for each problem of this client's host.
+/// Returns a line for each problem that replicas report about themselves, and for each problem of
+/// this client's host.
 pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<String> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let is_wrong = |replica: &&ReplicaStatus| {
@@ -106,8 +108,8 @@ fn pause_as_json(pause: Pause) -> Value {
     json!({ "cause": pause.cause.name(), "duration_ms": pause.duration_ms })
 }
 
-/// Returns a line for each replica that cannot reach others that this client reaches. Each of them may still have a quorum, but the
-/// cluster does not survive one more fault.
+/// Returns a line for each replica that cannot reach others that this client reaches. Each of them
+/// may still have a quorum, but the cluster does not survive one more fault.
 fn broken_links(replicas: &[ReplicaStatus]) -> impl Iterator<Item = String> {
     reports(replicas).filter_map(|(index, report)| {
         let others = reports(replicas)
@@ -160,7 +162,8 @@ struct Accusation {
     by: Vec<(usize, u64)>,
 }
 
-/// Returns whether `f + 1` replicas accuse this replica of the same kind of fault. At least one of them is then correct.
+/// Returns whether `f + 1` replicas accuse this replica of the same kind of fault. At least one of
+/// them is then correct.
 fn is_faulty(replica: &ReplicaStatus, accusations: &[Accusation], weak_quorum: usize) -> bool {
     let proves = |accusation: &Accusation| {
         accusation.accused == replica.key && accusation.by.len() >= weak_quorum
@@ -258,7 +261,8 @@ fn as_text(
     lines
 }
 
-/// Returns one line for each group of replicas that hold and lack the same amount of files, unless they know none.
+/// Returns one line for each group of replicas that hold and lack the same amount of files, unless
+/// they know none.
 fn files(replicas: &[ReplicaStatus]) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (index, report) in reports(replicas) {

@@ -1,5 +1,6 @@
-//! Supervises the programs of workers, locks, elections and `hold`, so that none outlives `bts`. Signals must reach the
-//! descendants of a program too, because the program is often only a shell script.
+//! Supervises the programs of workers, locks, elections and `hold`, so that none outlives `bts`.
+//! Signals must reach the descendants of a program too, because the program is often only a shell
+//! script.
 
 #[cfg(unix)]
 pub(crate) mod watchdog;
@@ -45,7 +46,8 @@ mod unix {
         root: Pid,
         /// If the program shares the group of this process: the members that it had before.
         neighbours: Option<HashSet<Pid>>,
-        /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
+        /// The processes and groups that got a signal. After the program has exited, they cannot be
+        /// found through their parent.
         signalled: Vec<Pid>,
         was_signalled: bool,
         /// Whether descendants outside its group have to end with the program.
@@ -71,10 +73,11 @@ mod unix {
     }
 
     impl ProcessTree {
-        /// Starts a program. It is killed with its descendants when the tree is dropped or this process dies.
+        /// Starts a program. It is killed with its descendants when the tree is dropped or this
+        /// process dies.
         pub(crate) fn start(command: &mut Command, placement: Placement) -> io::Result<Self> {
-            // A signal to a process group also reaches orphans. On a terminal, however, the program must stay in the foreground
-            // group to read input and receive Ctrl-Z.
+            // A signal to a process group also reaches orphans. On a terminal, however, the program
+            // must stay in the foreground group to read input and receive Ctrl-Z.
             let has_terminal = || io::stdin().is_terminal() || File::open("/dev/tty").is_ok();
             let mut watch = Registration::begin(command);
             let mut neighbours = None;
@@ -116,7 +119,8 @@ mod unix {
             }
         }
 
-        /// Also waits for descendants in other process groups, such as those of `timeout`. This reads the list of all processes.
+        /// Also waits for descendants in other process groups, such as those of `timeout`. This
+        /// reads the list of all processes.
         pub(crate) async fn until_strays_end(&mut self) {
             while self.watch.has_marked() {
                 self.has_strays = self.placement == Placement::Isolated;
@@ -124,8 +128,9 @@ mod unix {
             }
         }
 
-        /// Waits for the program, and returns the exit code that a shell would show. Forwards SIGHUP and SIGQUIT, and sends
-        /// SIGTERM when `interrupted` completes. After such a signal, also waits up to `GRACE` for the descendants.
+        /// Waits for the program, and returns the exit code that a shell would show. Forwards
+        /// SIGHUP and SIGQUIT, and sends SIGTERM when `interrupted` completes. After such a signal,
+        /// also waits up to `GRACE` for the descendants.
         pub(crate) async fn wait(
             &mut self,
             mut interrupted: impl Future + Unpin,
@@ -153,7 +158,8 @@ mod unix {
                 .unwrap_or(u8::MAX))
         }
 
-        /// Sends SIGTERM to an isolated program and its descendants, and waits up to `within` until all have exited.
+        /// Sends SIGTERM to an isolated program and its descendants, and waits up to `within` until
+        /// all have exited.
         pub(crate) async fn terminate(&mut self, within: Duration) {
             self.signalled = terminate_groups(vec![self.root]);
             self.was_signalled = true;
@@ -175,14 +181,16 @@ mod unix {
             !self.signalled.is_empty()
         }
 
-        /// Sends a signal to the group that a process leads, or else to the process and its descendants.
+        /// Sends a signal to the group that a process leads, or else to the process and its
+        /// descendants.
         fn signal(&mut self, pid: Pid, signal: Signal) {
             self.signalled.push(pid);
             self.was_signalled = true;
             if kill_process_group(pid, signal).is_ok() {
                 return;
             }
-            // A stopped process starts no further children. Signals fail if the process has ended, or belongs to another user.
+            // A stopped process starts no further children. Signals fail if the process has ended,
+            // or belongs to another user.
             let _ = kill_process(pid, Signal::STOP);
             for child in children(pid) {
                 self.signal(child, signal);

@@ -1,11 +1,13 @@
 //! Kills a program with its descendants, also after `bts` has died.
 //!
-//! The watchdog is a shell that keeps a list of the running programs. Its input closes however `bts` ends, and it then runs
-//! `bts kill-programs`. A second process of `bts` would not survive `killall -9 bts`. `PR_SET_PDEATHSIG` would need `unsafe` code,
-//! and would not reach the descendants of a program.
+//! The watchdog is a shell that keeps a list of the running programs. Its input closes however
+//! `bts` ends, and it then runs `bts kill-programs`. A second process of `bts` would not survive
+//! `killall -9 bts`. `PR_SET_PDEATHSIG` would need `unsafe` code, and would not reach the
+//! descendants of a program.
 //!
-//! Each program has a *mark*: an environment variable with a random name. On Linux, the mark identifies descendants that have lost
-//! their parent, and a program whose process id has not reached the watchdog yet.
+//! Each program has a *mark*: an environment variable with a random name. On Linux, the mark
+//! identifies descendants that have lost their parent, and a program whose process id has not
+//! reached the watchdog yet.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -32,7 +34,8 @@ const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
     [ -z "$all" ] || "$PROGRAM" $ARGUMENTS $all ||
         for item in $all; do (kill -s KILL -- "-$item" || kill -s KILL "$item"); done"#;
 
-/// The input of the watchdog. `None` on a system without a shell, which must still be able to run programs.
+/// The input of the watchdog. `None` on a system without a shell, which must still be able to run
+/// programs.
 static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
     let bts = crate::process::program::command(&[SUBCOMMAND]);
     let arguments = bts.get_args().collect::<Vec<_>>().join(" ".as_ref());
@@ -51,7 +54,8 @@ pub(super) struct Registration {
     root: Option<Pid>,
 }
 
-/// The processes that the leader of a session has started. The Python package ends the children of its workers with this.
+/// The processes that the leader of a session has started. The Python package ends the children of
+/// its workers with this.
 #[derive(Debug)]
 pub struct Descendants {
     leader: Pid,
@@ -139,8 +143,8 @@ pub(super) fn children(parent: Pid) -> Vec<Pid> {
     pids.split_whitespace().filter_map(parse_pid).collect()
 }
 
-/// Sends SIGTERM to the groups that these processes and their descendants lead, and returns the leaders. Programs such as `timeout`
-/// start groups of their own.
+/// Sends SIGTERM to the groups that these processes and their descendants lead, and returns the
+/// leaders. Programs such as `timeout` start groups of their own.
 pub(super) fn terminate_groups(mut unvisited: Vec<Pid>) -> Vec<Pid> {
     let mut found = HashSet::new();
     while let Some(pid) = unvisited.pop() {
@@ -160,7 +164,8 @@ fn tell(change: char, item: impl std::fmt::Display) {
     }
 }
 
-/// Kills the roots and the marked processes, their descendants, and the groups that any of them lead.
+/// Kills the roots and the marked processes, their descendants, and the groups that any of them
+/// lead.
 fn kill(roots: &[Pid], marks: &[String]) {
     let mut found = HashSet::new();
     let mut unvisited = roots.to_vec();
@@ -185,7 +190,8 @@ fn kill(roots: &[Pid], marks: &[String]) {
     }
 }
 
-/// Returns the processes that have one of these marks, except for daemons, which have left the session.
+/// Returns the processes that have one of these marks, except for daemons, which have left the
+/// session.
 fn marked(marks: &[String]) -> Vec<Pid> {
     let session = session_of("self");
     let is_mark = |variable: &[u8]| {
@@ -211,7 +217,8 @@ fn members(session: Option<u32>) -> impl Iterator<Item = Pid> {
     processes(move |name| session_of(name) == session)
 }
 
-/// Returns the members of a process group that have not exited. Finds nothing on a system without `/proc`.
+/// Returns the members of a process group that have not exited. Finds nothing on a system without
+/// `/proc`.
 pub(super) fn living_in(group: Pid) -> HashSet<Pid> {
     let group = group.as_raw_nonzero().to_string();
     let is_living = |name: &str| match status_of(name).as_deref() {
@@ -229,7 +236,8 @@ fn processes(qualifies: impl Fn(&str) -> bool) -> impl Iterator<Item = Pid> {
     })
 }
 
-/// rustix's `getsid` cannot return the session 0, which kernel threads and some processes in containers have.
+/// rustix's `getsid` cannot return the session 0, which kernel threads and some processes in
+/// containers have.
 fn session_of(process: &str) -> Option<u32> {
     status_of(process)?.get(3)?.parse().ok()
 }

@@ -1,7 +1,7 @@
 //! `bts console`: serves a page on loopback that shows a cluster live.
 //!
-//! The console is a client like any other, so a faulty replica cannot make it show false tuples. Other users and web pages can
-//! reach loopback too, so every request must contain a random token.
+//! The console is a client like any other, so a faulty replica cannot make it show false tuples.
+//! Other users and web pages can reach loopback too, so every request must contain a random token.
 
 mod overview;
 mod queues;
@@ -55,7 +55,8 @@ pub(crate) struct Console {
 pub(crate) struct Controls {
     /// Carries each pressed button to `bts up`, with a channel for the answer.
     pub(crate) pressed: mpsc::Sender<(Button, oneshot::Sender<Result<(), String>>)>,
-    /// The state of the processes, and the numbers of written, lost and duplicated tasks of the demo.
+    /// The state of the processes, and the numbers of written, lost and duplicated tasks of the
+    /// demo.
     pub(crate) state: watch::Receiver<Value>,
 }
 
@@ -75,7 +76,8 @@ pub(crate) enum Button {
 struct Site {
     client: Client,
     token: String,
-    /// Only the script and the style with this nonce may run, so text from tuples cannot become code.
+    /// Only the script and the style with this nonce may run, so text from tuples cannot become
+    /// code.
     nonce: String,
     overview: watch::Receiver<Overview>,
     spaces: watch::Receiver<Spaces>,
@@ -194,7 +196,8 @@ async fn page(State(site): State<Arc<Site>>) -> Html<String> {
     Html(PAGE.replace("{nonce}", &site.nonce))
 }
 
-/// Sends the events `overview`, `spaces`, `space` and `controls`. Each contains a whole state, so the page can miss any of them.
+/// Sends the events `overview`, `spaces`, `space` and `controls`. Each contains a whole state, so
+/// the page can miss any of them.
 async fn events(State(site): State<Arc<Site>>, Query(given): Query<Parameters>) -> Response {
     let space = match site.space(&given) {
         Ok(space) => space,

@@ -1,7 +1,9 @@
-//! The overview of a cluster: its replicas, their problems, waiters and evidence, from the status reports of the replicas.
+//! The overview of a cluster: its replicas, their problems, waiters and evidence, from the status
+//! reports of the replicas.
 //!
-//! A faulty replica may report anything. So the overview contains an operation only if `f+1` replicas report it, and
-//! evidence only after verifying it. The figures that a replica reports about itself cannot be verified.
+//! A faulty replica may report anything. So the overview contains an operation only if `f+1`
+//! replicas report it, and evidence only after verifying it. The figures that a replica reports
+//! about itself cannot be verified.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -133,7 +135,8 @@ fn overview(
 }
 
 impl Charts {
-    /// Adds a sample. The lag is the difference between the replica's number of entries and `agreed_entries`.
+    /// Adds a sample. The lag is the difference between the replica's number of entries and
+    /// `agreed_entries`.
     fn add(&mut self, replica: &ReplicaStatus, agreed_entries: Option<u64>) {
         let report = replica.report.as_ref();
         let counter =
@@ -159,7 +162,8 @@ impl Charts {
     }
 }
 
-/// Returns each distinct waiter of each session, with its number of copies. Leaves out the waiters of task queues.
+/// Returns each distinct waiter of each session, with its number of copies. Leaves out the waiters
+/// of task queues.
 fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWaiter, u64> {
     let count = |report: &&StatusReport| {
         let mut counts = BTreeMap::new();
@@ -198,7 +202,8 @@ fn agreed<T: Ord>(
     listed.into_iter().filter_map(agree).collect()
 }
 
-/// Returns the `f+1`-th largest number, or `None` without a quorum. The result lies between the numbers of two correct replicas.
+/// Returns the `f+1`-th largest number, or `None` without a quorum. The result lies between the
+/// numbers of two correct replicas.
 fn agreed_number(size: ClusterSize, numbers: Vec<u64>) -> Option<u64> {
     let has_quorum = numbers.len() >= size.quorum();
     reached_by(size.weak_quorum(), numbers).filter(|_| has_quorum)

@@ -1,4 +1,5 @@
-//! The queues and workers of a space, and the first tasks of one queue. The cost does not depend on the number of tasks.
+//! The queues and workers of a space, and the first tasks of one queue. The cost does not depend on
+//! the number of tasks.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +22,8 @@ const WORKERS_MAX: usize = 1000;
 const FAILED_MAX: usize = 50;
 const TASKS_MAX: usize = 6;
 
-/// Returns the answer to `/queues`. If the space lacks the queue `wanted`, lists the tasks of the queue with the most tasks.
+/// Returns the answer to `/queues`. If the space lacks the queue `wanted`, lists the tasks of the
+/// queue with the most tasks.
 pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result<Value, Error> {
     let space = space.with_timeout(TIMEOUT);
     let (queues, workers) = tokio::try_join!(space.queues(), space.workers())?;

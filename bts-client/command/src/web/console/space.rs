@@ -1,4 +1,5 @@
-//! The tuples of the space that the page shows, without those of task queues. The client lists and verifies them as `rd_all` does.
+//! The tuples of the space that the page shows, without those of task queues. The client lists and
+//! verifies them as `rd_all` does.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,10 +19,12 @@ use crate::authors::short_name;
 
 /// Minimum pause between two listings.
 const PAUSE: Duration = Duration::from_millis(300);
-/// The pause is the duration of the last listing times this factor, so that the console does not slow down a busy cluster.
+/// The pause is the duration of the last listing times this factor, so that the console does not
+/// slow down a busy cluster.
 const PAUSE_FACTOR: u32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The time after which the lister searches all lengths again. Also the maximum pause between two listings.
+/// The time after which the lister searches all lengths again. Also the maximum pause between two
+/// listings.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A listing ends after this many tuples or bytes.
 const TUPLES_MAX: usize = 1000;
@@ -30,8 +33,9 @@ const CONCURRENT_LISTINGS: usize = 8;
 
 /// Lists a space again and again.
 ///
-/// A template matches tuples of one length only, and most spaces have few lengths. So the lister searches all lengths only from
-/// time to time, and when the replicas report more tuples than it has found.
+/// A template matches tuples of one length only, and most spaces have few lengths. So the lister
+/// searches all lengths only from time to time, and when the replicas report more tuples than it
+/// has found.
 struct Lister {
     client: Client,
     space: Space,
@@ -87,7 +91,8 @@ impl Lister {
         let listing = list(&self.space, lengths).await?;
         if is_search {
             self.next_search = Instant::now() + SEARCH_INTERVAL;
-            // Always lists tuples with zero fields, so that the console notices a lost quorum even in an empty space.
+            // Always lists tuples with zero fields, so that the console notices a lost quorum even
+            // in an empty space.
             self.lengths = [0].into();
         }
         self.lengths.extend(&listing.lengths);

@@ -1,4 +1,5 @@
-//! The spaces among which the page chooses. A cluster may have any number, so the page shows a few, and searches the others.
+//! The spaces among which the page chooses. A cluster may have any number, so the page shows a few,
+//! and searches the others.
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -10,15 +11,18 @@ use bts_client::text::escape;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-/// Minimum pause between two listings. After a slow listing, the pause is a multiple of its duration.
+/// Minimum pause between two listings. After a slow listing, the pause is a multiple of its
+/// duration.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;
 const SHOWN_MAX: usize = 20;
 
-/// The names of the spaces that have tuples, with their numbers. The keys of a space count as the tuples of `NAME#keys`.
+/// The names of the spaces that have tuples, with their numbers. The keys of a space count as the
+/// tuples of `NAME#keys`.
 pub(super) type Spaces = Arc<[(String, u64)]>;
 
-/// Publishes the spaces again and again: first those that the policy names, and otherwise the largest first.
+/// Publishes the spaces again and again: first those that the policy names, and otherwise the
+/// largest first.
 pub(super) async fn keep_current(client: &Client, published: watch::Sender<Spaces>) -> Infallible {
     loop {
         let began = Instant::now();
@@ -41,7 +45,8 @@ pub(super) async fn keep_current(client: &Client, published: watch::Sender<Space
     }
 }
 
-/// Returns the data of the event `spaces`: the selected space, some spaces whose names contain `search`, and the number of the others.
+/// Returns the data of the event `spaces`: the selected space, some spaces whose names contain
+/// `search`, and the number of the others.
 pub(super) fn show(spaces: &Spaces, selected: &str, search: &str) -> Value {
     let (mut shown, mut more) = (Vec::new(), 0);
     for (name, count) in spaces.iter() {

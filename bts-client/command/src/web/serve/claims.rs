@@ -1,5 +1,5 @@
-//! The requests of workers. This process holds their claims. It cannot see whether a caller is alive, so the caller must renew each
-//! claim.
+//! The requests of workers. This process holds their claims. It cannot see whether a caller is
+//! alive, so the caller must renew each claim.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -194,8 +194,8 @@ impl Claims {
         }
     }
 
-    /// Hands out no more tasks, and waits until all claims have ended, or for the end of `grace`. Then returns the remaining tasks
-    /// to their queues. The client completes that when it closes.
+    /// Hands out no more tasks, and waits until all claims have ended, or for the end of `grace`.
+    /// Then returns the remaining tasks to their queues. The client completes that when it closes.
     pub(super) async fn stop(&self, grace: impl Future<Output = ()>) {
         self.stopping.cancel();
         self.waiting.close();
@@ -220,7 +220,8 @@ impl Claims {
         Arc::clone(worker)
     }
 
-    /// Ends a claim, even if the caller disconnects meanwhile. Without an outcome, the task returns to the queue.
+    /// Ends a claim, even if the caller disconnects meanwhile. Without an outcome, the task returns
+    /// to the queue.
     async fn end(&self, name: &str, outcome: Option<Outcome<Field>>) -> Answer {
         let held = lock(&self.by_name).remove(name).ok_or_else(lost)?;
         match outcome {

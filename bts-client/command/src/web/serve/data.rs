@@ -257,7 +257,8 @@ async fn delete_key(
     answer(json!({ "deleted": key.delete().await? }))
 }
 
-/// Runs a write. The server may run for long, and another process may have sealed the space since its first write.
+/// Runs a write. The server may run for long, and another process may have sealed the space since
+/// its first write.
 pub(super) async fn unless_sealed<T, E: From<Error>>(
     space: &Space,
     write: impl Future<Output = Result<T, E>>,

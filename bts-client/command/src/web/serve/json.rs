@@ -34,7 +34,8 @@ pub(super) fn answer_lines(lines: impl Stream<Item = Value> + Send + 'static) ->
 
 /// Parses a JSON object, whatever the content type is. An empty body means `{}`.
 pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Problem> {
-    // Parsing into a `Value` first would drop duplicate members, and turn large integers into floats.
+    // Parsing into a `Value` first would drop duplicate members, and turn large integers into
+    // floats.
     let parsed = match body.trim_ascii_start() {
         [] => serde_json::from_str("{}"),
         [b'{', ..] => serde_json::from_slice(body),

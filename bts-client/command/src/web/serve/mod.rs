@@ -1,7 +1,8 @@
-//! `bts serve`: offers the client as HTTP and JSON on loopback. `openapi.yaml` describes the interface.
+//! `bts serve`: offers the client as HTTP and JSON on loopback. `openapi.yaml` describes the
+//! interface.
 //!
-//! If a caller disconnects, the HTTP server drops the future of its request. This cancels the operation. If a cancelled take wins,
-//! the client puts the tuple back.
+//! If a caller disconnects, the HTTP server drops the future of its request. This cancels the
+//! operation. If a cancelled take wins, the client puts the tuple back.
 
 mod claims;
 mod data;
@@ -39,7 +40,8 @@ pub(crate) struct Serve {
     /// TCP port on 127.0.0.1 [default: a free one]
     #[arg(long)]
     port: Option<u16>,
-    /// After the first Ctrl-C or SIGTERM, workers may finish their tasks for this time. Then the tasks return to their queues
+    /// After the first Ctrl-C or SIGTERM, workers may finish their tasks for this time. Then the
+    /// tasks return to their queues
     #[arg(long, value_name = "SECONDS", value_parser = value::seconds_or_zero, default_value = "25")]
     grace: Duration,
 }
@@ -159,7 +161,8 @@ async fn guard(State(server): Shared, request: Request, next: Next) -> Response 
     }
 }
 
-/// Refuses query parameters, because no request has any. Ignoring `?ttl=1` or `?if_version=1` would change what the caller asked for.
+/// Refuses query parameters, because no request has any. Ignoring `?ttl=1` or `?if_version=1` would
+/// change what the caller asked for.
 async fn refuse_query(request: Request, next: Next) -> Response {
     if request.uri().query().is_none() {
         return next.run(request).await;

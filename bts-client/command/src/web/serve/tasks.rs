@@ -29,7 +29,8 @@ use crate::tasks::json::{self, with_counts, with_result};
 
 /// The number of tasks in a list, unless the caller names another.
 const LISTED: usize = 100;
-/// The search for a similar queue name delays the answer to a request that has timed out by at most this time.
+/// The search for a similar queue name delays the answer to a request that has timed out by at most
+/// this time.
 const HINT_TIME: Duration = Duration::from_secs(1);
 
 pub(super) type Queue = Tasks<Field, Field>;
@@ -109,7 +110,8 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route(&queue("/tasks/{id}/retry"), post(retry))
 }
 
-/// Waits for workers or tasks. After the timeout, drops the future, and fails with a message that begins with `what`.
+/// Waits for workers or tasks. After the timeout, drops the future, and fails with a message that
+/// begins with `what`.
 pub(super) async fn within<T>(
     queue: &Queue,
     timeout: Option<Seconds>,
@@ -286,7 +288,8 @@ impl Server {
         Ok(self.space(&names.0, timeout, None)?.tasks(&names.1))
     }
 
-    /// Returns the public keys of clients, which are given as such, or by their names in the cluster file.
+    /// Returns the public keys of clients, which are given as such, or by their names in the
+    /// cluster file.
     pub(super) fn keys_of(&self, clients: &[String]) -> Result<Vec<PublicKey>, Problem> {
         let key_of = |text: &String| {
             let unknown =

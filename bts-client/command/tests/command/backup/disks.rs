@@ -30,7 +30,8 @@ impl Replicas {
     }
 }
 
-/// Returns a stopped cluster with one tuple. The directory `unused` has its data directories from before their first use.
+/// Returns a stopped cluster with one tuple. The directory `unused` has its data directories from
+/// before their first use.
 fn stopped_cluster(indexes: &[u32]) -> (Site, Replicas) {
     let site = Site::create(durable(indexes.len() as u32, &["ann", "alice"], &["ann"]));
     site.expect("mkdir unused aside && cp -a replica-?.data unused", 0, "");
@@ -147,7 +148,8 @@ fn replica_r919_keeps_the_last_copy_and_says_so() {
         0,
         "",
     );
-    // The replica with the data sees no handshake, but only the change that the others have decided.
+    // The replica with the data sees no handshake, but only the change that the others have
+    // decided.
     replicas.start(&site, &[0, 1, 2]);
     site.expect("ann admin change --remove alice", 0, "done");
     replicas.start(&site, &[3]);

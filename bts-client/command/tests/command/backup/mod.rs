@@ -19,7 +19,8 @@ use crate::site::{Outcome, PATIENCE, Site};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Starts a cluster with the operator `ann`, and the clients `bob` and `eve`. One of its four replicas lies.
+/// Starts a cluster with the operator `ann`, and the clients `bob` and `eve`. One of its four
+/// replicas lies.
 fn start() -> Site {
     let mut site = Site::create(durable(4, &["ann", "bob", "eve"], &["ann"]));
     // The store must hold the large values of the tests.
@@ -240,7 +241,8 @@ async fn compare_sealed(new: &Site) -> Outcome {
     Ok(())
 }
 
-/// Each swap moves a tuple on, and then a counter follows it. So at every instant, the two differ by at most one.
+/// Each swap moves a tuple on, and then a counter follows it. So at every instant, the two differ
+/// by at most one.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_one_instant_while_clients_work() -> Outcome {
     let mut site = start();

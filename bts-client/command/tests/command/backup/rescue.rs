@@ -35,7 +35,8 @@ fn rescue_r917_reads_the_disks_that_are_left() {
     let mut site = Site::create(durable(4, &["ann", "alice", "eve"], &["ann"]));
     start(&mut site);
     site.expect(FILL, 0, "");
-    // The cluster file does not know this change, and the initial state has a tuple of an excluded client.
+    // The cluster file does not know this change, and the initial state has a tuple of an excluded
+    // client.
     site.expect(
         r#"eve out '("of eve")' '("taken")' && ann admin change --remove eve"#,
         0,

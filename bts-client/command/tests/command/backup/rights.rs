@@ -15,7 +15,8 @@ fn start() -> Outcome<Site> {
     Ok(site)
 }
 
-/// Loses all data, restores it, and starts the replica. Returns the output of the restore, with single spaces.
+/// Loses all data, restores it, and starts the replica. Returns the output of the restore, with
+/// single spaces.
 fn restore(site: &mut Site, options: &str) -> Outcome<String> {
     site.threads = None;
     let script = format!("rm -r replica-0.data; {RESTORE} {options} | tr -s ' '");

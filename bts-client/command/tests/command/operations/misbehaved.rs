@@ -8,7 +8,8 @@ use crate::site::{Outcome, Site};
 
 const ANCHORS: &str = "ann --space 'files#files' count '(_, _, _, _)'";
 
-/// Lets eve break the lock `deploy`, the counter `builds`, the key `owner` and the log `events`, which alice has used.
+/// Lets eve break the lock `deploy`, the counter `builds`, the key `owner` and the log `events`,
+/// which alice has used.
 async fn break_keys(site: &Site) -> Outcome {
     let alice =
         "alice lock deploy -- true && alice counter add builds && alice key set owner alice";

@@ -1,5 +1,5 @@
-//! What operators see, and how spaces isolate their users. Each test runs replicas as processes, with the clients `alice`, `bob` and
-//! `eve`, and the operator `ann`.
+//! What operators see, and how spaces isolate their users. Each test runs replicas as processes,
+//! with the clients `alice`, `bob` and `eve`, and the operator `ann`.
 
 mod checked;
 mod misbehaved;
@@ -156,7 +156,8 @@ fn operations_lists_of_keys_and_locks() {
     assert_eq!(site.expect(held, 0, ""), expected);
 }
 
-/// each configuration serves for less than the TTL, so a timer that began anew in each would never fire.
+/// each configuration serves for less than the TTL, so a timer that began anew in each would
+/// never fire.
 #[test]
 fn operations_ttl_continues_across_changes() {
     let site = Site::with_processes(1, "", "");
@@ -203,7 +204,8 @@ fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
     );
 }
 
-/// Neither before the first record nor after the last one can other clients add values that members would have to read.
+/// Neither before the first record nor after the last one can other clients add values that members
+/// would have to read.
 #[tokio::test]
 async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
     let site = Site::with_processes(1, "", "");

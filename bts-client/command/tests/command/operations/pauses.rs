@@ -1,4 +1,5 @@
-//! What must keep working while the cluster pauses, while nobody reads a log, and while nothing happens.
+//! What must keep working while the cluster pauses, while nobody reads a log, and while nothing
+//! happens.
 
 use std::fs;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::site::{Outcome, Site};
 const FULL_PIPE: &str = "mkfifo full; (exec 3<> full > /dev/null 2>&1; yes >&3 &
     while [ -p full ] && [ ! -e end ]; do sleep 0.2; done; kill $!) & sleep 1";
 
-/// Replica 0 cannot store its votes, and replica 3 is down. So the pause lasts until the test ends it.
+/// Replica 0 cannot store its votes, and replica 3 is down. So the pause lasts until the test ends
+/// it.
 #[tokio::test]
 async fn operations_pause_costs_no_lock_and_fails_no_call() -> Outcome {
     let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));
@@ -96,7 +98,8 @@ async fn operations_pause_repeats_no_held_key_in_a_watch() -> Outcome {
     let mut values = key.watch::<String>().await?;
     let first = values.next().await.expect("it has no end")?;
     site.expect("ann admin change --drop space/unused > changed", 0, "");
-    // The watch reads the key when it gets to the gap, and then finds a renewal that it has not seen.
+    // The watch reads the key when it gets to the gap, and then finds a renewal that it has not
+    // seen.
     let after_pause = key.get::<String>().await?.version;
     while key.get::<String>().await?.version == after_pause {
         sleep(Duration::from_millis(100)).await;

@@ -16,8 +16,8 @@ use crate::tuple::Field;
 /// How long the tasks live.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Lifetime {
-    /// They end with this process. The submitter pushes them as fast as the workers need them, puts short inputs into batches, and
-    /// removes each task once it has its result.
+    /// They end with this process. The submitter pushes them as fast as the workers need them, puts
+    /// short inputs into batches, and removes each task once it has its result.
     Ephemeral {
         first_input: InputId,
         /// What the client key may store in tuples.
@@ -25,7 +25,8 @@ pub(crate) enum Lifetime {
         /// The number of runs of each task: 0, unless tasks are checked.
         runs: usize,
     },
-    /// They stay. The submitter pushes a task for each input first, and then collects them as fast as the program reads.
+    /// They stay. The submitter pushes a task for each input first, and then collects them as fast
+    /// as the program reads.
     Job,
 }
 
@@ -36,12 +37,14 @@ pub(crate) enum Order {
     OfEnding,
 }
 
-/// Whether an input of a [`Feed`](crate::tasks::Feed) may share its task with others. A task costs some milliseconds of CPU time.
+/// Whether an input of a [`Feed`](crate::tasks::Feed) may share its task with others. A task costs
+/// some milliseconds of CPU time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Batching {
     /// It gets a task of its own.
     Alone,
-    /// Consecutive inputs with the same number take similar times. If these turn out to be short, the inputs travel in batches.
+    /// Consecutive inputs with the same number take similar times. If these turn out to be short,
+    /// the inputs travel in batches.
     Series(u64),
 }
 
@@ -155,12 +158,14 @@ pub(crate) enum Event {
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Effect {
-    /// The driver gives the task its id, its place and its parent, and makes its input from the parts, if it has any.
+    /// The driver gives the task its id, its place and its parent, and makes its input from the
+    /// parts, if it has any.
     Push(TaskNumber, Box<Task>, Option<Layout<Part>>),
     /// Waits for the end of a task, and reads its result.
     Collect(TaskNumber, Queued, Destination),
     Remove(TaskNumber, Queued, Removal),
-    /// Removes a task unless a worker has it. An earlier [`Collect`](Self::Collect) of it gets no answer.
+    /// Removes a task unless a worker has it. An earlier [`Collect`](Self::Collect) of it gets no
+    /// answer.
     Withdraw(TaskNumber, Queued),
     /// Removes what these workers store for the finished tasks with these ids.
     Release(BTreeSet<PublicKey>, Stock, BTreeSet<String>),

@@ -1,7 +1,8 @@
-//! The submitter: the whole policy of a `map`, a job or an executor, as a state machine without I/O, clock or lock. docs/tasks.md
-//! has its table.
+//! The submitter: the whole policy of a `map`, a job or an executor, as a state machine without
+//! I/O, clock or lock. docs/tasks.md has its table.
 //!
-//! The driver passes events to [`Submitter::handle`], executes the result of [`Submitter::plan`], and passes on the outputs.
+//! The driver passes events to [`Submitter::handle`], executes the result of [`Submitter::plan`],
+//! and passes on the outputs.
 //!
 //! | module | contents |
 //! |---|---|
@@ -41,7 +42,8 @@ pub(super) const CHUNK: usize = 1024;
 const UNSENT_MAX: usize = 64 * CHUNK;
 /// A map reads no further input while it holds this many bytes of inputs and results.
 const HELD_BYTES_MAX: usize = 256 << 20;
-/// A job pushes, collects and removes this many tasks at a time. It also collects one for each slot, up to a limit.
+/// A job pushes, collects and removes this many tasks at a time. It also collects one for each
+/// slot, up to a limit.
 const AT_ONCE: usize = 64;
 const COLLECTED_MAX: usize = 256;
 
@@ -186,11 +188,13 @@ impl Submitter {
 
     /// Returns the position of the next input, if it is time to read it.
     pub(super) fn wanted_input(&self) -> Option<u64> {
-        // Huge inputs should not leave slots idle. Outputs that wait for their turn could grow without limit, though.
+        // Huge inputs should not leave slots idle. Outputs that wait for their turn could grow
+        // without limit, though.
         let has_idle_slot = self.unsent.is_empty() && self.sent.len() <= self.slots;
         let may_exceed = has_idle_slot && self.outputs.is_empty();
         let has_room = self.memory.bytes < HELD_BYTES_MAX || may_exceed;
-        // With fewer unsent inputs than two batches for each slot, it would seem that the end is near, and batches would shrink.
+        // With fewer unsent inputs than two batches for each slot, it would seem that the end is
+        // near, and batches would shrink.
         let enough = (2 * self.slots.saturating_mul(self.batch_size)).clamp(CHUNK, UNSENT_MAX);
         (!self.has_all_inputs && self.unsent.len() < enough && has_room).then_some(self.read)
     }
@@ -331,7 +335,8 @@ impl Submitter {
         self.sent.len() - self.uncollected.len() - self.load.removing
     }
 
-    /// A slow task of a job does not keep the later ones from being collected, as long as the memory holds their results.
+    /// A slow task of a job does not keep the later ones from being collected, as long as the
+    /// memory holds their results.
     fn reason_to_collect(&self, position: u64) -> Option<&'static str> {
         if let Lifetime::Ephemeral { .. } = self.lifetime {
             return Some("it is in the queue");

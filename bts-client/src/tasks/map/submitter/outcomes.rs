@@ -1,7 +1,8 @@
 //! What follows from the end of a task.
 //!
-//! An input that has failed in a batch gets a task of its own for its further attempts. If a batch fails as a whole, for example because
-//! it kills its workers, each of its inputs runs again as a task of its own.
+//! An input that has failed in a batch gets a task of its own for its further attempts. If a batch
+//! fails as a whole, for example because it kills its workers, each of its inputs runs again as a
+//! task of its own.
 
 use rand::RngExt;
 

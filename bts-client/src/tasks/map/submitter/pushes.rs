@@ -1,7 +1,8 @@
 //! Which task to push next.
 //!
-//! Short inputs travel in *batches*. A batch gets one attempt, and its worker may return before it has run all inputs, or
-//! [cut](crate::tasks::record::Renewal::cut) it while one input takes long. The submitter pushes the remaining inputs again.
+//! Short inputs travel in *batches*. A batch gets one attempt, and its worker may return before it
+//! has run all inputs, or [cut](crate::tasks::record::Renewal::cut) it while one input takes long.
+//! The submitter pushes the remaining inputs again.
 
 use bts_core::codec::encoded_len;
 
@@ -13,13 +14,16 @@ use crate::tasks::record::{Form, Task, batch};
 
 /// The time that a batch should take: several round trips between distant sites.
 const BATCH_MS: u64 = 300;
-/// Least and greatest number of ephemeral tasks in the queue, and the number for each slot of a worker.
+/// Least and greatest number of ephemeral tasks in the queue, and the number for each slot of a
+/// worker.
 const WINDOW_MIN: usize = 32;
 const WINDOW_MAX: usize = 4096;
 const TASKS_PER_SLOT: usize = 4;
-/// Batches need no margin for tasks that linger, and those that wait cannot grow any more. So their window may be this small.
+/// Batches need no margin for tasks that linger, and those that wait cannot grow any more. So their
+/// window may be this small.
 const BATCHES_MIN: usize = 4;
-/// Near the end, a batch shrinks to no less than this part of its size, which takes about as long as the steps of its task.
+/// Near the end, a batch shrinks to no less than this part of its size, which takes about as long
+/// as the steps of its task.
 const SHRINK_DIVISOR: usize = 8;
 /// Tasks that are tried again may wait for a long time, so they have a window of their own.
 const RETRIES_MAX: usize = 1024;
@@ -128,7 +132,8 @@ impl Submitter {
         Ok(())
     }
 
-    /// The inputs of a batch have consecutive positions, belong to one series, and fit into a tuple.
+    /// The inputs of a batch have consecutive positions, belong to one series, and fit into a
+    /// tuple.
     fn next_batch_size(&self) -> usize {
         let (first_position, first) = &self.unsent[0];
         if first.batching == Batching::Alone {
@@ -206,7 +211,8 @@ fn stored_bytes(input: &Input) -> usize {
             .sum::<usize>()
 }
 
-/// Returns at least what a later input adds to a batch. A new large part counts in full, so that a worker need not read many at once.
+/// Returns at least what a later input adds to a batch. A new large part counts in full, so that a
+/// worker need not read many at once.
 fn added_bytes(first: &Input, input: &Input) -> usize {
     let lengths = new_parts(first, input).map(|part| PART_BYTES + part.bytes().len());
     item_bytes(input) + lengths.sum::<usize>()

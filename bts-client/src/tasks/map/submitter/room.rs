@@ -1,21 +1,24 @@
 //! What a job gives up when its results leave a worker no room for further ones.
 //!
-//! First it releases the files that it has saved, which costs this host nothing. Only if no worker can go on even then, it gives up whole
-//! results: those that are out of date, and then those that it has collected, as a `map` does. It gives up half of them at a time.
+//! First it releases the files that it has saved, which costs this host nothing. Only if no worker
+//! can go on even then, it gives up whole results: those that are out of date, and then those that
+//! it has collected, as a `map` does. It gives up half of them at a time.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::events::{Effect, Input, Past, Shortage};
 use crate::tasks::store::charges::Stock;
 
-/// Number of looks that must find all workers full without any progress, before a result goes. Workers need some seconds to notice new room.
+/// Number of looks that must find all workers full without any progress, before a result goes.
+/// Workers need some seconds to notice new room.
 const PATIENCE: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Room {
     /// The positions of the results that exist already, and are not collected yet.
     pub(super) uncollected: BTreeSet<u64>,
-    /// The ids of the results that wait for their replacement, of those whose outputs are saved, and of all that this run has collected.
+    /// The ids of the results that wait for their replacement, of those whose outputs are saved,
+    /// and of all that this run has collected.
     outdated: BTreeSet<String>,
     saved: BTreeSet<String>,
     collected: VecDeque<String>,

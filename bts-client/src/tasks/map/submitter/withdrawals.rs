@@ -1,7 +1,7 @@
 //! Inputs that the program no longer wants.
 //!
-//! One rule covers all places of such an input: it is never pushed again, and its task is removed unless a worker has it. The other
-//! inputs of that task are pushed again.
+//! One rule covers all places of such an input: it is never pushed again, and its task is removed
+//! unless a worker has it. The other inputs of that task are pushed again.
 
 use std::collections::VecDeque;
 

@@ -58,7 +58,8 @@ pub(super) enum State {
     Discarded(Stored),
     /// This worker has removed the task without running it.
     Removed,
-    /// Another client has ended the claim, or the outcome of this worker's last step is unknown. With the task, if it exists.
+    /// Another client has ended the claim, or the outcome of this worker's last step is unknown.
+    /// With the task, if it exists.
     Lost(Option<Task>),
 }
 
@@ -91,7 +92,8 @@ impl Held {
         self.worker.settings.claim_ttl / RENEWALS
     }
 
-    /// Renews the claim until that fails. When the worker is stopped, it renews at once, because it may soon be killed.
+    /// Renews the claim until that fails. When the worker is stopped, it renews at once, because it
+    /// may soon be killed.
     pub(super) async fn keep_renewing(&self) -> Error {
         let mut last = Renewal::default();
         loop {
@@ -136,7 +138,8 @@ impl Held {
         Ok(())
     }
 
-    /// The scheduler knows only the quota for tuples. So files that use a tenth of the quota for files count as a tenth of that for tuples.
+    /// The scheduler knows only the quota for tuples. So files that use a tenth of the quota for
+    /// files count as a tenth of that for tuples.
     async fn cost_of(&self, files: &[Root]) -> Result<u64, Error> {
         if files.is_empty() {
             return Ok(0);
@@ -185,8 +188,8 @@ impl Held {
         })
     }
 
-    /// Uploads what a failed attempt has left. Returns it in the form of a result, unless there is nothing. Appends to the
-    /// error if it omits files.
+    /// Uploads what a failed attempt has left. Returns it in the form of a result, unless there is
+    /// nothing. Appends to the error if it omits files.
     async fn store_remains(
         &self,
         mut output: Option<Field>,
@@ -222,7 +225,8 @@ impl Held {
         Ok(Some(output))
     }
 
-    /// Tries to return the task after an error that ends the worker. The task may be its cause, unless the program has closed the client.
+    /// Tries to return the task after an error that ends the worker. The task may be its cause,
+    /// unless the program has closed the client.
     pub(super) async fn give_up(&self, error: Error) -> Error {
         let event = match error.kind() {
             ErrorKind::Closed => Event::Release,
@@ -233,7 +237,8 @@ impl Held {
         error
     }
 
-    /// Leaves the task to other workers. The task of a trusting submitter, who waits for it, fails if all workers have declined it.
+    /// Leaves the task to other workers. The task of a trusting submitter, who waits for it, fails
+    /// if all workers have declined it.
     pub(super) async fn decline(&self, reason: String) -> Result<(), Error> {
         let task = &self.claimed.task;
         let is_awaited =
@@ -288,7 +293,8 @@ impl Held {
         })
     }
 
-    /// Adds the returned files to an output, and encrypts that of a run. A defect says why the attempt has failed.
+    /// Adds the returned files to an output, and encrypts that of a run. A defect says why the
+    /// attempt has failed.
     async fn delivery_of(&self, output: Field, means: Means) -> Result<Delivery, Unusable> {
         let queue = self.worker.queue();
         let mut delivery = Delivery {
@@ -317,8 +323,9 @@ impl Held {
         ))
     }
 
-    /// Applies an event, if this worker still has the claim. An expired claim counts while no other worker has claimed the task, so
-    /// neither an outage of the cluster nor a sleep of the worker wastes the work.
+    /// Applies an event, if this worker still has the claim. An expired claim counts while no other
+    /// worker has claimed the task, so neither an outage of the cluster nor a sleep of the worker
+    /// wastes the work.
     pub(super) async fn apply(&self, event: &Event) -> Result<(), Error> {
         let mut state = self.state.lock().await;
         while let State::Holding(latest) = &mut *state {
@@ -445,7 +452,8 @@ impl Held {
         large::attach_all(uploads.collect(), &parent).await
     }
 
-    /// Removes the charges for files to which no result refers. If this fails, they end with the task.
+    /// Removes the charges for files to which no result refers. If this fails, they end with the
+    /// task.
     async fn remove_charges(&self) {
         let entries = self.worker.queue().entries();
         for (entry, hash, _) in std::mem::take(&mut *self.charges.lock().await) {

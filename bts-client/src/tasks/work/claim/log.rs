@@ -1,4 +1,5 @@
-//! Publishes the log of an attempt. A log is a convenience, so it never fails its task, and delays it only briefly.
+//! Publishes the log of an attempt. A log is a convenience, so it never fails its task, and delays
+//! it only briefly.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ struct Published {
     page: (u64, usize),
 }
 
-/// Publishes the log until `end` is cancelled, and then its end. Notes what the log costs the worker.
+/// Publishes the log until `end` is cancelled, and then its end. Notes what the log costs the
+/// worker.
 pub(super) async fn publish(held: &Held, end: &CancellationToken) {
     let mut entries = Vec::new();
     let overdue = async {

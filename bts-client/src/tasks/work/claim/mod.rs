@@ -1,5 +1,6 @@
-//! The I/O of one claim. One future takes a task, prepares it, assigns it to a slot, and records how it has ended. It tells the scheduler
-//! of each step, and waits for its orders. It runs on the client's thread, and renews the claim all the while.
+//! The I/O of one claim. One future takes a task, prepares it, assigns it to a slot, and records
+//! how it has ended. It tells the scheduler of each step, and waits for its orders. It runs on the
+//! client's thread, and renews the claim all the while.
 //!
 //! | module | contents |
 //! |---|---|
@@ -97,13 +98,15 @@ pub(super) fn start(
 }
 
 impl Orders {
-    /// The driver ends when the client closes. A task that has not started then returns to the queue.
+    /// The driver ends when the client closes. A task that has not started then returns to the
+    /// queue.
     async fn next(&mut self) -> Instruction {
         self.receiver.recv().await.unwrap_or(Instruction::Release)
     }
 
-    /// Waits for [`Instruction::Release`], the only order that can come while the scheduler expects an event. It closes the channel, so that
-    /// [`next`](Self::next) returns this order from then on.
+    /// Waits for [`Instruction::Release`], the only order that can come while the scheduler expects
+    /// an event. It closes the channel, so that [`next`](Self::next) returns this order from then
+    /// on.
     async fn released(&mut self) {
         self.next().await;
         self.receiver.close();
@@ -221,7 +224,8 @@ impl ClaimDriver {
                 .as_ref()
                 .map(|workspace| (workspace.directory.path().to_owned(), workspace.files())),
         });
-        // A crash counts against some tasks only from now on. A worker that has slept may have lost the claim.
+        // A crash counts against some tasks only from now on. A worker that has slept may have lost
+        // the claim.
         if won.is_suspect || held.is_doubtful || held.age() > 2 * held.renewal_interval() {
             held.renew().await?;
         }
@@ -306,7 +310,8 @@ impl ClaimDriver {
                 }
                 Ok(())
             }
-            // The reason may hold for the first input alone. The map makes a task of each input, so that none waits for another.
+            // The reason may hold for the first input alone. The map makes a task of each input, so
+            // that none waits for another.
             Some(Disposition::Decline(reason)) if held.claimed.task.is_batch() => {
                 held.apply(&Event::Abort(FailureReason::Declined, reason))
                     .await
@@ -344,7 +349,8 @@ impl ClaimDriver {
         }
     }
 
-    /// Tells the scheduler how the inputs have fared. Returns how the claim is to end, or `None` if the task is to go.
+    /// Tells the scheduler how the inputs have fared. Returns how the claim is to end, or `None` if
+    /// the task is to go.
     async fn settle(
         &mut self,
         held: &Held,
@@ -422,7 +428,8 @@ fn time_limit(held: &Held) -> Option<Duration> {
     limits.time_limit_ms.map(Duration::from_millis)
 }
 
-/// Waits until an input has run for its time limit, and lets it fail. The limit counts for each input of a batch anew.
+/// Waits until an input has run for its time limit, and lets it fail. The limit counts for each
+/// input of a batch anew.
 async fn enforce_time_limit(held: &Held) {
     let Some(limit) = time_limit(held) else {
         return pending().await;
@@ -432,8 +439,9 @@ async fn enforce_time_limit(held: &Held) {
     }
 }
 
-/// Waits until the entry with which the task ends no longer wants it. A waiting task expires with that entry. But a version has only
-/// one timer, and that of a running task is its claim's, so the worker must look.
+/// Waits until the entry with which the task ends no longer wants it. A waiting task expires with
+/// that entry. But a version has only one timer, and that of a running task is its claim's, so the
+/// worker must look.
 async fn until_unwanted(held: &Held) -> Result<(), Error> {
     if held.claimed.task.terms.parent.is_none() {
         return pending().await;
@@ -446,7 +454,8 @@ async fn until_unwanted(held: &Held) -> Result<(), Error> {
     }
 }
 
-/// Follows the last step that this worker has applied to a task. Returns the bytes of its quota that the task uses now.
+/// Follows the last step that this worker has applied to a task. Returns the bytes of its quota
+/// that the task uses now.
 async fn tidy_up(queue: &Queue, state: State) -> Result<Option<u64>, Error> {
     let mut written = match state {
         State::Ended(written) => written,

@@ -24,7 +24,8 @@ const DEPENDENCIES_AT_ONCE: usize = 32;
 #[derive(Debug)]
 pub(super) struct Ready {
     pub(super) inputs: Vec<PendingInput>,
-    /// The files of the input that the worker's client key pays for, because it has submitted the task.
+    /// The files of the input that the worker's client key pays for, because it has submitted the
+    /// task.
     pub(super) own_files: Vec<Root>,
     pub(super) means: Means,
 }
@@ -146,7 +147,8 @@ async fn check_command(worker: &Context, task: &Task) -> Result<Option<Revision>
     Ok(program)
 }
 
-/// Returns the event that discards the outcome of an attempt, if nobody knows which version of the program has made it.
+/// Returns the event that discards the outcome of an attempt, if nobody knows which version of the
+/// program has made it.
 pub(super) async fn doubt_program(
     worker: &Context,
     task: &Task,
@@ -154,7 +156,8 @@ pub(super) async fn doubt_program(
 ) -> Result<Option<Event>, Error> {
     Ok(match means.program.zip(program_for(worker, task).await?) {
         Some((before, after)) if before.hash != after.hash => Some(Event::Release),
-        // It may have changed and changed back. Lost claims are limited, so a program that touches itself does not run for ever.
+        // It may have changed and changed back. Lost claims are limited, so a program that touches
+        // itself does not run for ever.
         Some((before, after)) if !after.is_untouched_since(&before) => Some(Event::Lose),
         _ => None,
     })
@@ -250,7 +253,8 @@ async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Ob
     };
     queue.trusted = all.trusted.as_deref().filter(|_| verifies).map(Into::into);
     let left = task.history.dependencies_left.min(all.list.len());
-    // Any client can change the history, so a worker that verifies signatures looks at the other dependencies too.
+    // Any client can change the history, so a worker that verifies signatures looks at the other
+    // dependencies too.
     let others = if verifies { left..all.list.len() } else { 0..0 };
     let order: Vec<_> = (0..left).rev().chain(others.rev()).collect();
     let read = |index: usize| {

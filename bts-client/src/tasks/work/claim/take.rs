@@ -19,7 +19,8 @@ pub(super) struct Taken {
     pub(super) stored: Stored,
     /// Whether it waited behind all others, because a worker had declined it.
     pub(super) was_declined: bool,
-    /// Whether it was claimed ahead, and a worker has died with it before. The next crash must count once the task has begun.
+    /// Whether it was claimed ahead, and a worker has died with it before. The next crash must
+    /// count once the task has begun.
     pub(super) is_doubtful: bool,
     /// The uptime at which the client began to write it.
     pub(super) sent_at: Duration,
@@ -67,7 +68,8 @@ pub(super) async fn take(
         Some(Ok(Some(hash))) => taken.stored.advance(hash, queue.me()),
         Some(Ok(None)) => return Ok(Take::Lost),
         Some(Err(error)) if !is_interrupted(&error) => return Err(error),
-        // The read follows the request, so replicas delay their replies until the request is decided (R-4.2d).
+        // The read follows the request, so replicas delay their replies until the request is
+        // decided (R-4.2d).
         Some(Err(_)) | None => match Box::pin(queue.current(&found.id)).await? {
             Some(own) if own.task.claim_token() == Some(token) => taken.stored = own,
             _ => return Ok(Take::Nothing),
@@ -99,7 +101,8 @@ fn successor(
     })
 }
 
-/// Removes junk. If the worker replaced it instead, it would pay for it, out of the share of a client that has not submitted it.
+/// Removes junk. If the worker replaced it instead, it would pay for it, out of the share of a
+/// client that has not submitted it.
 async fn remove(worker: &Context, found: &FoundVersion, junk: Junk) -> Result<(), Error> {
     let queue = worker.queue();
     match queue

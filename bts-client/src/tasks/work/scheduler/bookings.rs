@@ -1,8 +1,9 @@
 //! Counts the cores and the memory of a worker.
 //!
-//! A task that needs more than one slot *books* the rest when it gets this slot. If the rest is not free, the worker *holds* the task, and
-//! gives slots to no other one. So no large task starves, and only one worker drains for each. No timer ends this, because the draining
-//! would then begin again for ever. The worker *passes* the task *on* only if another one reports room for it.
+//! A task that needs more than one slot *books* the rest when it gets this slot. If the rest is not
+//! free, the worker *holds* the task, and gives slots to no other one. So no large task starves,
+//! and only one worker drains for each. No timer ends this, because the draining would then begin
+//! again for ever. The worker *passes* the task *on* only if another one reports room for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,7 +12,8 @@ use super::events::{ClaimId, Effect, SlotId, Time};
 use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
 
-/// A worker that has passed a task on claims nothing for this time. If the report was wrong, it then gets the task back, and is emptier.
+/// A worker that has passed a task on claims nothing for this time. If the report was wrong, it
+/// then gets the task back, and is emptier.
 const PASSING_TIME: Duration = Duration::from_secs(1);
 /// It asks again after this part of the time for which it has held the task, within these limits.
 const ASKING_DIVISOR: u32 = 4;
@@ -28,7 +30,8 @@ pub(super) struct Bookings {
     passed: VecDeque<u64>,
 }
 
-/// What a task occupies besides the slot in which it runs. It lasts until that slot has dropped the task, even if the claim ends earlier.
+/// What a task occupies besides the slot in which it runs. It lasts until that slot has dropped the
+/// task, even if the claim ends earlier.
 #[derive(Debug)]
 struct Booking {
     slots: Vec<SlotId>,
@@ -44,7 +47,8 @@ struct HeldClaim {
 }
 
 impl Scheduler {
-    /// Returns the further slots of a task, if it has booked anything. Its end must then be [reported](super::Event::Vacated).
+    /// Returns the further slots of a task, if it has booked anything. Its end must then be
+    /// [reported](super::Event::Vacated).
     pub(crate) fn booked_slots(&self, id: ClaimId) -> Option<&[SlotId]> {
         let booking = self.bookings.granted.get(&id)?;
         Some(&booking.slots)
@@ -86,7 +90,8 @@ impl Scheduler {
         if self.try_to_book(id) {
             return;
         }
-        // A liar can report room. So each time that a task comes back, the worker holds it twice as long before it asks.
+        // A liar can report room. So each time that a task comes back, the worker holds it twice as
+        // long before it asks.
         let place = self.won(id).place;
         let passed = self.bookings.passed.iter();
         let returns = passed.filter(|passed| **passed == place).count();

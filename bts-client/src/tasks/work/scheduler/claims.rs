@@ -9,8 +9,8 @@ use crate::tasks::record::Resources;
 
 /// How long a worker pauses when only declined tasks are left.
 const DECLINED_PAUSE: Duration = Duration::from_secs(1);
-/// A batch system signals a program and its worker in any order. So a worker records a failure only after it has lived on for as long
-/// as the attempt took, within these limits.
+/// A batch system signals a program and its worker in any order. So a worker records a failure only
+/// after it has lived on for as long as the attempt took, within these limits.
 const DOUBT_MIN: Duration = Duration::from_millis(100);
 const DOUBT_MAX: Duration = Duration::from_secs(5);
 
@@ -54,7 +54,8 @@ impl Scheduler {
         if ran != Ran::Declined {
             self.looking.idle_since = self.now;
         }
-        // Failures must not make a worker claim faster. Neither must large results, which wait in memory until they are uploaded.
+        // Failures must not make a worker claim faster. Neither must large results, which wait in
+        // memory until they are uploaded.
         if ran == Ran::SmallSuccess && self.has_own_slots {
             self.pace.note_success(self.now, took);
         } else {
@@ -135,7 +136,8 @@ impl Scheduler {
         }
     }
 
-    /// Gives the free slots to the oldest claims. Slots stay free for one that is not won yet, so that tasks keep their order.
+    /// Gives the free slots to the oldest claims. Slots stay free for one that is not won yet, so
+    /// that tasks keep their order.
     pub(super) fn assign_slots(&mut self) {
         let mut left = self.usable_slots();
         let mut is_first = true;
@@ -166,7 +168,8 @@ impl Scheduler {
         let stages = self.claims.iter().map(|(id, claim)| (*id, claim.stage));
         for (id, stage) in stages.collect::<Vec<_>>() {
             match stage {
-                // Such a claim may wait for quota, and must not keep the worker from the tasks of other submitters.
+                // Such a claim may wait for quota, and must not keep the worker from the tasks of
+                // other submitters.
                 ClaimStage::Taking { assumes_room: true } if is_limited => {
                     self.release(id, "a submitter lacks room")
                 }
@@ -178,7 +181,8 @@ impl Scheduler {
                     self.start(id, slot, since, "its cores and memory are free")
                 }
                 ClaimStage::Prepared { .. } if self.alone != Some(id) => {}
-                // A suspect must not share the blame for a crash with a task whose outcome is not recorded yet.
+                // A suspect must not share the blame for a crash with a task whose outcome is not
+                // recorded yet.
                 ClaimStage::Prepared { slot, since } if self.count(ClaimStage::is_at_risk) == 0 => {
                     self.start(
                         id,
@@ -208,7 +212,8 @@ impl Scheduler {
         }
     }
 
-    /// Records the waiting results together, so that they share a signature, packets and disk syncs.
+    /// Records the waiting results together, so that they share a signature, packets and disk
+    /// syncs.
     pub(super) fn record_successes(&mut self) {
         let deadlines = self.claims.values().filter_map(|claim| match claim.stage {
             ClaimStage::Succeeded { until } => Some(until),

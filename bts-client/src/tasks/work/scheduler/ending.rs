@@ -58,8 +58,8 @@ impl Scheduler {
         }
     }
 
-    /// Asks the replicas whether the worker is still needed. The time alone proves nothing, because the worker may have slept, or the
-    /// cluster may have been down.
+    /// Asks the replicas whether the worker is still needed. The time alone proves nothing, because
+    /// the worker may have slept, or the cluster may have been down.
     fn look(&mut self) {
         if self.holds_a_task() {
             self.looking.pause = Duration::ZERO;

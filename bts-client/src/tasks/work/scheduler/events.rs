@@ -52,7 +52,8 @@ pub(crate) enum Mode {
     Working,
     /// It is no longer needed. It claims nothing, and its tasks may take as long as they need.
     Finishing,
-    /// Its tasks may finish within the grace period. From now on, neither a failure nor the loss of a claim counts against them.
+    /// Its tasks may finish within the grace period. From now on, neither a failure nor the loss of
+    /// a claim counts against them.
     Stopping,
     /// It stops its tasks, and returns them.
     Stopped,
@@ -64,7 +65,8 @@ pub(crate) enum Mode {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// The worker's own slots begin. Until then, the program claims by itself, and the worker neither claims ahead nor ends.
+    /// The worker's own slots begin. Until then, the program claims by itself, and the worker
+    /// neither claims ahead nor ends.
     Run,
     /// The program has called [`Stopper::stop`](crate::tasks::Stopper::stop).
     Stop,
@@ -137,8 +139,8 @@ pub(crate) enum Searched {
         needs: Vec<Resources>,
         was_contended: bool,
     },
-    /// How many inputs those other workers have finished that are not failing, and could run the latest task that has failed here.
-    /// `None` if there are none.
+    /// How many inputs those other workers have finished that are not failing, and could run the
+    /// latest task that has failed here. `None` if there are none.
     Workers(Option<u64>),
 }
 
@@ -186,7 +188,8 @@ pub(crate) struct Won {
 /// How the inputs of a task have fared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ran {
-    /// All have succeeded, and the tuple holds all their data. The claim waits for [`Effect::Record`].
+    /// All have succeeded, and the tuple holds all their data. The claim waits for
+    /// [`Effect::Record`].
     SmallSuccess,
     /// One has failed. The claim waits for [`Effect::Record`] or [`Effect::Forgive`].
     Failure,

@@ -1,6 +1,7 @@
-//! Whether a worker's host seems broken. Its tasks would fail fast, so it would use up the attempts of all. If another worker could run
-//! them and is not failing, such a worker pauses before each of them. The tasks themselves may be bad, so meanwhile it serves the
-//! submitters whose tasks have not failed.
+//! Whether a worker's host seems broken. Its tasks would fail fast, so it would use up the attempts
+//! of all. If another worker could run them and is not failing, such a worker pauses before each of
+//! them. The tasks themselves may be bad, so meanwhile it serves the submitters whose tasks have
+//! not failed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,8 @@
-//! The scheduler: the whole policy of a worker, as a state machine without I/O, clock or lock. docs/tasks.md has its table.
+//! The scheduler: the whole policy of a worker, as a state machine without I/O, clock or lock.
+//! docs/tasks.md has its table.
 //!
-//! The driver passes events to [`Scheduler::handle`], and then executes the result of [`Scheduler::plan`].
+//! The driver passes events to [`Scheduler::handle`], and then executes the result of
+//! [`Scheduler::plan`].
 //!
 //! | module | contents |
 //! |---|---|
@@ -294,8 +296,8 @@ impl Scheduler {
         self.pace.ahead(self.now).min(self.room.ahead_max())
     }
 
-    /// Returns how many slots may get a task now. A slot does not wait while its outcome is recorded, but it runs only one task
-    /// further than the worker claims ahead.
+    /// Returns how many slots may get a task now. A slot does not wait while its outcome is
+    /// recorded, but it runs only one task further than the worker claims ahead.
     fn usable_slots(&self) -> usize {
         let unrecorded_max = self.settings.slots.saturating_mul(1 + self.ahead());
         let is_behind =

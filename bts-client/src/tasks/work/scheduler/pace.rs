@@ -1,8 +1,9 @@
 //! How many tasks a worker claims *ahead*, besides one for each free slot.
 //!
-//! While its tasks are *short*, it claims as many as its slots have lately needed for two round trips, which is the time to search and to
-//! claim, but at least for [`BATCH_TIME`]. Each short task raises this number by at most one, so it doubles with each batch, like
-//! the window of TCP in slow start.
+//! While its tasks are *short*, it claims as many as its slots have lately needed for two round
+//! trips, which is the time to search and to claim, but at least for [`BATCH_TIME`]. Each short
+//! task raises this number by at most one, so it doubles with each batch, like the window of TCP in
+//! slow start.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use super::events::Time;
 const LEAD_ROUND_TRIPS: u32 = 2;
 /// A task is short if it takes less than the time to get new tasks, or than this.
 const SHORT_MIN: Duration = Duration::from_millis(50);
-/// Claims and results of short tasks travel in batches that cover this time. Alone, each costs the replicas several times as much.
+/// Claims and results of short tasks travel in batches that cover this time. Alone, each costs the
+/// replicas several times as much.
 pub(super) const BATCH_TIME: Duration = Duration::from_millis(200);
 /// A claim waits for a slot for the time to get new tasks, or for this time.
 const PATIENCE_MIN: Duration = Duration::from_millis(500);

@@ -1,5 +1,6 @@
-//! Keeps a worker within its quota. It counts again after it has added some tasks, and then drops the oldest results that nobody has
-//! asked to keep, if there are too many. `usage.rs` says which submitters have room.
+//! Keeps a worker within its quota. It counts again after it has added some tasks, and then drops
+//! the oldest results that nobody has asked to keep, if there are too many. `usage.rs` says which
+//! submitters have room.
 
 use std::time::Duration;
 
@@ -8,15 +9,18 @@ use bts_core::ids::PublicKey;
 use super::events::{ClaimId, Tidied, Tidy, Time};
 use super::usage::{Admitted, Usage};
 
-/// A worker counts again when it has added this part of its quota or of the number of results, or [`ADDED_MAX`] tasks.
+/// A worker counts again when it has added this part of its quota or of the number of results, or
+/// [`ADDED_MAX`] tasks.
 const QUOTA_DIVISOR: u64 = 48;
 const RESULTS_DIVISOR: u64 = 16;
 const ADDED_MAX: u64 = 256;
 /// About the most that a task and its result use of a quota, without large values.
 const TASK_BYTES_MAX: u64 = 40 << 10;
-/// A worker drops this part of the excess before it counts again, because other workers may be dropping results too.
+/// A worker drops this part of the excess before it counts again, because other workers may be
+/// dropping results too.
 const EXCESS_DIVISOR: u64 = 3;
-/// A worker stops after it has found a small excess this often, because other workers may keep adding results.
+/// A worker stops after it has found a small excess this often, because other workers may keep
+/// adding results.
 const SMALL_DROPS_MAX: u32 = 3;
 /// How often a worker that lacks room looks for tasks, and for new room.
 pub(super) const SURVEY_EVERY: Duration = Duration::from_secs(1);
@@ -73,7 +77,8 @@ impl QuotaRoom {
         self.is_awaited
     }
 
-    /// Returns whether some submitter would lack room once this many claims have delivered their results.
+    /// Returns whether some submitter would lack room once this many claims have delivered their
+    /// results.
     pub(super) fn is_limited(&self, claims: u64) -> bool {
         self.usage
             .as_ref()
@@ -91,14 +96,15 @@ impl QuotaRoom {
         self.usage.as_ref().map_or(0, |usage| usage.quota)
     }
 
-    /// Returns how many tasks of any size the worker may claim ahead. They use no more than it may add between two counts.
+    /// Returns how many tasks of any size the worker may claim ahead. They use no more than it may
+    /// add between two counts.
     pub(super) fn ahead_max(&self) -> usize {
         let tasks = self.quota() / QUOTA_DIVISOR / TASK_BYTES_MAX;
         tasks.try_into().unwrap_or(usize::MAX)
     }
 
-    /// Returns the submitters that have claimable tasks and room, besides the results of this many claims. Returns `None` if the worker
-    /// must count first, which it then does.
+    /// Returns the submitters that have claimable tasks and room, besides the results of this many
+    /// claims. Returns `None` if the worker must count first, which it then does.
     pub(super) fn sources(&mut self, now: Time, claims: u64) -> Option<Vec<(PublicKey, Admitted)>> {
         self.submitters.take_if(|(at, _)| now >= *at + SURVEY_EVERY);
         self.is_awaited = self.submitters.is_none();
@@ -112,7 +118,8 @@ impl QuotaRoom {
         )
     }
 
-    /// Notes that a claim has left a task of this size. Returns whether the claim now waits for a count.
+    /// Notes that a claim has left a task of this size. Returns whether the claim now waits for a
+    /// count.
     pub(super) fn add(&mut self, claim: ClaimId, bytes: u64) -> bool {
         self.added_tasks += 1;
         self.added_bytes += bytes;
@@ -177,7 +184,8 @@ impl QuotaRoom {
             .filter(|round| !round.claims.is_empty())?;
         let (queue, excess) = usage.excess(&self.queue, self.results_max)?;
         round.small_drops += u32::from(excess < small);
-        // A count may not show the latest takes yet, so another drop would take too many of this queue's results.
+        // A count may not show the latest takes yet, so another drop would take too many of this
+        // queue's results.
         let drops_max = if queue == self.queue {
             1
         } else {

@@ -1,5 +1,5 @@
-//! When a worker looks for tasks, and how many it claims. The claims of one search leave together, so they share a signature, packets
-//! and disk syncs.
+//! When a worker looks for tasks, and how many it claims. The claims of one search leave together,
+//! so they share a signature, packets and disk syncs.
 
 use std::time::Duration;
 
@@ -13,11 +13,12 @@ use super::{ClaimStage, ClaimState, Scheduler};
 use crate::error::Error;
 use crate::tasks::record::Resources;
 
-/// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter. It pauses for this time, so that
-/// the next search finds more.
+/// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter.
+/// It pauses for this time, so that the next search finds more.
 const GATHER: Duration = Duration::from_millis(20);
-/// Workers with short tasks wait for the cluster, so competing for tasks only slows all of them down. They back off instead: for about
-/// the time of the contended search, doubled for each one before it.
+/// Workers with short tasks wait for the cluster, so competing for tasks only slows all of them
+/// down. They back off instead: for about the time of the contended search, doubled for each one
+/// before it.
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 /// Number of submitters among which a worker that lacks room chooses at once.
 const SUBMITTERS_MAX: usize = 16;
@@ -71,7 +72,8 @@ impl Scheduler {
         self.searching.paused = self.searching.paused.max((self.now + pause, reason));
     }
 
-    /// Returns for how many further slots the worker should claim tasks, or why it should claim none.
+    /// Returns for how many further slots the worker should claim tasks, or why it should claim
+    /// none.
     fn wanted(&self) -> Result<usize, &'static str> {
         let capacity = self.usable_slots() + self.ahead();
         let pending = self.pending();
@@ -91,7 +93,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns how many tasks will probably fill these slots, or the memory. A reservation that the worker does not use holds up others.
+    /// Returns how many tasks will probably fill these slots, or the memory. A reservation that the
+    /// worker does not use holds up others.
     fn tasks_for(&self, slots: usize) -> usize {
         let Resources { cores, memory } = self.searching.latest_needs;
         let by_memory = self.free_memory().checked_div(memory);

@@ -443,7 +443,8 @@ fn scheduler_forgives_no_failure_because_of_an_error() {
     );
 }
 
-/// Returns a worker that runs a small task in one of its two slots, and has just won a task that needs both.
+/// Returns a worker that runs a small task in one of its two slots, and has just won a task that
+/// needs both.
 fn holding_worker() -> Harness {
     let mut worker = Harness::new(settings());
     worker.start();

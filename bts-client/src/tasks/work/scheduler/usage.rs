@@ -1,9 +1,10 @@
 //! How a worker shares the quota of its client key among submitters, without I/O.
 //!
-//! Kept results and unfinished tasks cannot be dropped, so each submitter gets a limited room for them: three times what is still free.
-//! So one submitter can use about two thirds of the quota, and something is always left for the next one. This is the dynamic threshold
-//! of Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998. Other results may use a part of
-//! what is free.
+//! Kept results and unfinished tasks cannot be dropped, so each submitter gets a limited room for
+//! them: three times what is still free. So one submitter can use about two thirds of the quota,
+//! and something is always left for the next one. This is the dynamic threshold of Choudhury and
+//! Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998. Other results
+//! may use a part of what is free.
 
 use std::collections::BTreeMap;
 
@@ -100,7 +101,8 @@ impl Usage {
         share.admitted(self.free(), claims)
     }
 
-    /// Returns the submitters for whom there is not enough room, besides the results of this many claims.
+    /// Returns the submitters for whom there is not enough room, besides the results of this many
+    /// claims.
     pub(crate) fn full_for(&self, claims: u64) -> impl Iterator<Item = PublicKey> {
         let free = self.free();
         let is_full =
@@ -116,9 +118,11 @@ impl Usage {
         self.full_for(claims).next().is_some()
     }
 
-    /// Returns a queue that has too many droppable results, and how many. If they use too many bytes, this is the queue that uses most.
+    /// Returns a queue that has too many droppable results, and how many. If they use too many
+    /// bytes, this is the queue that uses most.
     pub(crate) fn excess<'a>(&'a self, own: &'a str, results_max: u64) -> Option<(&'a str, u64)> {
-        // The worker's only result stays. It does not count, or a huge one would displace all others.
+        // The worker's only result stays. It does not count, or a huge one would displace all
+        // others.
         let is_counted =
             |(name, results): &(&String, &ResultTotals)| *name != own || results.number > 1;
         let counted = self.droppable.iter().filter(is_counted);

@@ -20,7 +20,8 @@ const CHECKED_INPUT: usize = 7;
 const ROSTER: usize = 9;
 
 impl Party {
-    /// Returns the runs of a checked task, with their authors, once the replicas have unblocked them.
+    /// Returns the runs of a checked task, with their authors, once the replicas have unblocked
+    /// them.
     async fn runs_of(&self, id: &str) -> Vec<Authored<Tuple>> {
         let raw = self.space.raw();
         let blocked = and(runs(), STATE, "blocked");
@@ -216,7 +217,8 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
     Ok(())
 }
 
-/// The entry of an attester's run has the submitter as its creator, and the attester can pass it to the workers of another attester.
+/// The entry of an attester's run has the submitter as its creator, and the attester can pass it to
+/// the workers of another attester.
 #[tokio::test]
 async fn attester_cannot_let_another_one_execute_its_run() -> Outcome {
     let [alice, paris, _, _, kyoto, _] = parties("passed-on").await;
@@ -310,7 +312,8 @@ async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
     Ok(())
 }
 
-/// The run is in the roster, as if the submitter had loaded a roster that names a tuple which others can swap.
+/// The run is in the roster, as if the submitter had loaded a roster that names a tuple which
+/// others can swap.
 #[tokio::test]
 async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -> Outcome {
     let [alice, paris, oslo, ..] = parties("unsigned-run").await;

@@ -1,4 +1,5 @@
-//! The timing of round 1 of a read. *Stragglers* are the replicas that have not answered when a quorum has.
+//! The timing of round 1 of a read. *Stragglers* are the replicas that have not answered when a
+//! quorum has.
 
 use super::thrifty::ThriftyQuorum;
 use crate::client::optimizations::rtt::straggler_wait;
@@ -56,8 +57,8 @@ impl ReadTiming {
         (self.began, self.stragglers) = (now, None);
     }
 
-    /// Notes an answer, which `answers` already contains. If it completes the first quorum, returns how long the client waits for
-    /// stragglers, and how long the quorum took.
+    /// Notes an answer, which `answers` already contains. If it completes the first quorum, returns
+    /// how long the client waits for stragglers, and how long the quorum took.
     pub(crate) fn on_answer(
         &mut self,
         step: &mut Step<'_>,
@@ -88,8 +89,9 @@ impl ReadTiming {
         Some((wait, took))
     }
 
-    /// Notes a new match, and returns until when the client waits for further reports of it. The version is probably still on its
-    /// way from its author to the other replicas. If it is the only candidate, the client does not ask again before then.
+    /// Notes a new match, and returns until when the client waits for further reports of it. The
+    /// version is probably still on its way from its author to the other replicas. If it is the
+    /// only candidate, the client does not ask again before then.
     pub(crate) fn on_new_match(&mut self, step: &Step<'_>, is_first: bool) -> Time {
         let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
         let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
@@ -100,8 +102,8 @@ impl ReadTiming {
         until
     }
 
-    /// Asks the other replicas if the thrifty quorum has not sufficed in time, or reports a version that the client cannot return
-    /// yet (R-4.2e).
+    /// Asks the other replicas if the thrifty quorum has not sufficed in time, or reports a version
+    /// that the client cannot return yet (R-4.2e).
     pub(crate) fn extend_quorum(
         &mut self,
         step: &mut Step<'_>,
@@ -131,7 +133,8 @@ impl ReadTiming {
         }
     }
 
-    /// Returns whether the client has waited long enough for stragglers. It waits at least until `round_2_due`.
+    /// Returns whether the client has waited long enough for stragglers. It waits at least until
+    /// `round_2_due`.
     pub(crate) fn is_wait_over(
         &mut self,
         step: &mut Step<'_>,
@@ -164,7 +167,8 @@ impl ReadTiming {
         stragglers.is_wait_over
     }
 
-    /// Repeats round 1 with the replicas whose answers may change, at growing intervals. Returns whether it has done so now.
+    /// Repeats round 1 with the replicas whose answers may change, at growing intervals. Returns
+    /// whether it has done so now.
     pub(crate) fn repeat(
         &mut self,
         step: &mut Step<'_>,

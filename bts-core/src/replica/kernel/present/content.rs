@@ -1,5 +1,5 @@
-//! One present content in memory. Contents take most of a replica's memory, so each is stored once, in packed form. The indexes
-//! and the journal only point to it.
+//! One present content in memory. Contents take most of a replica's memory, so each is stored once,
+//! in packed form. The indexes and the journal only point to it.
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -38,11 +38,13 @@ pub(crate) struct PresentContent {
 #[derive(Debug)]
 pub(super) enum Packed {
     Entry(PackedEntry),
-    /// The replacement of this swap, with the session that wrote version 0. Most lookups need only the number of the version.
+    /// The replacement of this swap, with the session that wrote version 0. Most lookups need only
+    /// the number of the version.
     Replacement(Arc<CreatorSession>, Arc<DecidedTake>, u64),
 }
 
-/// A packed entry that is not inserted yet. During a replay, several threads pack entries in parallel.
+/// A packed entry that is not inserted yet. During a replay, several threads pack entries in
+/// parallel.
 #[derive(Debug)]
 pub(in crate::replica) struct EntryToInsert {
     pub(super) entry: PackedEntry,
@@ -111,8 +113,8 @@ impl PresentContent {
         }
     }
 
-    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the content are charged to this client
-    /// key, unless the replica stored it as a copy.
+    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the
+    /// content are charged to this client key, unless the replica stored it as a copy.
     pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().creator,

@@ -1,5 +1,5 @@
-//! The container of all present contents, in the order of their ids. It is a plain data structure: the kernel decides what to
-//! insert and remove.
+//! The container of all present contents, in the order of their ids. It is a plain data structure:
+//! the kernel decides what to insert and remove.
 
 mod content;
 mod packed;
@@ -123,7 +123,8 @@ impl Present {
         Some(held)
     }
 
-    /// Adds a packed entry during a replay, and returns it. Returns `None` if it is already present.
+    /// Adds a packed entry during a replay, and returns it. Returns `None` if it is already
+    /// present.
     pub(super) fn load(
         &mut self,
         written: EntryToInsert,
@@ -195,8 +196,8 @@ impl Present {
         }
     }
 
-    /// Returns the session that wrote an entry. All contents of the session share this value, and all sessions in a space share
-    /// the name of the space.
+    /// Returns the session that wrote an entry. All contents of the session share this value, and
+    /// all sessions in a space share the name of the space.
     fn session_of(&self, id: &VersionId) -> Arc<CreatorSession> {
         let (mut session, _) = CreatorSession::of(id);
         if let Some((known, _)) = self.sessions.get_key_value(&session) {

@@ -1,5 +1,6 @@
-//! Compact storage of verified entries. A replica may hold millions of them, and reads few. So the replica keeps the signed bytes
-//! of each entry, and decodes them on demand. It stores only once the parts that the entries of a session share.
+//! Compact storage of verified entries. A replica may hold millions of them, and reads few. So the
+//! replica keeps the signed bytes of each entry, and decodes them on demand. It stores only once
+//! the parts that the entries of a session share.
 
 use std::sync::Arc;
 
@@ -32,8 +33,9 @@ const STEP_BYTES: usize = 33;
 struct Layout {
     /// The steps of the Merkle path to the root that was signed, at most 32.
     steps: usize,
-    /// Whether the id was left out. This is possible if the payload begins with the id as this program encodes it. Other programs
-    /// may encode it differently, and then the payload is kept as it was signed.
+    /// Whether the id was left out. This is possible if the payload begins with the id as this
+    /// program encodes it. Other programs may encode it differently, and then the payload is kept
+    /// as it was signed.
     id_left_out: bool,
 }
 
@@ -80,7 +82,8 @@ impl Parts<'_> {
 }
 
 impl PackedEntry {
-    /// Packs an entry. `session` is the session in its id. `encoded_id` is the id as this program encodes it.
+    /// Packs an entry. `session` is the session in its id. `encoded_id` is the id as this program
+    /// encodes it.
     pub(super) fn pack(
         entry: &Verified<EntryPayload>,
         session: Arc<CreatorSession>,
@@ -288,7 +291,8 @@ mod tests {
         }
     }
 
-    /// The format also allows longer encodings of small numbers. Signed bytes must be kept as they are.
+    /// The format also allows longer encodings of small numbers. Signed bytes must be kept as they
+    /// are.
     #[test]
     fn packed_entry_keeps_bytes_that_nobody_here_would_write() {
         let signer = signer();

@@ -1,5 +1,6 @@
-//! Garbage collection of decisions. After the replica has collected the decision that ended an entry, it keeps only
-//! the counter of the entry, in a tombstone range. The write-ahead log may still contain records about the entry.
+//! Garbage collection of decisions. After the replica has collected the decision that ended
+//! an entry, it keeps only the counter of the entry, in a tombstone range. The write-ahead log may
+//! still contain records about the entry.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,7 +23,8 @@ impl DurableState {
         self.removed.next_kept(id)
     }
 
-    /// Returns the decision that ended the entry, if it is kept. Its take request has no replacement.
+    /// Returns the decision that ended the entry, if it is kept. Its take request has no
+    /// replacement.
     pub(crate) fn final_decision(&self, id: &VersionId) -> Option<&Kept> {
         let last = self.removed.last_kept(id);
         last.filter(|kept| kept.decided.take().replacement.is_none())
@@ -33,7 +35,8 @@ impl DurableState {
         self.removed.kept_from(from)
     }
 
-    /// Returns the versions that a session has won by the take requests with these numbers. Covers only kept decisions.
+    /// Returns the versions that a session has won by the take requests with these numbers. Covers
+    /// only kept decisions.
     pub(crate) fn won_between(
         &self,
         winner: &ClientId,
@@ -67,14 +70,16 @@ impl DurableState {
         self.removed.has_won(winner)
     }
 
-    /// Returns the sessions whose take requests have this replica's first vote in an undecided instance.
+    /// Returns the sessions whose take requests have this replica's first vote in an undecided
+    /// instance.
     pub(crate) fn undecided_takers(&self) -> BTreeSet<ClientId> {
         let voted = self.acceptors.keys();
         let takes = voted.filter_map(|id| self.acceptors.get(id)?.first.as_ref());
         takes.map(|take| take.taker()).collect()
     }
 
-    /// Returns whether the replacement of a swap is present. Then the decision is needed as its proof.
+    /// Returns whether the replacement of a swap is present. Then the decision is needed as its
+    /// proof.
     pub(in crate::replica::kernel) fn is_replacement_present(&self, swap: &VersionId) -> bool {
         self.present.version_of(swap) == Some(swap.next().version())
     }
@@ -84,7 +89,8 @@ impl DurableState {
         self.removed.tombstones()
     }
 
-    /// Returns the tombstone ranges of a session, if so many records describe them that the kernel should log them anew.
+    /// Returns the tombstone ranges of a session, if so many records describe them that the kernel
+    /// should log them anew.
     pub(in crate::replica::kernel) fn ranges_to_compact(
         &self,
         session: &CreatorSession,
@@ -92,16 +98,16 @@ impl DurableState {
         self.removed.ranges_to_compact(session)
     }
 
-    /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were removed without a
-    /// decision.
+    /// Drops votes and promises about removed versions. They can remain after a replay, or if
+    /// versions were removed without a decision.
     pub(in crate::replica::kernel) fn drop_stale_votes(&mut self) {
         let is_removed = |id: &&VersionId| self.is_removed(id);
         let stale: Vec<_> = self.acceptors.keys().filter(is_removed).cloned().collect();
         stale.iter().for_each(|id| self.drop_acceptor(id));
     }
 
-    /// Drops a decision. This is not logged. If a replay finds the record of the decision, the replica keeps the decision a
-    /// little longer.
+    /// Drops a decision. This is not logged. If a replay finds the record of the decision, the
+    /// replica keeps the decision a little longer.
     pub(in crate::replica::kernel) fn drop_decision(
         &mut self,
         id: &VersionId,
@@ -124,7 +130,8 @@ impl DurableState {
         let mut has_new_ranges = false;
         let before = self.removed.ranges_of(session) as u64;
         for (first, last) in ranges {
-            // The ranges in the snapshot of a faulty replica may overlap, so only their new parts are purged.
+            // The ranges in the snapshot of a faulty replica may overlap, so only their new parts
+            // are purged.
             for (first, last) in self.removed.add_tombstones(session, *first, *last) {
                 has_new_ranges = true;
                 self.purge(lsn, session, first, last, observer);
@@ -141,8 +148,9 @@ impl DurableState {
         }
     }
 
-    /// Removes the contents of these entries, and drops the decisions that ended them. Decisions about earlier versions stay until
-    /// the replica collects them, because their winners may not know of them yet.
+    /// Removes the contents of these entries, and drops the decisions that ended them. Decisions
+    /// about earlier versions stay until the replica collects them, because their winners may not
+    /// know of them yet.
     fn purge(
         &mut self,
         lsn: Lsn,

@@ -1,5 +1,6 @@
-//! The durable state of a replica: present entries, removed entries, votes, promises and decisions. While the replica runs,
-//! [`DurableState::apply`] makes all mutations that are logged. The state also tracks which records are obsolete.
+//! The durable state of a replica: present entries, removed entries, votes, promises and decisions.
+//! While the replica runs, [`DurableState::apply`] makes all mutations that are logged. The state
+//! also tracks which records are obsolete.
 
 mod gc;
 mod removed;
@@ -52,9 +53,11 @@ pub(crate) struct DurableState {
     /// The instances in which the replica has given a swap a first or commit vote.
     swaps: BTreeSet<VersionId>,
     removed: Removed,
-    /// The present contents that this replica has announced as expired, with the records that say so.
+    /// The present contents that this replica has announced as expired, with the records that say
+    /// so.
     expired: IdMap<BTreeMap<ContentHash, Lsn>>,
-    /// For each session, the number below which its take requests are settled, and the record that says so.
+    /// For each session, the number below which its take requests are settled, and the record that
+    /// says so.
     settled: BTreeMap<ClientId, (TakeNumber, Lsn)>,
     obsolete: Vec<Lsn>,
     /// It is generation 0 during a replay, because the records contain old entries too.
@@ -62,8 +65,8 @@ pub(crate) struct DurableState {
 }
 
 impl DurableState {
-    /// Applies the mutation in record `lsn`. The caller must have checked that it is allowed. Panics if the mutation contradicts
-    /// an earlier vote, promise or removal.
+    /// Applies the mutation in record `lsn`. The caller must have checked that it is allowed.
+    /// Panics if the mutation contradicts an earlier vote, promise or removal.
     pub(super) fn apply(&mut self, lsn: Lsn, mutation: &Mutation, observer: &mut dyn Observer) {
         match mutation {
             Mutation::Entry(content, copy_quota_of) => {
@@ -119,17 +122,20 @@ impl DurableState {
         self.acceptors.keys()
     }
 
-    /// Returns whether the version is present, or the replica has voted or promised in its instance.
+    /// Returns whether the version is present, or the replica has voted or promised in its
+    /// instance.
     pub(crate) fn is_known(&self, id: &VersionId) -> bool {
         self.acceptors.contains_key(id) || self.present.has(id)
     }
 
-    /// Returns whether the replica has voted or promised in the instance of the version, which may therefore be taken already.
+    /// Returns whether the replica has voted or promised in the instance of the version, which may
+    /// therefore be taken already.
     pub(crate) fn is_contested(&self, id: &VersionId) -> bool {
         self.acceptors.contains_key(id)
     }
 
-    /// Returns the contents of a version, beginning with the first to arrive. Several contents prove that the creator is faulty.
+    /// Returns the contents of a version, beginning with the first to arrive. Several contents
+    /// prove that the creator is faulty.
     pub(crate) fn contents(&self, id: &VersionId) -> impl Iterator<Item = HeldContent> {
         self.present.of(id).map(PresentContent::content)
     }
@@ -144,13 +150,14 @@ impl DurableState {
         self.present.of(id).map(PresentContent::hash)
     }
 
-    /// Returns whether the version is present with this content. A vote needs more: see `VotableTake`.
+    /// Returns whether the version is present with this content. A vote needs more: see
+    /// `VotableTake`.
     pub(crate) fn holds(&self, id: &VersionId, hash: &ContentHash) -> bool {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
 
-    /// Returns whether this is the first version of a key (a named entry), and is present. Replicas hold this version without anybody
-    /// writing it.
+    /// Returns whether this is the first version of a key (a named entry), and is present. Replicas
+    /// hold this version without anybody writing it.
     fn is_unwritten_key(&self, id: &VersionId, hash: &ContentHash) -> bool {
         id.is_key()
             && *hash == key::UNWRITTEN
@@ -160,8 +167,8 @@ impl DurableState {
             && self.undecided_before(id).is_none()
     }
 
-    /// Returns a version that must be removed before this one becomes present: an earlier version of the entry, or the previous
-    /// index of a client's append-only log.
+    /// Returns a version that must be removed before this one becomes present: an earlier version
+    /// of the entry, or the previous index of a client's append-only log.
     pub(crate) fn undecided_before(&self, id: &VersionId) -> Option<VersionId> {
         let current = self.current(id);
         if current.version() < id.version() {
@@ -188,7 +195,8 @@ impl DurableState {
         expiring.map(|held| (held.id(), held.hash())).collect()
     }
 
-    /// Returns whether the replica could still store this content: it does not hold it, and the version was not removed.
+    /// Returns whether the replica could still store this content: it does not hold it, and the
+    /// version was not removed.
     pub(crate) fn lacks(&self, id: &VersionId, hash: &ContentHash) -> bool {
         !self.is_removed(id) && !self.holds(id, hash)
     }
@@ -215,8 +223,9 @@ impl DurableState {
         self.acceptors.get(id).map(|state| &**state)
     }
 
-    /// Returns the undecided swaps in a space that got this replica's first vote or its latest commit vote. Ignores instances in
-    /// which the replica first voted or promised after the record `until`.
+    /// Returns the undecided swaps in a space that got this replica's first vote or its latest
+    /// commit vote. Ignores instances in which the replica first voted or promised after the record
+    /// `until`.
     pub(crate) fn undecided_swaps(
         &self,
         space: &SpaceName,
@@ -247,7 +256,8 @@ impl DurableState {
         self.removed.kept(id).map(|kept| &kept.decided)
     }
 
-    /// Returns whether this version can never become present again: a later one is present, or the entry has ended.
+    /// Returns whether this version can never become present again: a later one is present, or the
+    /// entry has ended.
     pub(crate) fn is_removed(&self, id: &VersionId) -> bool {
         match self.present.version_of(id) {
             Some(present) => id.version() < present,
@@ -255,8 +265,8 @@ impl DurableState {
         }
     }
 
-    /// Returns the present version of the entry, or its first version if none is present. As far as this replica knows, the next decision
-    /// is about this version.
+    /// Returns the present version of the entry, or its first version if none is present. As far as
+    /// this replica knows, the next decision is about this version.
     pub(crate) fn current(&self, id: &VersionId) -> VersionId {
         let present = self.present.version_of(id);
         present.map_or_else(
@@ -301,12 +311,14 @@ impl DurableState {
     }
 
     fn acceptor_state_mut(&mut self, id: &VersionId) -> &mut AcceptorState {
-        // Removing a version drops its acceptor. A new acceptor would not know the earlier votes, and could contradict them.
+        // Removing a version drops its acceptor. A new acceptor would not know the earlier votes,
+        // and could contradict them.
         assert!(!self.is_removed(id), "no vote follows the removal of {id}");
         self.acceptors.get_or_insert_with(id, Box::default)
     }
 
-    /// Makes a content present. A replacement has no record of its own, because the record of its decision contains it.
+    /// Makes a content present. A replacement has no record of its own, because the record of its
+    /// decision contains it.
     fn insert(
         &mut self,
         content: &HeldContent,
@@ -354,8 +366,9 @@ impl DurableState {
         self.obsolete.extend(records);
     }
 
-    /// Removes the present version of an entry, with the votes and promises about it. Applying a decision first drops the votes
-    /// in its instance. So if a vote for a swap is left, the replica will never learn whether this swap has won (R-4.2d).
+    /// Removes the present version of an entry, with the votes and promises about it. Applying a
+    /// decision first drops the votes in its instance. So if a vote for a swap is left, the replica
+    /// will never learn whether this swap has won (R-4.2d).
     fn remove_present(&mut self, lsn: Lsn, id: &VersionId, observer: &mut dyn Observer) {
         let present = self.current(id);
         if self.swaps.contains(&present) {
@@ -398,7 +411,8 @@ impl AcceptorState {
         self.first.iter().chain(&self.prepared).chain(promised)
     }
 
-    /// Returns the take request with this hash, if it got the replica's first vote or its latest commit vote.
+    /// Returns the take request with this hash, if it got the replica's first vote or its latest
+    /// commit vote.
     pub(crate) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakeRequest>> {
         self.first
             .iter()

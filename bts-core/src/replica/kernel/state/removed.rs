@@ -1,5 +1,5 @@
-//! Removed entries. The replica first stores their decisions. After it has garbage-collected these, it stores only tombstones:
-//! ranges of counters.
+//! Removed entries. The replica first stores their decisions. After it has garbage-collected these,
+//! it stores only tombstones: ranges of counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -10,8 +10,8 @@ use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::id_map::IdMap;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 
-/// Minimum number of tombstone records of a session before the replica compacts them. The replica also waits until the session has
-/// at least as many records as ranges.
+/// Minimum number of tombstone records of a session before the replica compacts them. The replica
+/// also waits until the session has at least as many records as ranges.
 const RECORDS_TO_COMPACT_MIN: usize = 16;
 
 /// A decision that is kept, and what peers have said about it.
@@ -30,8 +30,8 @@ pub(crate) struct Kept {
 #[derive(Debug, Default)]
 struct RangeRecords {
     needed: Vec<Lsn>,
-    /// Newer records that contain only known ranges, and the number of these ranges. Once they cover all ranges of the session,
-    /// they replace the records in `needed`.
+    /// Newer records that contain only known ranges, and the number of these ranges. Once they
+    /// cover all ranges of the session, they replace the records in `needed`.
     repeating: (Vec<Lsn>, usize),
 }
 
@@ -39,7 +39,8 @@ struct RangeRecords {
 pub(super) struct Removed {
     /// Kept decisions by version 0 of the entry, and by the version that was taken.
     kept: IdMap<BTreeMap<u64, Kept>>,
-    /// The keys of `kept` in the order of ids, so that searching a wide range of counters costs no more than a narrow one.
+    /// The keys of `kept` in the order of ids, so that searching a wide range of counters costs no
+    /// more than a narrow one.
     in_order: BTreeSet<VersionId>,
     by_number: BTreeMap<Lsn, VersionId>,
     /// Winners of kept decisions, with the numbers of their take requests and of the records.
@@ -171,7 +172,8 @@ impl Removed {
         records.needed.extend(repeating.into_iter().chain([lsn]));
     }
 
-    /// Notes a record that repeats `ranges` known ranges, and contains no new one. Returns the records that it makes obsolete.
+    /// Notes a record that repeats `ranges` known ranges, and contains no new one. Returns the
+    /// records that it makes obsolete.
     pub(super) fn note_repeating_record(
         &mut self,
         session: &CreatorSession,

@@ -1,5 +1,5 @@
-//! Applies records that were read from a write-ahead log, and lists those that matter. A record that contradicts those
-//! before it shows that the WAL is damaged.
+//! Applies records that were read from a write-ahead log, and lists those that matter. A record
+//! that contradicts those before it shows that the WAL is damaged.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -21,14 +21,15 @@ pub(crate) struct VerifiedRecord(Parsed);
 
 #[derive(Debug)]
 enum Parsed {
-    /// The same as [`Mutation::Entry`], but already packed. Most records of a large WAL are entries, and several threads can share
-    /// this work.
+    /// The same as [`Mutation::Entry`], but already packed. Most records of a large WAL are
+    /// entries, and several threads can share this work.
     Entry(EntryToInsert, Option<PublicKey>),
     Other(Mutation),
 }
 
 impl VerifiedRecord {
-    /// Verifies one of consecutive records. Their entries often have the same creator session, which `last` caches.
+    /// Verifies one of consecutive records. Their entries often have the same creator session,
+    /// which `last` caches.
     pub(crate) fn sharing(
         verifier: &Verifier,
         record: Record,
@@ -96,7 +97,8 @@ impl DurableState {
         Ok(())
     }
 
-    /// Returns the records that a snapshot needs: none is obsolete, and entries and decisions are in the order of their ids.
+    /// Returns the records that a snapshot needs: none is obsolete, and entries and decisions are
+    /// in the order of their ids.
     pub(crate) fn live_records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         let contents: Vec<_> = self.present.all().cloned().collect();
         let kept = self.removed.kept_in_order();
@@ -118,7 +120,8 @@ impl DurableState {
             .chain(settled.map(|(session, (below, _))| Record::Settled(session, below)))
     }
 
-    /// Returns how a replay treats a mutation. Obsolete records are deleted one by one, so any of them may be missing.
+    /// Returns how a replay treats a mutation. Obsolete records are deleted one by one, so any of
+    /// them may be missing.
     fn action_for(&self, mutation: &Mutation) -> Result<ReplayAction, Conflict> {
         match mutation {
             Mutation::Entry(content, _) => self.undecided(&content.id).map(|_| ReplayAction::Apply),

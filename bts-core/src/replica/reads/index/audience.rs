@@ -1,13 +1,13 @@
-//! Makes access lists a part of index keys, so that a client finds exactly the versions that it may see. Versions that it may not
-//! see cost no time, and cannot crowd the others out of a reply.
+//! Makes access lists a part of index keys, so that a client finds exactly the versions that it may
+//! see. Versions that it may not see cost no time, and cannot crowd the others out of a reply.
 
 use crate::configuration::Policy;
 use crate::content::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{PublicKey, SpaceName};
 
-/// An index key: the first half of a digest. With 128 bits, it is still infeasible to find a tuple that has the key of a given
-/// template without matching it.
+/// An index key: the first half of a digest. With 128 bits, it is still infeasible to find a tuple
+/// that has the key of a given template without matching it.
 pub(super) type Projection = [u8; 16];
 
 fn truncate(digest: Digest) -> Projection {
@@ -15,8 +15,8 @@ fn truncate(digest: Digest) -> Projection {
     *half
 }
 
-/// A client that looks for versions. The policy lets it read the space, or take from it, so only the access lists of the versions
-/// remain to be checked.
+/// A client that looks for versions. The policy lets it read the space, or take from it, so only
+/// the access lists of the versions remain to be checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) struct Viewer {
     pub(super) key: PublicKey,
@@ -37,8 +37,8 @@ impl Viewer {
     }
 }
 
-/// Some clients, and what they may do with a version. A version has one index key for each of its audiences. Each client finds the
-/// version under at most one of them.
+/// Some clients, and what they may do with a version. A version has one index key for each of its
+/// audiences. Each client finds the version under at most one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Audience {
     /// The client key, or `None` for all clients.
@@ -58,7 +58,8 @@ impl Audience {
         }
     }
 
-    /// Returns the audiences of a version with these attributes: at most one for each key in its access lists, and one more.
+    /// Returns the audiences of a version with these attributes: at most one for each key in its
+    /// access lists, and one more.
     pub(super) fn of(attributes: Option<&Attributes>) -> Vec<Self> {
         match attributes.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref())) {
             (None, None) => vec![Self::UNRESTRICTED],

@@ -1,8 +1,10 @@
-//! Counts the matches of a template by the values of some fields, without visiting each match.
+//! Counts the matches of a template by the values of some fields, without visiting each match
+//!
 //!
-//! A count has an index of its own. The first half of a key is that of an ordinary index, and the second half is a hash of the
-//! values. So the keys that a client may count are adjacent, and other contents cost no time. Only keys with many contents have a
-//! counter, because a counter for each content would need more memory than the contents pay for.
+//! A count has an index of its own. The first half of a key is that of an ordinary index, and the
+//! second half is a hash of the values. So the keys that a client may count are adjacent, and other
+//! contents cost no time. Only keys with many contents have a counter, because a counter for each
+//! content would need more memory than the contents pay for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -43,8 +45,8 @@ impl Counters {
         }
     }
 
-    /// Steps through the keys that begin like `prefix`, from the hash `from`. Returns the hash of each, the number of its contents,
-    /// and one of them.
+    /// Steps through the keys that begin like `prefix`, from the hash `from`. Returns the hash of
+    /// each, the number of its contents, and one of them.
     pub(super) fn from<'a, T: Positioned>(
         &'a self,
         positions: &'a Positions<T>,

@@ -1,7 +1,8 @@
-//! A *group*: the contents of one space that have the same number of fields. The group keeps them in the order of their
-//! positions, and has an index for each template shape in use.
+//! A *group*: the contents of one space that have the same number of fields. The group keeps them
+//! in the order of their positions, and has an index for each template shape in use.
 //!
-//! A group never has more than [`SHAPES_MAX`] indexes, complete or not. So the charge of a content covers its place in all of them.
+//! A group never has more than [`SHAPES_MAX`] indexes, complete or not. So the charge of a content
+//! covers its place in all of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,8 @@ use crate::template::Template;
 use crate::time::{Span, Time};
 use crate::tuple::Tuple;
 
-/// A read scans a group with at most this many contents, because an index would need more memory than the contents pay for.
+/// A read scans a group with at most this many contents, because an index would need more memory
+/// than the contents pay for.
 const SCANNED_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -38,8 +40,8 @@ pub(super) struct ShapeIndex<T: Positioned> {
     positions: BTreeSet<Indexed<Projection, T>>,
     /// Only the index of a count has counters.
     counters: Option<Counters>,
-    /// The position from which contents still have to be added, while the index is being built. Contents that arrived
-    /// since the build began are in the index already.
+    /// The position from which contents still have to be added, while the index is being built.
+    /// Contents that arrived since the build began are in the index already.
     missing: Option<Bound<HashPosition>>,
     /// The client key to whose share of the group the index counts.
     pub(super) sponsor: PublicKey,
@@ -122,8 +124,9 @@ impl<T: Positioned> Group<T> {
         self.len() <= SCANNED_MAX.min(chunk)
     }
 
-    /// Notes that a client reads with this shape, and returns whether the read can be answered now. Builds the index only if one
-    /// step completes it. So a read that its client cancels leaves no incomplete index.
+    /// Notes that a client reads with this shape, and returns whether the read can be answered now.
+    /// Builds the index only if one step completes it. So a read that its client cancels leaves no
+    /// incomplete index.
     pub(super) fn ensure_index(
         &mut self,
         shape: &Shape,
@@ -136,8 +139,8 @@ impl<T: Positioned> Group<T> {
             && self.build(shape, client, now, chunk) != Build::Incomplete
     }
 
-    /// Returns the contents that match the template and that the viewer may see, in the order of the walk. Without a complete index,
-    /// examines all contents.
+    /// Returns the contents that match the template and that the viewer may see, in the order of
+    /// the walk. Without a complete index, examines all contents.
     pub(super) fn matches(
         &self,
         template: &Template,
@@ -174,8 +177,9 @@ impl<T: Positioned> Group<T> {
         found.into_iter().map(|(_, item)| item).collect()
     }
 
-    /// Counts the contents that match and that the viewer may see, by their values at the positions `by`. Begins at the hash
-    /// `from`, and examines contents that weigh about `limit`. Also returns the hash at which to continue.
+    /// Counts the contents that match and that the viewer may see, by their values at the positions
+    /// `by`. Begins at the hash `from`, and examines contents that weigh about `limit`. Also
+    /// returns the hash at which to continue.
     pub(super) fn count(
         &self,
         template: &Template,
@@ -221,8 +225,8 @@ impl<T: Positioned> Group<T> {
         }
     }
 
-    /// Adds contents that weigh about `chunk` to an index that this client needs. The caller must repeat this until the index is
-    /// complete, because only a complete index can be evicted.
+    /// Adds contents that weigh about `chunk` to an index that this client needs. The caller must
+    /// repeat this until the index is complete, because only a complete index can be evicted.
     pub(super) fn build(
         &mut self,
         shape: &Shape,
@@ -251,8 +255,9 @@ impl<T: Positioned> Group<T> {
         }
     }
 
-    /// Returns the sponsor of an index after this client has used it. The index passes to a user with a smaller share. Otherwise a
-    /// client could build the indexes that others need, and then evict them as its own.
+    /// Returns the sponsor of an index after this client has used it. The index passes to a user
+    /// with a smaller share. Otherwise a client could build the indexes that others need, and then
+    /// evict them as its own.
     fn next_sponsor(&self, shape: &Shape, user: PublicKey) -> PublicKey {
         let sponsor = self.shapes.get(shape).map(|index| index.sponsor);
         let keeps =
@@ -266,8 +271,8 @@ impl<T: Positioned> Group<T> {
         indexes.filter(|index| index.sponsor == *client).count()
     }
 
-    /// Adds an empty index. If the group is full, the client key with the largest share first loses its least recently used
-    /// index. Does nothing if all indexes are still being built.
+    /// Adds an empty index. If the group is full, the client key with the largest share first loses
+    /// its least recently used index. Does nothing if all indexes are still being built.
     fn begin(&mut self, shape: &Shape, client: PublicKey) {
         let has_evicted = self.shapes.len() >= SHAPES_MAX;
         if has_evicted {
@@ -349,7 +354,8 @@ impl<T: Positioned> ShapeIndex<T> {
             positions.extend(keys.map(|key| Indexed::new(key, item)));
             last = Some(item);
         }
-        // Building a new set is faster than extending one, because `collect` sorts all elements first.
+        // Building a new set is faster than extending one, because `collect` sorts all elements
+        // first.
         if self.positions.is_empty() && self.counters.is_none() {
             self.positions = positions.into_iter().collect();
         } else {

@@ -1,7 +1,8 @@
-//! Indexes that find matching tuples and templates. Templates are grouped by *shape*: which fields have a value, a type or a
-//! wildcard, and which kind of origin they name. The *projection* of a template is the hash of its length, its origin and its
-//! values. The projection of a tuple on a shape hashes the same parts. A template matches a tuple if the tuple fits the shape and
-//! both have the same projection. So each shape needs only one lookup.
+//! Indexes that find matching tuples and templates. Templates are grouped by *shape*: which fields
+//! have a value, a type or a wildcard, and which kind of origin they name. The *projection* of a
+//! template is the hash of its length, its origin and its values. The projection of a tuple on a
+//! shape hashes the same parts. A template matches a tuple if the tuple fits the shape and both
+//! have the same projection. So each shape needs only one lookup.
 
 mod audience;
 mod counts;
@@ -20,15 +21,17 @@ pub(in crate::replica) use audience::Viewer;
 pub(in crate::replica) use group::Build;
 pub(in crate::replica) use spaces::{Indexes, Wanted, named_version};
 
-/// The shape of a template. Types are part of the shape and not of the projection, because an integer can match two types.
+/// The shape of a template. Types are part of the shape and not of the projection, because an
+/// integer can match two types.
 ///
-/// Templates with only wildcards have the empty shape, whatever their length. So they count as one shape among the waiters of a
-/// client key.
+/// Templates with only wildcards have the empty shape, whatever their length. So they count as one
+/// shape among the waiters of a client key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Shape {
     kinds: Vec<PatternKind>,
     origin: OriginKind,
-    /// The positions by which a count groups the matches. Only the shapes of counts have them (see `counts.rs`).
+    /// The positions by which a count groups the matches. Only the shapes of counts have them (see
+    /// `counts.rs`).
     by: Option<Box<[u8]>>,
 }
 
@@ -93,8 +96,8 @@ impl Shape {
         has_length && self.kinds.iter().zip(tuple.fields()).all(accepts)
     }
 
-    /// Returns the projection of a template. The template matches a tuple if [`Projections::on`] returns the same projection for
-    /// this shape.
+    /// Returns the projection of a template. The template matches a tuple if [`Projections::on`]
+    /// returns the same projection for this shape.
     pub(in crate::replica) fn project_template(&self, template: &Template) -> Digest {
         let exact = template
             .patterns()
@@ -129,8 +132,8 @@ fn begin(arity: usize, origin: &Origin) -> Hasher {
 /// Encodings of fields longer than this are replaced by their hash.
 const SHORT_BYTES: usize = 64;
 
-/// An encoded field, or its hash if the encoding is long. Long fields are hashed only once, although a tuple can have many
-/// projections.
+/// An encoded field, or its hash if the encoding is long. Long fields are hashed only once,
+/// although a tuple can have many projections.
 #[derive(Clone, Debug)]
 enum FieldKey {
     Encoded(Vec<u8>),
@@ -219,7 +222,8 @@ impl<K: Ord + Clone> TemplateIndex<K> {
     }
 }
 
-/// A tuple with a cache of its projections. The cache saves work, because many clients wait with the same few shapes.
+/// A tuple with a cache of its projections. The cache saves work, because many clients wait with
+/// the same few shapes.
 #[derive(Debug)]
 pub(in crate::replica) struct Projections<'a> {
     tuple: &'a Tuple,

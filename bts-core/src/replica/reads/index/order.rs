@@ -23,7 +23,8 @@ pub(super) const LAST: HashPosition = (Digest([255; 32]), ContentHash(Digest([25
 pub(super) enum Walk {
     /// Those after this one, or all, in ascending order.
     After(Option<Digest>),
-    /// Those of ranked contents in ascending order. Then the others from this hash, wrapping around at the end.
+    /// Those of ranked contents in ascending order. Then the others from this hash, wrapping around
+    /// at the end.
     Around(u64),
 }
 
@@ -64,8 +65,8 @@ pub(super) trait Positioned: 'static {
     fn weight(&self) -> usize;
 }
 
-/// The sort key of an index: the projection, then the position. Elements store the first 8 bytes of their position, because the
-/// rest has to be computed.
+/// The sort key of an index: the projection, then the position. Elements store the first 8 bytes of
+/// their position, because the rest has to be computed.
 pub(super) trait IndexKey {
     fn projection(&self) -> Projection;
     fn head(&self) -> u64;

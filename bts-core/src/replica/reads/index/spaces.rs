@@ -1,5 +1,5 @@
-//! The indexes of all spaces. A search finds exactly the present contents that match a template and that the client may see
-//!
+//! The indexes of all spaces. A search finds exactly the present contents that match a template and
+//! that the client may see.
 
 use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
@@ -82,7 +82,8 @@ impl Indexes {
         }
     }
 
-    /// Notes that a client needs an index, and builds it if that takes one step. Returns whether a read can be answered now.
+    /// Notes that a client needs an index, and builds it if that takes one step. Returns whether a
+    /// read can be answered now.
     pub(in crate::replica) fn ensure_index(
         &mut self,
         Wanted(id, shape): &Wanted,
@@ -94,7 +95,8 @@ impl Indexes {
             .unwrap_or(true)
     }
 
-    /// Takes one step to build an index that this client needs. The caller must repeat this until the index is complete.
+    /// Takes one step to build an index that this client needs. The caller must repeat this until
+    /// the index is complete.
     pub(in crate::replica) fn build_index(
         &mut self,
         Wanted(id, shape): &Wanted,
@@ -123,7 +125,8 @@ impl Indexes {
         }
     }
 
-    /// Changes the indexes of a group, if the group exists. Schedules its review if it has indexes afterwards.
+    /// Changes the indexes of a group, if the group exists. Schedules its review if it has indexes
+    /// afterwards.
     fn update<R>(
         &mut self,
         id: &GroupId,
@@ -143,9 +146,10 @@ impl Indexes {
         Some(group)
     }
 
-    /// Visits the contents that match and that the viewer may see, in the order of a read. Stops when the visitor has enough,
-    /// or after `limit` uncontested contents. Contested versions do not count, because they must not hide the others from a waiter.
-    /// The limits on undecided take requests keep the number of contested versions small.
+    /// Visits the contents that match and that the viewer may see, in the order of a read. Stops
+    /// when the visitor has enough, or after `limit` uncontested contents. Contested versions do
+    /// not count, because they must not hide the others from a waiter. The limits on undecided take
+    /// requests keep the number of contested versions small.
     pub(in crate::replica) fn visit_matches(
         &self,
         state: &DurableState,
@@ -192,7 +196,8 @@ impl Indexes {
         }
     }
 
-    /// Returns one page of the contents that match and that the viewer may see, after the position where the last page ended.
+    /// Returns one page of the contents that match and that the viewer may see, after the position
+    /// where the last page ended.
     pub(in crate::replica) fn page(
         &self,
         space: &SpaceName,
@@ -209,7 +214,8 @@ impl Indexes {
         page.take(limit).collect()
     }
 
-    /// Returns one page of a count, and where the next one begins. `limit` is the weight of the contents to examine.
+    /// Returns one page of a count, and where the next one begins. `limit` is the weight of
+    /// the contents to examine.
     pub(in crate::replica) fn count(
         &self,
         count: &CountRequest,
@@ -240,8 +246,8 @@ impl Indexes {
     }
 }
 
-/// Returns the only version that can match, if the template names an entry. A read of it needs no index, unless a faulty creator has
-/// signed several contents.
+/// Returns the only version that can match, if the template names an entry. A read of it needs no
+/// index, unless a faulty creator has signed several contents.
 pub(in crate::replica) fn named_version(
     state: &DurableState,
     template: &Template,
@@ -253,7 +259,8 @@ pub(in crate::replica) fn named_version(
     (state.content_count(&current) <= 1).then_some(current)
 }
 
-/// Cuts the ranked contents into chunks of `spread` contents that do not cross a tier, and sorts each chunk for the read.
+/// Cuts the ranked contents into chunks of `spread` contents that do not cross a tier, and sorts
+/// each chunk for the read.
 fn in_chunks<'a>(
     ascending: impl Iterator<Item = &'a Arc<PresentContent>>,
     order: ReadOrder,
@@ -287,7 +294,8 @@ impl Positioned for PresentContent {
         Self::head(self)
     }
 
-    /// Computes the hashes of the ids only if their stored bytes are equal, and the versions differ.
+    /// Computes the hashes of the ids only if their stored bytes are equal, and the versions
+    /// differ.
     fn compare_positions(&self, other: &Self) -> Ordering {
         let stored = |version: &Self| (version.head(), version.tie_breaker);
         stored(self).cmp(&stored(other)).then_with(|| {

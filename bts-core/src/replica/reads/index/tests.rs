@@ -96,7 +96,8 @@ const ANYBODY: Viewer = Viewer {
     is_take: false,
 };
 
-/// Returns the provenance of the content with this number. There are three creators and three signers.
+/// Returns the provenance of the content with this number. There are three creators and three
+/// signers.
 fn provenance(number: u64, attributes: Option<&Attributes>) -> Provenance {
     let space = SpaceName::new("jobs").expect("a good name");
     let creator = PublicKey([(number % 3) as u8; 32]);
@@ -111,8 +112,8 @@ impl Positioned for Item {
     }
 
     fn position(&self) -> HashPosition {
-        // Each group of three numbers shares the first 8 bytes of the position, so comparisons must look at the rest.
-        // Numbers below 20 stand for contents with ranks.
+        // Each group of three numbers shares the first 8 bytes of the position, so comparisons must
+        // look at the rest. Numbers below 20 stand for contents with ranks.
         let head = self.0 / 3 + if self.0 < 20 { 0 } else { UNRANKED };
         let id_hash = Hasher::new(Domain::IdHash).number(self.0).finish();
         let id_hash = id_hash.with_head(head);
@@ -335,7 +336,8 @@ fn shape(number: usize) -> Shape {
     Shape::of(&(0..8).map(pattern).collect())
 }
 
-/// A client with many shapes evicts its own indexes, and those of others only until the shares are equal.
+/// A client with many shapes evicts its own indexes, and those of others only until the shares are
+/// equal.
 #[test]
 fn index_h3_clients_share_a_bounded_number_of_shapes() {
     let mut group = Group::<Item>::default();

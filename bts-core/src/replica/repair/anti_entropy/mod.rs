@@ -1,13 +1,16 @@
-//! Anti-entropy (R-6.6): a replica compares its contents with those of each peer, and fetches what it lacks. A *pass* goes over all
-//! contents with one peer, one range of ids after the other. It runs at full speed when the peer connects, or when the disk is no
-//! longer low or full. Otherwise it runs slowly in the background. So a lost message leaves no permanent gap.
+//! Anti-entropy (R-6.6): a replica compares its contents with those of each peer, and fetches what
+//! it lacks. A *pass* goes over all contents with one peer, one range of ids after the other. It
+//! runs at full speed when the peer connects, or when the disk is no longer low or full. Otherwise
+//! it runs slowly in the background. So a lost message leaves no permanent gap.
 //!
-//! Each replica fetches only for itself, and its peers do the same. The lists that peers send need no proof, because the replica
-//! verifies each content and decision that it fetches.
+//! Each replica fetches only for itself, and its peers do the same. The lists that peers send need
+//! no proof, because the replica verifies each content and decision that it fetches.
 //!
-//! This file handles the messages and timers. `pass.rs` holds the state of a pass, and `range.rs` computes digests.
+//! This file handles the messages and timers. `pass.rs` holds the state of a pass, and `range.rs`
+//! computes digests.
 //!
-//! This is the pulling form of anti-entropy in Demers et al., "Epidemic algorithms for replicated database maintenance", 1987.
+//! This is the pulling form of anti-entropy in Demers et al., "Epidemic algorithms for replicated
+//! database maintenance", 1987.
 
 mod pass;
 mod range;
@@ -25,14 +28,17 @@ use crate::time::{Span, Time};
 use pass::{Fetching, Pass, Stage};
 use range::OwnRange;
 
-/// The pass begins this long after a peer connected, so that the stream of decisions (R-6.2) can deliver missed removals first.
+/// The pass begins this long after a peer connected, so that the stream of decisions (R-6.2) can
+/// deliver missed removals first.
 const CATCH_UP_AFTER: Span = Span::from_millis(50);
 /// Time between two ranges that are compared in the background.
 const BACKGROUND_EVERY: Span = Span::from_millis(1000);
-/// How long the replica waits before it acts on a difference, because most are due to messages in flight. A pass at full speed
-/// fetches missing contents without this delay, and pauses this long before it begins again.
+/// How long the replica waits before it acts on a difference, because most are due to messages in
+/// flight. A pass at full speed fetches missing contents without this delay, and pauses this long
+/// before it begins again.
 const IN_FLIGHT: Span = Span::from_millis(300);
-/// Time until an unanswered request is repeated. It doubles with each repetition, at most `ANSWER_DOUBLINGS_MAX` times.
+/// Time until an unanswered request is repeated. It doubles with each repetition, at most
+/// `ANSWER_DOUBLINGS_MAX` times.
 const ANSWER_WITHIN: Span = Span::from_millis(1000);
 const ANSWER_DOUBLINGS_MAX: u32 = 5;
 /// How long to wait for the next of the requested contents, and how often to request them.
@@ -134,8 +140,8 @@ impl AntiEntropy {
         ctx.send_peer(peer, digest);
     }
 
-    /// Tells a peer whether this replica holds the same contents in a range, and lists them if not. Ignores the request if the peer
-    /// exceeds its rate limit.
+    /// Tells a peer whether this replica holds the same contents in a range, and lists them if not.
+    /// Ignores the request if the peer exceeds its rate limit.
     pub(in crate::replica) fn on_range_digest(
         &mut self,
         ctx: &mut Context,
@@ -190,7 +196,8 @@ impl AntiEntropy {
             let missing = items.into_iter();
             let missing =
                 missing.filter(|(id, hash)| ctx.state().lacks(id, hash) && pass.may_fetch(id));
-            // While the disk is low or full, the pass fetches no contents. Afterwards the replica starts a new pass.
+            // While the disk is low or full, the pass fetches no contents. Afterwards the replica
+            // starts a new pass.
             match ctx.disk {
                 DiskState::Normal => fetching.waiting = own_share_first(missing, share, shares),
                 DiskState::Low(_) | DiskState::Full(_) => {
@@ -262,7 +269,8 @@ impl AntiEntropy {
         self.answered.extend(waits.map(|(peer, _)| *peer));
     }
 
-    /// Skips the other entries of a creator in the pass with this peer, because one that the peer sent did not fit.
+    /// Skips the other entries of a creator in the pass with this peer, because one that the peer
+    /// sent did not fit.
     pub(in crate::replica) fn skip_creator_of(&mut self, peer: ReplicaId, id: &VersionId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
             pass.skip_creator_of(id);
@@ -299,7 +307,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Asks a peer for the decisions about versions that are present here, but missing from its list.
+    /// Asks a peer for the decisions about versions that are present here, but missing from its
+    /// list.
     pub(in crate::replica) fn on_maybe_removed_timer(
         &mut self,
         ctx: &mut Context,
@@ -326,7 +335,8 @@ impl AntiEntropy {
         passes.map(|(peer, pass)| pass.progress(*peer)).collect()
     }
 
-    /// Returns the position of a peer among the peers whose passes run at full speed, and the number of such peers.
+    /// Returns the position of a peer among the peers whose passes run at full speed, and the
+    /// number of such peers.
     fn share_of(&self, ctx: &Context, peer: ReplicaId) -> (usize, usize) {
         let fast = self.passes.iter().filter(|(_, pass)| pass.is_fast);
         let fast = fast.map(|(peer, _)| *peer);
@@ -343,9 +353,10 @@ impl AntiEntropy {
     }
 }
 
-/// Orders missing contents for one peer. After an outage, several peers usually list the same contents. The replica divides these
-/// among the peers by hash. It asks each peer for that peer's share first, and then for the other shares in reverse order. It
-/// fetches a content twice only if a peer is slow.
+/// Orders missing contents for one peer. After an outage, several peers usually list the same
+/// contents. The replica divides these among the peers by hash. It asks each peer for that peer's
+/// share first, and then for the other shares in reverse order. It fetches a content twice only if
+/// a peer is slow.
 fn own_share_first(
     missing: impl Iterator<Item = Item>,
     share: usize,

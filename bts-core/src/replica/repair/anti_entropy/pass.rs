@@ -11,19 +11,21 @@ use crate::message::{AntiEntropyProgress, RangeContents};
 use crate::replica::kernel::DurableState;
 use crate::time::{Span, Time};
 
-/// Minimum time between two ranges that are compared with a peer. The same rate limits the requests of the peer.
+/// Minimum time between two ranges that are compared with a peer. The same rate limits the requests
+/// of the peer.
 const RANGE_EVERY: Span = Span::from_millis(5);
 /// Burst size of this rate limit.
 const RANGES_AT_ONCE: u64 = 64;
 /// Maximum number of contents that are requested from a peer at once.
 const FETCHES_AT_ONCE: usize = 32;
-/// A range fails if the peer lists missing contents, but sends none. After this many failed ranges in a row, the pass
-/// continues in the background.
+/// A range fails if the peer lists missing contents, but sends none. After this many failed ranges
+/// in a row, the pass continues in the background.
 const FAILED_RANGES_MAX: u32 = 4;
-/// Maximum number of repetitions of a pass at full speed. A pass is repeated if it fetched some of the missing contents, but not
-/// all.
+/// Maximum number of repetitions of a pass at full speed. A pass is repeated if it fetched some of
+/// the missing contents, but not all.
 const REPEATS_MAX: u32 = 64;
-/// Initial and maximum number of possibly removed versions that the replica asks a peer about at once.
+/// Initial and maximum number of possibly removed versions that the replica asks a peer about at
+/// once.
 const MAYBE_REMOVED_FIRST: usize = 16;
 const MAYBE_REMOVED_MAX: usize = RANGE_CONTENTS_MAX;
 
@@ -46,7 +48,8 @@ pub(super) struct Pass {
     fetched: u64,
     /// Number of missing contents that this pass could not fetch.
     unfetched: u64,
-    /// Creators whose quotas are full at this replica. Their other entries are not fetched in this pass.
+    /// Creators whose quotas are full at this replica. Their other entries are not fetched in this
+    /// pass.
     over_quota: BTreeSet<PublicKey>,
     /// The number of failed ranges in a row. See [`FAILED_RANGES_MAX`].
     failed_ranges: u32,
@@ -56,12 +59,14 @@ pub(super) struct Pass {
     /// When the peer was last asked about a range.
     pub(super) asked_at: Time,
     pub(super) maybe_removed: MaybeRemoved,
-    /// When the last complete pass ended. A pass is complete if it fetched everything that was missing. Reset when the peer
-    /// connects.
+    /// When the last complete pass ended. A pass is complete if it fetched everything that was
+    /// missing. Reset when the peer connects.
     complete_at: Option<Time>,
-    /// Whether this replica has compared all versions since the peer connected, and has fetched the missing ones.
+    /// Whether this replica has compared all versions since the peer connected, and has fetched the
+    /// missing ones.
     is_caught_up: bool,
-    /// The rate limit on the peer's requests: the theoretical arrival time of the next one, as in GCRA.
+    /// The rate limit on the peer's requests: the theoretical arrival time of the next one, as in
+    /// GCRA.
     spent_until: Time,
 }
 
@@ -87,7 +92,8 @@ pub(super) struct Fetching {
     /// Contents that could not be fetched.
     pub(super) unfetched: u64,
     pub(super) tries: u32,
-    /// Since when the pass has waited, because all remaining contents are being fetched from other peers.
+    /// Since when the pass has waited, because all remaining contents are being fetched from other
+    /// peers.
     pub(super) waits_since: Option<Time>,
 }
 
@@ -100,7 +106,8 @@ pub(super) struct MaybeRemoved {
 }
 
 impl Pass {
-    /// Starts a pass at full speed. A fast pass that is under way continues, and another one follows.
+    /// Starts a pass at full speed. A fast pass that is under way continues, and another one
+    /// follows.
     pub(super) fn start(&mut self) {
         self.interrupt();
         self.complete_at = None;
@@ -153,7 +160,8 @@ impl Pass {
             if fetching.asked.is_empty() && !fetching.waiting.is_empty())
     }
 
-    /// Returns whether the rate limit lets the peer ask about a range now. If so, charges the request to this limit.
+    /// Returns whether the rate limit lets the peer ask about a range now. If so, charges the
+    /// request to this limit.
     pub(super) fn may_ask(&mut self, now: Time) -> bool {
         let limit = now + RANGE_EVERY.times(RANGES_AT_ONCE);
         let may = self.spent_until <= limit;
@@ -168,8 +176,8 @@ impl Pass {
         charged_to(id).is_none_or(|creator| !self.over_quota.contains(creator))
     }
 
-    /// Skips the entries of a creator whose quota is full, for the rest of this pass. The replica would refuse them, and they would
-    /// delay other entries.
+    /// Skips the entries of a creator whose quota is full, for the rest of this pass. The replica
+    /// would refuse them, and they would delay other entries.
     pub(super) fn skip_creator_of(&mut self, id: &VersionId) {
         let Some(creator) = charged_to(id) else {
             return;
@@ -242,8 +250,8 @@ impl Pass {
 }
 
 impl Fetching {
-    /// Drops the requested contents that have arrived, and returns their number. Abandons the range if `FETCHES_AT_ONCE` fetches
-    /// have failed and none has succeeded.
+    /// Drops the requested contents that have arrived, and returns their number. Abandons the range
+    /// if `FETCHES_AT_ONCE` fetches have failed and none has succeeded.
     pub(super) fn note_received(&mut self, state: &DurableState) -> u64 {
         let before = self.asked.len();
         self.asked.retain(|(id, hash)| state.lacks(id, hash));
@@ -259,8 +267,8 @@ impl Fetching {
         fetched
     }
 
-    /// Returns the contents to request next. If a content is being fetched from another peer, it is left to that peer until this
-    /// pass has waited for `IN_FLIGHT`.
+    /// Returns the contents to request next. If a content is being fetched from another peer, it is
+    /// left to that peer until this pass has waited for `IN_FLIGHT`.
     pub(super) fn next_requests(
         &mut self,
         state: &DurableState,
@@ -270,8 +278,9 @@ impl Fetching {
         let has_waited = self
             .waits_since
             .is_some_and(|since| since + IN_FLIGHT <= now);
-        // Until the first content of this range arrives, failed fetches count as open ones. So if the peer sends nothing, the
-        // replica asks it for at most `FETCHES_AT_ONCE` contents of the range.
+        // Until the first content of this range arrives, failed fetches count as open ones. So if
+        // the peer sends nothing, the replica asks it for at most `FETCHES_AT_ONCE` contents of the
+        // range.
         let tried = match self.fetched {
             0 => usize::try_from(self.unfetched).unwrap_or(usize::MAX),
             _ => 0,
@@ -311,9 +320,10 @@ impl MaybeRemoved {
         self.waiting.extend(ids.into_iter().take(free));
     }
 
-    /// Returns the versions to ask about next. If all versions of the last request are still present, they were not removed, and
-    /// the peer probably just lacks many versions. Later passes then handle the rest. Otherwise the number of versions per request
-    /// doubles, up to `MAYBE_REMOVED_MAX`.
+    /// Returns the versions to ask about next. If all versions of the last request are still
+    /// present, they were not removed, and the peer probably just lacks many versions. Later passes
+    /// then handle the rest. Otherwise the number of versions per request doubles, up to
+    /// `MAYBE_REMOVED_MAX`.
     pub(super) fn next(&mut self, is_held: impl Fn(&VersionId) -> bool) -> Vec<VersionId> {
         let asked = std::mem::take(&mut self.asked);
         match (asked.is_empty(), asked.iter().all(&is_held)) {
@@ -332,8 +342,8 @@ impl MaybeRemoved {
     }
 }
 
-/// Returns the creator, to whose quota a fetched entry is charged. Returns `None` for a replacement, because quotas never refuse a
-/// fetched replacement.
+/// Returns the creator, to whose quota a fetched entry is charged. Returns `None` for a
+/// replacement, because quotas never refuse a fetched replacement.
 fn charged_to(id: &VersionId) -> Option<&PublicKey> {
     id.creator().filter(|_| id.version() == 0)
 }

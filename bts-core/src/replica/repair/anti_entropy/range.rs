@@ -1,4 +1,5 @@
-//! Ranges of ids: what this replica holds in a range, and which answers of a peer about a range are valid.
+//! Ranges of ids: what this replica holds in a range, and which answers of a peer about a range are
+//! valid.
 
 use super::Item;
 use crate::codec;
@@ -18,8 +19,8 @@ pub(super) struct OwnRange {
 }
 
 impl OwnRange {
-    /// Returns the contents after `from` and up to `to`. The range ends earlier if it would have more than `RANGE_CONTENTS_MAX`
-    /// contents.
+    /// Returns the contents after `from` and up to `to`. The range ends earlier if it would have
+    /// more than `RANGE_CONTENTS_MAX` contents.
     pub(super) fn new(
         state: &DurableState,
         from: Option<&VersionId>,
@@ -58,8 +59,9 @@ impl OwnRange {
     }
 }
 
-/// Returns whether `answer` fits the request about the range after `from` and up to `to`. The list must be in order, lie within
-/// the range, and end early only if it is full. Otherwise a faulty peer could make a pass endless.
+/// Returns whether `answer` fits the request about the range after `from` and up to `to`. The list
+/// must be in order, lie within the range, and end early only if it is full. Otherwise a faulty
+/// peer could make a pass endless.
 pub(super) fn is_answer(
     answer: &RangeContents,
     from: Option<&VersionId>,
