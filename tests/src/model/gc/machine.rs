@@ -123,7 +123,8 @@ const HIDDEN: &[&str] = &[
     "times_out_at",
     "repeat_at",
     "late_until",
-    "answered_by",
+    "unanswered",
+    "checked_by",
     "serving_since",
     "inherited",
 ];
