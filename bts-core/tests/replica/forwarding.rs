@@ -12,7 +12,7 @@ use bts_core::ids::{Lsn, PublicKey, Seq, Session, SpaceName, VersionId};
 use bts_core::replica::EntryAnchors;
 use bts_core::replicator::{Action, Connection, Disk, Held, Input, Limits, Listing, Replicator};
 use bts_core::time::Time;
-use bts_test_signing::{Keys, key};
+use bts_test_signing::{Keys, key, public};
 
 const BLOCKS: u64 = 20;
 
@@ -149,7 +149,7 @@ struct Upload {
 
 impl Upload {
     fn new(author: u8, number: u8) -> Self {
-        let author = PublicKey([author; 32]);
+        let author = public(&key(author));
         let space = SpaceName::new("a").expect("a name").files();
         Self {
             author,
