@@ -240,9 +240,14 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     cluster.restart(0);
     workers.operations(30).await;
 
-    let operator = Operator::connect(&cluster.deployment().config(0))
-        .await
-        .expect("a quorum");
+    // The restarted replica catches up before it stops, and the clients are served meanwhile.
+    let after_change = async || {
+        let operator = Operator::connect(&cluster.deployment().config(0)).await;
+        let operator = operator.expect("a quorum");
+        (operator.cluster().configuration().number() > 0).then_some(operator)
+    };
+    let operator = until("the replicas decide", after_change).await;
+    workers.operations(30).await;
     let decided = operator.cluster().configuration();
     assert_eq!(decided.number(), 1);
     assert!([&one.policy, &other.policy].contains(&decided.policy()));
