@@ -258,7 +258,7 @@ impl Found {
     pub(crate) async fn worker_with_other_command(
         &self,
         queue: &Queue,
-        command: u32,
+        command: u64,
     ) -> Result<Option<String>, Error> {
         let worker_of = |task: &Task| {
             let history = &task.history;

@@ -430,7 +430,7 @@ impl<R> Job<R> {
 
 /// Waits until a program no longer has the hash with which a run has begun. Workers would then
 /// decline its tasks forever.
-async fn until_changed(queue: Queue, command: Option<(Arc<Command>, u32)>) -> Error {
+async fn until_changed(queue: Queue, command: Option<(Arc<Command>, u64)>) -> Error {
     let Some((command, hash)) = command.filter(|(command, _)| command.program().is_some()) else {
         return std::future::pending().await;
     };

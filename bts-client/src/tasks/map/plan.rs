@@ -66,7 +66,7 @@ pub struct JobPlan {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JobRun {
     /// A run without a command accepts the results of any.
-    pub(super) command: Option<u32>,
+    pub(super) command: Option<u64>,
     /// Only the client that has begun a job changes it.
     pub(super) is_own: bool,
     pub(super) reuse: Reuse,
@@ -80,7 +80,7 @@ pub(super) struct Older {
     /// See [`Recipe::input`].
     pub(super) input: String,
     /// The command that it asks for, or else the one with which it has succeeded.
-    pub(super) command: Option<u32>,
+    pub(super) command: Option<u64>,
     pub(super) round: u32,
     /// Whether the files that it brings, declares and returns are those of today.
     pub(super) has_same_files: bool,
@@ -126,7 +126,7 @@ pub(super) struct Planned {
     pub(super) unconfirmed: u64,
     pub(super) summary: JobPlan,
     /// See [`JobRun::command`].
-    pub(super) command: Option<u32>,
+    pub(super) command: Option<u64>,
 }
 
 /// `inputs` are distinct, and have the form of [`Older::input`].
@@ -361,7 +361,7 @@ mod tests {
     };
 
     /// The id of the task is its input, followed by its place.
-    fn older(input: &str, place: u64, command: u32, state: TaskState) -> Older {
+    fn older(input: &str, place: u64, command: u64, state: TaskState) -> Older {
         Older {
             queued: queued(&format!("{input}{place}")),
             input: input.into(),

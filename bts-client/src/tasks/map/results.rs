@@ -320,7 +320,7 @@ impl News {
     pub(super) async fn read(
         &self,
         queue: &Queue,
-        command: Option<u32>,
+        command: Option<u64>,
         finished: &Found,
         directory: Option<&str>,
     ) -> Result<Option<Ended<Field>>, Error> {

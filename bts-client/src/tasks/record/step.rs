@@ -75,7 +75,7 @@ pub(crate) enum Event {
 #[derive(Clone, Debug)]
 pub(crate) struct Claimant {
     pub(crate) worker: String,
-    pub(crate) command: Option<u32>,
+    pub(crate) command: Option<u64>,
     pub(crate) token: u64,
     pub(crate) ttl_ms: u64,
     /// Whether no slot is free for the task yet.

@@ -86,7 +86,7 @@ pub(crate) struct Recipe {
     pub(crate) input: String,
     /// The hash of the command that its worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) command: Option<u32>,
+    pub(crate) command: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) declared: Option<Declared>,
     /// How often a user has forced the input to run again. The new task needs an id beside that of
@@ -248,7 +248,7 @@ pub(crate) struct History {
     pub(crate) worker: String,
     /// The hash of the latest worker's command, if the task is in a group.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) command: Option<u32>,
+    pub(crate) command: Option<u64>,
     /// The settings of the latest worker that matter after its attempt.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) limits: Limits,
@@ -516,7 +516,7 @@ pub(crate) fn check_queue(name: &str) -> Result<(), String> {
     }
 }
 
-/// Returns the number by which a history names a worker or a command.
+/// Returns the number by which a history names a worker or a client.
 pub(crate) fn hash_of(name: impl AsRef<[u8]>) -> u32 {
     let hash = Sha256::digest(name);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])

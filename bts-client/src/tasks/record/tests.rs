@@ -38,7 +38,7 @@ fn after(task: &Task, event: Event) -> Task {
 fn claimed_by(task: &Task, worker: String) -> Task {
     let claimant = Claimant {
         worker,
-        command: Some(u32::MAX),
+        command: Some(u64::MAX),
         token: u64::MAX,
         ttl_ms: 600_000,
         is_ahead: false,

@@ -2,26 +2,27 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
+
+use sha2::{Digest, Sha256};
 
 use super::queue::Queue;
 use super::watched::{Digests, Watched};
 use crate::error::Error;
-use crate::tasks::record::hash_of;
 
 #[derive(Debug)]
 pub(crate) struct Command {
     pub(crate) text: Vec<u8>,
     program: Option<Watched>,
-    latest: AtomicU32,
+    latest: AtomicU64,
 }
 
 /// A command at one instant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Revision {
     /// The hash of the text, and of the program's bytes.
-    pub(crate) hash: u32,
+    pub(crate) hash: u64,
     program: Digests,
 }
 
@@ -38,7 +39,7 @@ impl Command {
         let command = Self {
             text,
             program: program.map(Watched::new),
-            latest: AtomicU32::default(),
+            latest: AtomicU64::default(),
         };
         command.read();
         Arc::new(command)
@@ -49,7 +50,7 @@ impl Command {
     }
 
     /// Returns the hash, as of the latest look at the program.
-    pub(crate) fn latest(&self) -> u32 {
+    pub(crate) fn latest(&self) -> u64 {
         self.latest.load(Ordering::Relaxed)
     }
 
@@ -68,9 +69,21 @@ impl Command {
         let digests = program.and_then(|program| program.digests(Instant::now()).ok());
         let mut bytes = self.text.clone();
         bytes.extend(digests.iter().flat_map(|digests| digests.contents));
-        let hash = hash_of(bytes);
+        let digest = Sha256::digest(bytes);
+        let hash = u64::from_be_bytes(std::array::from_fn(|index| digest[index]));
         self.latest.store(hash, Ordering::Relaxed);
         let program = digests.unwrap_or_default();
         Revision { hash, program }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_differ_although_32_bits_of_their_hashes_are_equal() {
+        let hash = |text: &str| Command::new(text.into(), None).latest();
+        assert_ne!(hash("train --seed 68402"), hash("train --seed 118422"));
     }
 }

@@ -81,7 +81,7 @@ pub struct WorkerInfo {
 #[serde(default)]
 pub(crate) struct Details {
     /// The hash of its command.
-    pub(crate) command: Option<u32>,
+    pub(crate) command: Option<u64>,
     /// The only submitters whose tasks it runs.
     pub(crate) serves_only: Option<Vec<u32>>,
     /// Whether it runs the files of all submitters that it serves, and not only those of its own
