@@ -40,7 +40,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 /// How long the children of a program that has exited may continue to write.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// Nobody knows whether such a child has finished the output, or a file.
-const OUTLIVED: &str = "children of the program were still running 3 seconds after its end, so its outputs may be incomplete: let it `wait` for them or kill them; a daemon needs `setsid` and its own output";
+const OUTLIVED: &str = "children of the program were still running 3 seconds after its end, so its outputs may be incomplete: let it `wait` for them or kill them; a daemon needs `setsid`, and an output outside the task's directory";
 /// How long a program may clean up between SIGTERM and SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(3);
 
@@ -427,8 +427,8 @@ impl Pipes {
         let ended = async {
             self.open.wait().await;
             tree.until_childless().await;
-            if directory.is_some() {
-                tree.until_strays_end().await;
+            if let Some(directory) = directory {
+                tree.until_strays_end(directory).await;
             }
         };
         tokio::time::timeout(DRAIN_TIME, ended).await.is_ok()

@@ -101,6 +101,15 @@ fn shell_attempt_fails_if_a_writer_in_another_process_group_outlives_it() {
 }
 
 #[test]
+fn shell_attempt_fails_if_a_daemon_still_has_one_of_its_files_open() {
+    let site = Site::start();
+    let script = r#"run="setsid sh -c 'echo \$\$ >> $PWD/pids; echo 1 >> out; exec sleep 99' > \$1 2>&1 < /dev/null & until [ -s out ]; do sleep 0.05; done"
+        daemon_with_output() { echo $1 | code bts tasks map q --attempts 1 --return out -- sh -c "$run" sh {} 2> log; }
+        daemon_with_output out; test ! -e out; daemon_with_output /dev/null; cat out; kill $(cat pids)"#;
+    step(&site, script, "code 1\ncode 0\n1\n");
+}
+
+#[test]
 fn shell_attempt_fails_if_its_worker_has_to_kill_a_writer_and_so_does_debug() {
     let site = Site::start();
     let script = r#"for id in filter quiet; do echo $id | push q --id $id --attempts 1 --return out; done

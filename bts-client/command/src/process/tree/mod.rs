@@ -25,6 +25,7 @@ mod unix {
     use std::fs::File;
     use std::io::{self, IsTerminal};
     use std::os::unix::process::ExitStatusExt;
+    use std::path::Path;
     use std::time::{Duration, Instant};
 
     use rustix::process::{
@@ -119,10 +120,10 @@ mod unix {
             }
         }
 
-        /// Also waits for descendants in other process groups, such as those of `timeout`. This
-        /// reads the list of all processes.
-        pub(crate) async fn until_strays_end(&mut self) {
-            while self.watch.has_marked() {
+        /// Also waits for descendants in other process groups, such as those of `timeout`, and for
+        /// daemons that use files in this directory. This reads the list of all processes.
+        pub(crate) async fn until_strays_end(&mut self, directory: &Path) {
+            while self.watch.has_marked(directory) {
                 self.has_strays = self.placement == Placement::Isolated;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -221,7 +222,7 @@ mod other {
 
         pub(crate) async fn until_childless(&self) {}
 
-        pub(crate) async fn until_strays_end(&mut self) {}
+        pub(crate) async fn until_strays_end(&mut self, _directory: &std::path::Path) {}
 
         pub(crate) async fn wait(&mut self, _interrupted: impl Future) -> io::Result<u8> {
             let code = self.0.wait().await?.code();

@@ -14,6 +14,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{ChildStdin, Command, ExitCode, Stdio};
 use std::sync::LazyLock;
 
@@ -106,9 +107,15 @@ impl Registration {
         self.root = Some(root);
     }
 
-    /// Returns whether a living process has the mark.
-    pub(super) fn has_marked(&self) -> bool {
-        !marked(std::slice::from_ref(&self.mark)).is_empty()
+    /// Returns whether a living process has the mark. A daemon counts only while it has a file open
+    /// in this directory.
+    pub(super) fn has_marked(&self, directory: &Path) -> bool {
+        let session = session_of("self");
+        let counts = |process: &str| {
+            is_marked(process, std::slice::from_ref(&self.mark))
+                && (session_of(process) == session || has_open_file(process, directory))
+        };
+        processes(counts).next().is_some()
     }
 
     /// Kills these processes and those that have the mark, as the watchdog would.
@@ -194,27 +201,34 @@ fn kill(roots: &[Pid], marks: &[String]) {
 /// session.
 fn marked(marks: &[String]) -> Vec<Pid> {
     let session = session_of("self");
+    processes(|process| session_of(process) == session && is_marked(process, marks)).collect()
+}
+
+fn is_marked(process: &str, marks: &[String]) -> bool {
     let is_mark = |variable: &[u8]| {
         marks
             .iter()
             .any(|mark| variable.starts_with(mark.as_bytes()))
     };
-    let is_marked = |pid: &Pid| {
-        let variables = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero()));
-        variables.is_ok_and(|all| all.split(|byte| *byte == 0).any(is_mark))
+    let variables = fs::read(format!("/proc/{process}/environ"));
+    variables.is_ok_and(|all| all.split(|byte| *byte == 0).any(is_mark))
+}
+
+fn has_open_file(process: &str, directory: &Path) -> bool {
+    let Ok(directory) = directory.canonicalize() else {
+        return false;
     };
-    members(session).filter(is_marked).collect()
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd"));
+    let descriptors = descriptors.into_iter().flatten().flatten();
+    let mut files = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok());
+    files.any(|file| file.starts_with(&directory))
 }
 
 /// Returns a process, and the members of the session that it leads.
 fn in_session(leader: Pid) -> Vec<Pid> {
     let session = leader.as_raw_nonzero().get().cast_unsigned();
-    members(Some(session)).chain([leader]).collect()
-}
-
-/// Finds nothing on a system without `/proc`.
-fn members(session: Option<u32>) -> impl Iterator<Item = Pid> {
-    processes(move |name| session_of(name) == session)
+    let members = processes(|process| session_of(process) == Some(session));
+    members.chain([leader]).collect()
 }
 
 /// Returns the members of a process group that have not exited. Finds nothing on a system without
@@ -228,6 +242,7 @@ pub(super) fn living_in(group: Pid) -> HashSet<Pid> {
     processes(is_living).collect()
 }
 
+/// Finds nothing on a system without `/proc`.
 fn processes(qualifies: impl Fn(&str) -> bool) -> impl Iterator<Item = Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(move |entry| {
