@@ -25,6 +25,8 @@ pub(crate) mod overlaps;
 pub(crate) mod parcels;
 pub(crate) mod presence;
 mod queue;
+#[cfg(target_os = "linux")]
+mod renames;
 #[cfg(test)]
 mod tests;
 mod trust;

@@ -174,8 +174,10 @@ fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<Ancestors> {
     // A slash at the end would hide a link.
     let mut way: PathBuf = std::path::absolute(path)?.components().collect();
     for _ in 0..=LINKS_MAX {
-        for times in way.ancestors().skip(1).filter_map(times_if_touched) {
-            ancestors.add(times);
+        for directory in way.ancestors().skip(1) {
+            ancestors.add(times_if_touched(directory).unwrap_or_default());
+            #[cfg(target_os = "linux")]
+            ancestors.add(times_if_seen_renamed(directory).unwrap_or_default());
         }
         let Some(link) = way.ancestors().filter(|part| part.is_symlink()).last() else {
             return Ok(ancestors);
@@ -201,6 +203,18 @@ fn times_if_touched(directory: &Path) -> Option<Ancestors> {
     Some(Ancestors {
         touched,
         renamed: if may_be_renamed { touched } else { 0 },
+    })
+}
+
+#[cfg(target_os = "linux")]
+fn times_if_seen_renamed(directory: &Path) -> Option<Ancestors> {
+    let renamed = super::renames::latest(directory, || {
+        let stamp = Stamp::of(&directory.metadata().ok()?);
+        stamp.changed.as_nanos().try_into().ok()
+    })?;
+    Some(Ancestors {
+        touched: renamed,
+        renamed,
     })
 }
 
@@ -258,6 +272,8 @@ mod tests {
             ("alias/model", "mv v1 v2/away; mv v2/away v1; touch other"),
             ("v2/link", "mv v2 away; mv away v2"),
             ("v2", "mv v1 away; mv away v1"),
+            #[cfg(target_os = "linux")]
+            ("v1/model", "mv v1 away; mv away v1; touch v1/other"),
         ];
         for (declared, change) in cases {
             assert!(!stays_untouched(declared, change)?, "{declared}: {change}");
