@@ -107,7 +107,8 @@ pub(super) async fn run(
     drop(printer);
     bar.finish_and_clear();
     // A worker ends even if nobody reads its output.
-    let (summary, output) = (summary(queue.name(), worked?, output.json), *output);
+    let summary = summary(queue.name(), worked?, output.json);
+    let output = *output;
     let printing = tokio::task::spawn_blocking(move || output.line(&summary));
     if let Ok(Ok(printed)) = tokio::time::timeout(FLUSH_TIME, printing).await {
         printed?;

@@ -255,7 +255,7 @@ fn renews(new: &PresentContent, old: &PresentContent) -> bool {
     let is_lease = |held: &PresentContent| {
         held.expires && Attributes::are_of_lease(held.author(), held.body().attributes.as_ref())
     };
-    is_lease(new) && is_lease(old) && new.id().at(0) == old.id().at(0) && new.body() == old.body()
+    new.id().at(0) == old.id().at(0) && is_lease(new) && is_lease(old) && new.body() == old.body()
 }
 
 impl Removal {
