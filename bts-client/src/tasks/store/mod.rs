@@ -5,7 +5,7 @@
 //! | `queue` | tasks |
 //! | `files`, `overlaps`, `parcels`, `disk` | the names of the files of tasks, and those that they bring |
 //! | `unpack`, `outputs`, `ledger` | how the returned files are saved, and what they may replace |
-//! | `command`, `watched` | the program and the declared files, which a job compares |
+//! | `command`, `watched`, `renames` | the program and the declared files, which a job compares |
 //! | `job_list`, `charges` | which tasks belong to a job, and what workers pay for its files |
 //! | `trust`, `junk` | who has submitted a task or delivered a result, and how to skip all other tuples |
 //! | `latch` | the entries that tell dependants how a task has ended |
