@@ -34,9 +34,9 @@ use crate::value::{from_field, untyped};
 
 /// The least time that [`Handle::wait`] gives the replicas to answer.
 const READ_TIME: Duration = Duration::from_secs(1);
-/// After this time, a wait asks whether any worker is large enough. The client warns at most once
-/// in the second time.
+/// After this time, a wait asks whether any worker is large enough.
 const SIZE_CHECK_AFTER: Duration = Duration::from_secs(2);
+/// The least time between two warnings that no worker is large enough.
 const SIZE_WARNING_MS: u64 = 60_000;
 
 /// A task in a queue. Dropping the handle does not affect the task.

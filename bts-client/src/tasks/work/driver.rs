@@ -31,7 +31,7 @@ use crate::tasks::record::tuple::Position;
 use crate::tasks::store::presence;
 use crate::tuple::Field;
 
-/// tokio cannot sleep for any time.
+/// A far deadline would overflow tokio's timer, so the driver wakes at least this often.
 const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The program's end of a driver. The driver ends after this is dropped and all claims have ended,

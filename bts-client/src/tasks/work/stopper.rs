@@ -21,7 +21,8 @@ impl Stopper {
     ///
     /// A batch system that ends an allocation signals a worker and its programs in any order, and
     /// soon kills them. So nothing counts against a task from the first call on: neither a failure,
-    /// also one just before the call, nor the death of the worker.
+    /// also one just before the call, nor the death of the worker. Only an exceeded time limit
+    /// still counts.
     pub fn stop(&self) {
         self.calls
             .send_modify(|calls| *calls = calls.saturating_add(1));

@@ -63,7 +63,7 @@ impl Waiter {
         }
     }
 
-    /// Returns a key by which the waiter that is served first is the least.
+    /// Returns its place in the line. The waiter with the lowest place gets the next task.
     pub(super) fn place(&self) -> SlotId {
         self.request
             .as_ref()

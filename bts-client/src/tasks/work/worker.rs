@@ -41,7 +41,7 @@ const RESULTS_MAX: u64 = 100_000;
 ///   because its host may be broken.
 /// - A task that has lost three claims runs alone, and fails after three more. So a task that kills
 ///   workers fails, but not the tasks that ran beside it.
-/// - It records a failure only when it has lived on for up to a second, because a
+/// - It waits up to five seconds before it records a failure, because a
 ///   [signal](Stopper::stop) may have been the cause.
 /// - If the kept results and the retries of one submitter fill their part of its quota, it leaves
 ///   this submitter's tasks waiting.
@@ -214,7 +214,8 @@ impl<T, R> Worker<T, R> {
 impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your
     /// program. Each task fits into the slots and the memory of the worker, but the program decides
-    /// how many it runs at a time.
+    /// how many it runs at a time, and when it ends: `until_empty`, `idle_timeout` and a
+    /// [`Stopper`] end only `run`, and not this wait.
     ///
     /// # Errors
     ///
