@@ -207,7 +207,7 @@ impl<R> Handle<R> {
             ended = directories::ended(&queue, finished, None).await?;
         }
         if let Some((finished, ended)) = found.as_ref().zip(ended.as_mut())
-            && finished.push().1.form == Form::Files
+            && finished.as_pushed().1.form == Form::Files
             && !queue.files.has_outputs()
         {
             Box::pin(fail_if_unsaved(&queue, finished, ended)).await?;
@@ -546,7 +546,7 @@ async fn fail_if_unsaved(
     let Ok(value) = &ended.result else {
         return Ok(());
     };
-    let (entry, terms, input) = finished.push();
+    let (entry, terms, input) = finished.as_pushed();
     let input = if_usable(queue.input_of(entry, terms.form, input).await)?;
     let returns = input.and_then(|input| Some(input.manifest?.returns));
     let why = match returns.as_deref() {

@@ -140,7 +140,7 @@ impl Found {
     }
 
     /// Returns its entry, with its terms and its stored input.
-    pub(crate) fn push(&self) -> (&VersionId, &Terms, &Field) {
+    pub(crate) fn as_pushed(&self) -> (&VersionId, &Terms, &Field) {
         match self {
             Self::Ordinary(stored) => (&stored.version, &stored.task.terms, &stored.task.input),
             Self::Checked(tally) => {

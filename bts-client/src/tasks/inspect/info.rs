@@ -104,7 +104,7 @@ impl TaskInfo {
 
 impl Found {
     pub(crate) fn info(self, queue: &Queue) -> TaskInfo {
-        let (_, terms, input) = self.push();
+        let (_, terms, input) = self.as_pushed();
         let manifest = Parcel::open(terms.form, input.clone())
             .ok()
             .and_then(|parcel| parcel.manifest);

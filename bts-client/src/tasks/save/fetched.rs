@@ -71,7 +71,7 @@ impl Fetched {
 
 pub(crate) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<Fetched, Error> {
     let invalid = Error::invalid("task");
-    let (entry, terms, input) = task.push();
+    let (entry, terms, input) = task.as_pushed();
     let submitter = *entry.origin();
     match terms.form {
         Form::Batch(_) | Form::Parts(_) => return Err(invalid("it is a batch of a map".into())),

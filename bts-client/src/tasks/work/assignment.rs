@@ -21,7 +21,7 @@ use crate::tasks::record::{ERROR_BYTES, Failure, FailureKind};
 use crate::value::{from_field, shortened, to_field};
 
 /// A batch ends after this time, so that other workers can share its remaining inputs.
-const BATCH_TIME: Duration = Duration::from_secs(1);
+const BATCH_TIME_MAX: Duration = Duration::from_secs(1);
 /// A batch ends once its outcomes have this size, or half the size limit.
 const BATCH_BYTES: u64 = 1 << 20;
 /// A runner that looks ahead sees no longer input.
@@ -143,7 +143,7 @@ impl Assignment {
     /// Returns whether the slot should run a further input. `map` pushes those again that it leaves
     /// out.
     pub(super) fn goes_on(&self) -> bool {
-        let has_room = self.bytes_left > 0 && self.execution.elapsed() <= BATCH_TIME;
+        let has_room = self.bytes_left > 0 && self.execution.elapsed() <= BATCH_TIME_MAX;
         !self.inputs.is_empty() && has_room && !self.execution.is_stopped()
     }
 

@@ -19,7 +19,7 @@ use super::claim;
 use super::context::Context;
 use super::mailbox::{FreeSlot, Instruction, Mailbox, Message, Place, Taker};
 use super::requests;
-use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, SlotId, Time};
+use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, Time, WaitId};
 use super::sizes;
 use super::stopper::Stopper;
 use super::waiter::Waiter;
@@ -48,7 +48,7 @@ struct Driver {
     scheduler: Scheduler,
     began: Instant,
     mailbox: Mailbox,
-    slots: BTreeMap<SlotId, FreeSlot>,
+    slots: BTreeMap<WaitId, FreeSlot>,
     /// Each claim, with the unverified id of its task.
     claims: BTreeMap<ClaimId, (mpsc::UnboundedSender<Instruction>, Field)>,
     /// The tasks of those claims that the worker may have to hold.
@@ -280,7 +280,7 @@ impl Driver {
         }
     }
 
-    fn start(&mut self, claim: ClaimId, slot: SlotId) {
+    fn start(&mut self, claim: ClaimId, slot: WaitId) {
         let mut further_slots = Vec::new();
         let mut booking = None;
         if let Some(booked) = self.scheduler.booked_slots(claim) {

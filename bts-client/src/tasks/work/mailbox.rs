@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use super::assignment::Assignment;
-use super::scheduler::{Event, SlotId};
+use super::scheduler::{Event, WaitId};
 use super::stopper::Stopper;
 use crate::error::Error;
 
@@ -15,7 +15,7 @@ pub(super) type Mailbox = mpsc::UnboundedSender<Message>;
 #[derive(Debug)]
 pub(super) enum Message {
     Run(Stopper),
-    SlotFree(SlotId, FreeSlot),
+    SlotFree(WaitId, FreeSlot),
     Event(Event),
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::assignment::Assignment;
 use super::mailbox::{FreeSlot, Mailbox, Message, Taker};
-use super::scheduler::{Event, SlotId};
+use super::scheduler::{Event, WaitId};
 use crate::error::Error;
 
 /// The patience doubles with each task that a slot misses, so that a program which is always late
@@ -26,7 +26,7 @@ pub(super) struct Waiter {
     mailbox: Mailbox,
     next_id: Arc<AtomicU64>,
     patience: Duration,
-    request: Option<(SlotId, oneshot::Receiver<Result<Assignment, Error>>)>,
+    request: Option<(WaitId, oneshot::Receiver<Result<Assignment, Error>>)>,
 }
 
 impl Waiter {
@@ -64,14 +64,14 @@ impl Waiter {
     }
 
     /// Returns its place in the line. The waiter with the lowest place gets the next task.
-    pub(super) fn place(&self) -> SlotId {
+    pub(super) fn place(&self) -> WaitId {
         self.request
             .as_ref()
-            .map_or(SlotId(u64::MAX), |(id, _)| *id)
+            .map_or(WaitId(u64::MAX), |(id, _)| *id)
     }
 
     fn ask(&mut self) -> Result<(), Error> {
-        let id = SlotId(self.next_id.fetch_add(1, Ordering::Relaxed));
+        let id = WaitId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let (assignment, answer) = oneshot::channel();
         let slot = FreeSlot {
             taker: self.taker,

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::events::{ClaimId, Effect, SlotId, Time};
+use super::events::{ClaimId, Effect, Time, WaitId};
 use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
 
@@ -34,7 +34,7 @@ pub(super) struct Bookings {
 /// task, even if the claim ends earlier.
 #[derive(Debug)]
 struct Booking {
-    slots: Vec<SlotId>,
+    slots: Vec<WaitId>,
     memory: u64,
 }
 
@@ -49,7 +49,7 @@ struct HeldClaim {
 impl Scheduler {
     /// Returns the further slots of a task, if it has booked anything. Its end must then be
     /// [reported](super::Event::Vacated).
-    pub(crate) fn booked_slots(&self, id: ClaimId) -> Option<&[SlotId]> {
+    pub(crate) fn booked_slots(&self, id: ClaimId) -> Option<&[WaitId]> {
         let booking = self.bookings.granted.get(&id)?;
         Some(&booking.slots)
     }
@@ -150,7 +150,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn forget_booked_slot(&mut self, slot: SlotId) {
+    pub(super) fn forget_booked_slot(&mut self, slot: WaitId) {
         for booking in self.bookings.granted.values_mut() {
             booking.slots.retain(|booked| *booked != slot);
         }

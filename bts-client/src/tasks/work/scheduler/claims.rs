@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::events::{ClaimId, ClaimSummary, Effect, Mode, Ran, SlotId, Time, Won};
+use super::events::{ClaimId, ClaimSummary, Effect, Mode, Ran, Time, WaitId, Won};
 use super::pace::BATCH_TIME;
 use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
@@ -119,7 +119,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn on_slot_gone(&mut self, slot: SlotId) {
+    pub(super) fn on_slot_gone(&mut self, slot: WaitId) {
         if let Some(id) = self.ids(|stage| stage.slot() == Some(slot)).pop() {
             self.release(id, "its slot no longer waits");
         }
@@ -236,7 +236,7 @@ impl Scheduler {
         }
     }
 
-    fn start(&mut self, id: ClaimId, slot: SlotId, since: Time, reason: &'static str) {
+    fn start(&mut self, id: ClaimId, slot: WaitId, since: Time, reason: &'static str) {
         self.set_stage(id, ClaimStage::Running { since });
         self.emit(Effect::Start(id, slot), reason);
     }

@@ -14,7 +14,7 @@ pub(crate) type Time = Duration;
 
 /// One wait of a slot for a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SlotId(pub(crate) u64);
+pub(crate) struct WaitId(pub(crate) u64);
 
 /// Claims are numbered in the order of their tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,9 +72,9 @@ pub(crate) enum Event {
     Stop,
     /// The program has dropped the worker.
     Abandon,
-    SlotFree(SlotId),
+    SlotFree(WaitId),
     /// The slot no longer waits.
-    SlotGone(SlotId),
+    SlotGone(WaitId),
     /// The replicas have answered a search.
     Searched(Result<Searched, Error>),
     /// The replicas have answered a request about the quota.
@@ -108,7 +108,7 @@ pub(crate) enum Effect {
     },
     /// Checks the task, and fetches its input.
     Prepare(ClaimId),
-    Start(ClaimId, SlotId),
+    Start(ClaimId, WaitId),
     /// Asks whether another worker could start this task at once.
     AskForRoom(ClaimId),
     /// Returns a task that has not started.
@@ -118,7 +118,7 @@ pub(crate) enum Effect {
     /// Records only the successes before the first failure.
     Forgive(ClaimId),
     /// Passes the scheduler's latest error to a slot.
-    Refuse(SlotId),
+    Refuse(WaitId),
     Enter(Mode),
 }
 

@@ -32,7 +32,7 @@ use bookings::Bookings;
 pub use events::Worked;
 pub(crate) use events::{
     ClaimId, ClaimSummary, Effect, Event, Look, Mode, Plan, Ran, Search, Searched, Settings,
-    SlotId, Tidied, Tidy, Time, Won,
+    Tidied, Tidy, Time, WaitId, Won,
 };
 use health::Health;
 use pace::Pace;
@@ -52,7 +52,7 @@ pub(crate) struct Scheduler {
     /// See [`Event::Run`].
     has_own_slots: bool,
     /// The slots that wait for a task, the longest waiting first.
-    free_slots: VecDeque<SlotId>,
+    free_slots: VecDeque<WaitId>,
     claims: BTreeMap<ClaimId, ClaimState>,
     next_claim: u64,
     /// The task that runs alone, or is the next to do so.
@@ -105,12 +105,12 @@ enum ClaimStage {
         until: Time,
     },
     Preparing {
-        slot: SlotId,
+        slot: WaitId,
         since: Time,
     },
     /// Waits for its cores and memory. A suspect also waits until no other task runs.
     Prepared {
-        slot: SlotId,
+        slot: WaitId,
         since: Time,
     },
     Running {
@@ -314,7 +314,7 @@ impl ClaimStage {
         matches!(self, Self::Taking { .. } | Self::Won { .. })
     }
 
-    fn slot(self) -> Option<SlotId> {
+    fn slot(self) -> Option<WaitId> {
         match self {
             Self::Preparing { slot, .. } | Self::Prepared { slot, .. } => Some(slot),
             _ => None,

@@ -115,7 +115,7 @@ impl Harness {
 
     fn free_slot(&mut self) -> Vec<Effect> {
         self.next_slot += 1;
-        self.on(Event::SlotFree(SlotId(self.next_slot)))
+        self.on(Event::SlotFree(WaitId(self.next_slot)))
     }
 
     /// Answers the search with one task, and prepares it.
@@ -128,7 +128,7 @@ impl Harness {
 
     fn start(&mut self) -> ClaimId {
         let (claim, effects) = self.prepare(Won::default());
-        assert_eq!(effects, [Effect::Start(claim, SlotId(self.next_slot))]);
+        assert_eq!(effects, [Effect::Start(claim, WaitId(self.next_slot))]);
         claim
     }
 }
@@ -143,7 +143,7 @@ fn scheduler_claims_one_task_for_each_free_slot_and_keeps_their_order() {
     });
     assert_eq!(worker.on(reserved(3)), claims);
     assert_eq!(
-        worker.on(Event::SlotGone(SlotId(2))),
+        worker.on(Event::SlotGone(WaitId(2))),
         [Effect::Release(SECOND)]
     );
     assert_eq!(worker.on(Event::Won(SECOND, Won::default())), []);
@@ -152,7 +152,7 @@ fn scheduler_claims_one_task_for_each_free_slot_and_keeps_their_order() {
         [Effect::Prepare(FIRST)]
     );
     assert_eq!(
-        worker.on(Event::SlotGone(SlotId(1))),
+        worker.on(Event::SlotGone(WaitId(1))),
         [Effect::Release(FIRST)]
     );
 }
@@ -266,7 +266,7 @@ fn scheduler_runs_a_suspect_alone() {
     assert_eq!(worker.free_slot(), []);
     assert_eq!(
         worker.on(Event::Ended(FIRST, ended(1, 4000))),
-        [Effect::Start(suspect, SlotId(2))]
+        [Effect::Start(suspect, WaitId(2))]
     );
     assert_eq!(worker.on(Event::Ran(suspect, Ran::Other)), []);
     assert_eq!(
@@ -476,10 +476,10 @@ fn scheduler_holds_a_large_task_until_its_slots_are_free() {
     assert_eq!(worker.on(Event::RoomElsewhere(SECOND, false)), []);
     assert_eq!(worker.after(3_600_000 * MS), [Effect::AskForRoom(SECOND)]);
     worker.on(Event::Ran(FIRST, Ran::Other));
-    assert_eq!(worker.free_slot(), [Effect::Start(SECOND, SlotId(2))]);
+    assert_eq!(worker.free_slot(), [Effect::Start(SECOND, WaitId(2))]);
     assert_eq!(
         worker.scheduler.booked_slots(SECOND),
-        Some(&[SlotId(3)][..])
+        Some(&[WaitId(3)][..])
     );
     // The claim may be lost while its program still runs.
     assert_eq!(worker.on(Event::Ended(SECOND, ClaimSummary::default())), []);
@@ -524,7 +524,7 @@ fn scheduler_claims_only_one_task_beyond_its_memory() {
     }
     assert_eq!(worker.on(Event::Prepared(SECOND)), []);
     let effects = worker.on(Event::Prepared(FIRST));
-    assert_eq!(effects, [Effect::Start(FIRST, SlotId(1))]);
+    assert_eq!(effects, [Effect::Start(FIRST, WaitId(1))]);
     let effects = worker.on(Event::Vacated(FIRST));
-    assert_eq!(effects, [Effect::Start(SECOND, SlotId(2)), reserve(1)]);
+    assert_eq!(effects, [Effect::Start(SECOND, WaitId(2)), reserve(1)]);
 }
