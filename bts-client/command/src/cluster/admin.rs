@@ -514,7 +514,7 @@ pub(crate) fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
     let client = |key: &PublicKey| describe(&change.policy, key);
     let mut all = BTreeSet::from([
         format!(
-            "faults {} of {} replicas",
+            "faults tolerated: {} of {} replicas",
             change.faults,
             change.replicas.len()
         ),
