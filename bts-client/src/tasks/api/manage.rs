@@ -94,6 +94,7 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// The stream fails like a [read](crate::Error#reads).
+    #[doc(hidden)]
     pub fn first_checked(&self, limit: usize) -> ResultStream<TaskInfo> {
         let first = |phase: Phase| {
             let template = entry::in_queue(&self.queue, [(Position::Phase, phase.into())]);

@@ -88,8 +88,8 @@ impl<T, R> Tasks<T, R> {
     /// it has for their submitter, it leaves this submitter's other tasks waiting. With zero, a
     /// task that succeeds disappears at once.
     ///
-    /// By default, and for failures with zero, tasks stay for 24 hours, or until there are [too
-    /// many](Worker::results_max).
+    /// By default, tasks stay for 24 hours, or until there are [too many](Worker::results_max). If
+    /// `time` is zero, failed tasks still stay for that long.
     #[must_use]
     pub fn keep_results(mut self, time: Duration) -> Self {
         self.terms.limits.keep_ms = Some(millis(time));

@@ -1,4 +1,4 @@
-//! The priority and the state of a task, and the reasons for a failure.
+//! The priority and the state of a task.
 
 use serde::{Deserialize, Serialize};
 

@@ -96,8 +96,8 @@ pub(super) async fn look(worker: &Context, look: Look) -> Result<bool, Error> {
             let unfinished = worker.in_scope(Position::Phase, Phase::Open);
             worker.queue().may_take_a_task(unfinished).await
         }
-        // The scheduler has heard of a task that the worker claims during the first look when the
-        // second one ends.
+        // The first look misses a task that this worker claims meanwhile. By the end of the second
+        // look, the scheduler knows of that claim.
         Look::Claimable => Ok(has_claimable(worker).await? || has_claimable(worker).await?),
     }
 }

@@ -140,7 +140,7 @@ impl<T, R> Worker<T, R> {
         self
     }
 
-    /// Lets the worker end when all tasks of the queue that this client may take have finished.
+    /// Lets `run` end when all tasks of the queue that this client may take have finished.
     #[must_use]
     pub fn until_empty(mut self) -> Self {
         self.settings_mut().until_empty = true;
@@ -157,7 +157,7 @@ impl<T, R> Worker<T, R> {
         self
     }
 
-    /// Lets the worker end when it has run no task for this time, and the replicas confirm that
+    /// Lets `run` end when it has run no task for this time, and the replicas confirm that
     /// none waits for it. Tasks that it declines, and those that other workers run, do not count.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {

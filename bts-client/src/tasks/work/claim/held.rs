@@ -173,6 +173,7 @@ impl Held {
         let output = failure.output.take();
         let limits = self.worker.setup.limits;
         let event = |failure| Event::Fail(failure, self.execution.reported(), limits);
+        // Only the last attempt keeps its output, which must be stored before the real step.
         let next = step(&self.claimed.task, &event(failure.clone()), 0, 0);
         let is_last = matches!(next, Step::Next(task) if task.is_finished());
         if is_last && !self.execution.is_checked {
