@@ -162,6 +162,11 @@ impl Found {
         output.lines(statements(&cluster.unchanged()))?;
         output.line(&format!("cluster {}", hex(&cluster.id().0)))?;
         output.message("continue only if you expect exactly these members in these roles, and all founders see the same hash after `cluster`");
+        if cluster.unchanged().faults == 0 {
+            output.message(
+                "warning: this cluster tolerates no faulty replica: tolerating one needs four",
+            );
+        }
         for member in &members {
             output.message(&match member.code.role.kind() {
                 Role::Replica => format!("start the replica with `{}`", start_command(member)),
@@ -220,7 +225,10 @@ fn enter(
     output: &Output,
 ) -> Result<(), Failure> {
     for copy in member.enter(cluster, entrance, certificate)? {
-        output.message(&format!("a replaced file is kept as {}", copy.display()));
+        output.message(&format!(
+            "a file of this host is updated; its earlier version is kept as {}",
+            copy.display()
+        ));
     }
     Ok(())
 }

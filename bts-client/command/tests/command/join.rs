@@ -160,3 +160,20 @@ fn join_founds_a_cluster_adds_a_client_and_replaces_a_replica() -> Outcome {
     assert_eq!(hosts.run("bob", "--timeout 120 inp (1)", 0, ""), "(1)\n");
     Ok(())
 }
+
+#[test]
+fn found_warns_that_three_replicas_tolerate_no_fault() -> Outcome {
+    let hosts = Hosts {
+        replicas: Vec::new(),
+        homes: tempfile::tempdir()?,
+        authority: Authority::new("lab"),
+    };
+    let ann = hosts.run("ann", "join --new --name ann", 0, "");
+    let mut found = format!("found --add-operator {ann}");
+    for host in &REPLICAS[..3] {
+        let line = format!("join --new --name {host} --replica {host}.example:7400");
+        found += &format!("--add-replica {}", hosts.run(host, &line, 0, ""));
+    }
+    hosts.run("ann", &found, 0, "tolerates no faulty replica");
+    Ok(())
+}
