@@ -42,10 +42,10 @@ fn shell_job_reuses_no_result_whose_declared_file_has_changed_and_changed_back()
 fn shell_job_reuses_no_result_of_a_directory_that_was_swapped_and_swapped_back() {
     let site = Site::start();
     let script = r#"mkdir live next; echo old > live/model; echo new > next/model
-        run='swap() { [ ! -e once ] || { mv live x; mv next live; mv x next; }; }; swap; cat live/model; swap; rm -f once'
+        run='swap() { [ ! -e once ] || { mv live x; mv next live; mv x next; }; }; swap; cat live/model; swap; rm -f once; touch live/$$'
         job() { echo a | code bts tasks map q --job j --depends live/model -- sh -c "$run" 2> log | xargs; }
-        touch once; job; job"#;
-    step(&site, script, "code 1\nold code 0\n");
+        touch once; job; job; touch once; job"#;
+    step(&site, script, "code 1\nold code 0\nold code 0\n");
 }
 
 #[test]

@@ -67,6 +67,8 @@ pub(crate) struct Round {
     pub(crate) conclusion: Conclusion,
     /// When it has ended, or when a job has last used its result. In Unix milliseconds.
     pub(crate) ended: Option<u64>,
+    /// Whether a job has [invalidated](crate::tasks::record::Declared) its result.
+    pub(crate) is_invalidated: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

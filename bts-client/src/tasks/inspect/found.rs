@@ -48,6 +48,7 @@ pub(crate) enum Intervention {
     Cancel,
     Retry,
     Reuse,
+    Invalidate,
     Remove,
 }
 
@@ -225,6 +226,7 @@ impl Found {
                     Intervention::Cancel => Event::Cancel,
                     Intervention::Retry => Event::Retry(queue.next_place()),
                     Intervention::Reuse => Event::Reuse,
+                    Intervention::Invalidate => Event::Invalidate,
                     Intervention::Remove => Event::Remove,
                 };
                 return ordinary::change(queue, *stored, qualifies, &event).await;
@@ -239,6 +241,11 @@ impl Found {
                     let mut reused = entry.task.clone();
                     reused.roster.round.ended = Some(now_ms());
                     entry.replace(queue, Some(reused)).await?
+                }
+                Intervention::Invalidate => {
+                    let mut invalidated = entry.task.clone();
+                    invalidated.roster.round.is_invalidated = true;
+                    entry.replace(queue, Some(invalidated)).await?
                 }
                 Intervention::Remove => entry.replace(queue, None).await?,
             };

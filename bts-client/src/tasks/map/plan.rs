@@ -81,6 +81,7 @@ pub(super) struct Older {
     pub(super) input: String,
     /// The command that it asks for, or else the one with which it has succeeded.
     pub(super) command: Option<u64>,
+    /// The least [round](Recipe::round) of a further task for its input.
     pub(super) round: u32,
     /// Whether the files that it brings, declares and returns are those of today.
     pub(super) has_same_files: bool,

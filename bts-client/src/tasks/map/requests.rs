@@ -193,18 +193,22 @@ pub(super) async fn collect(
     Ok((report, Some(finished)))
 }
 
-/// [Confirms](crate::tasks::record::Declared) a new result, unless its declared files were touched.
-/// Returns false then.
+/// [Confirms](crate::tasks::record::Declared) a new result. If its declared files were touched,
+/// invalidates it and returns false.
 async fn confirm(queue: &Queue, success: &Found, destination: &Destination) -> Result<bool, Error> {
     let (input, now) = (destination.input.clone(), Instant::now());
     let declared = queue.on_disk(move |files| Ok(files.hash_of_declared(&input, now)));
     let after = declared.await?.ok().flatten();
     let readings = destination.declared.as_ref().zip(after);
+    let is_done = |state| state == TaskState::Done;
     if !readings.is_some_and(|(before, after)| after.is_untouched_since(before)) {
+        let success = success.clone();
+        success
+            .change(queue, is_done, Intervention::Invalidate)
+            .await?;
         return Ok(false);
     }
     if let Found::Ordinary(_) = success {
-        let is_done = |state| state == TaskState::Done;
         match success
             .clone()
             .change(queue, is_done, Intervention::Reuse)

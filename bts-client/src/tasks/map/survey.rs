@@ -54,6 +54,7 @@ struct EarlierTask {
     form: Form,
     input: Field,
     declared: Option<Declared>,
+    is_invalidated: bool,
 }
 
 impl Survey {
@@ -368,6 +369,7 @@ impl EarlierTask {
 
     fn has_declared(&self, today: Option<&Declared>) -> bool {
         match (&self.declared, today) {
+            _ if self.is_invalidated => false,
             (Some(then), Some(today)) if self.is_confirmed() => then.contents == today.contents,
             (Some(then), Some(today)) => today.is_untouched_since(then),
             (then, today) => then.is_none() && today.is_none(),
@@ -390,6 +392,7 @@ impl EarlierTask {
         let needs = task.terms.needs();
         let recipe = task.terms.recipe?;
         let history = task.history;
+        let is_invalidated = history.is_invalidated;
         let older = Older {
             queued: Queued {
                 id: task.id,
@@ -397,7 +400,7 @@ impl EarlierTask {
             },
             input: recipe.input,
             command: recipe.command.or(history.command.filter(|_| is_done)),
-            round: recipe.round,
+            round: recipe.round.saturating_add(is_invalidated.into()),
             has_same_files: false,
             needs,
             state,
@@ -412,11 +415,13 @@ impl EarlierTask {
             form: task.terms.form,
             input: task.input,
             declared: recipe.declared,
+            is_invalidated,
         })
     }
 
     fn checked(entry: Entry) -> Option<Self> {
         let task = entry.task;
+        let is_invalidated = task.roster.round.is_invalidated;
         let state = task.state();
         let needs = task.terms.needs();
         let recipe = task.terms.recipe?;
@@ -427,7 +432,7 @@ impl EarlierTask {
             },
             input: recipe.input,
             command: None,
-            round: recipe.round,
+            round: recipe.round.saturating_add(is_invalidated.into()),
             has_same_files: false,
             needs,
             state,
@@ -442,6 +447,7 @@ impl EarlierTask {
             form: task.terms.form,
             input: task.input,
             declared: recipe.declared,
+            is_invalidated,
         })
     }
 }

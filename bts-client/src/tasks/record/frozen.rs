@@ -88,7 +88,7 @@ fn frozen_terms_have_no_further_field() {
 fn frozen_history_is_kept() {
     assert_kept::<History>(
         r#"{"place": 1, "due": 2, "dependencies_left": 3, "notice": "owed", "worker": "a", "command": 4,
-            "limits": {"attempts": 5}, "started": 6, "ended": 7, "reused": 7, "failures": 8, "lost": 9, "declines": 10, "decliners": [11],
+            "limits": {"attempts": 5}, "started": 6, "ended": 7, "reused": 7, "is_invalidated": true, "failures": 8, "lost": 9, "declines": 10, "decliners": [11],
             "cut": 12, "errors": ["b"], "report": "c", "signature": "d", "is_passed_on": true}"#,
     );
     assert_kept::<Notice>(r#""given""#);

@@ -63,6 +63,8 @@ pub(crate) enum Event {
     Retry(u64),
     /// A job uses the result again, so the time for which it stays begins anew.
     Reuse,
+    /// A job has seen that a declared file was touched while the task could read it.
+    Invalidate,
     /// Another task begins to wait for this one.
     Await,
     /// A worker begins to tell the dependants, because the client that has ended the task has not
@@ -127,7 +129,7 @@ impl Event {
     pub(crate) fn passes_on(&self) -> bool {
         matches!(
             self,
-            Self::Reuse | Self::Await | Self::Announce | Self::Announced
+            Self::Reuse | Self::Invalidate | Self::Await | Self::Announce | Self::Announced
         )
     }
 }
@@ -177,6 +179,10 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
         (Failed(_) | Cancelled, Event::Retry(place)) => next.retry(*place, now),
         (Done, Event::Reuse) => {
             next.history.reused = Some(now);
+            Done
+        }
+        (Done, Event::Invalidate) => {
+            next.history.is_invalidated = true;
             Done
         }
         (Done | Discarded, Event::Await) => return Step::Impossible,

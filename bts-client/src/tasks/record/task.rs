@@ -89,8 +89,8 @@ pub(crate) struct Recipe {
     pub(crate) command: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) declared: Option<Declared>,
-    /// How often a user has forced the input to run again. The new task needs an id beside that of
-    /// the success.
+    /// How often the input has run again, because it was forced or invalidated. The new task needs
+    /// an id beside that of the success.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) round: u32,
 }
@@ -100,6 +100,7 @@ pub(crate) struct Recipe {
 /// A task reads these files some time after its push, and they may change, and change back. So its
 /// result counts only if their stamps are still the same after its end. A run that has seen this
 /// *confirms* the result by [reusing](History::reused) it. From then on, only the contents matter.
+/// A run that sees the opposite *invalidates* the result, because the traces of a rename fade.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Declared {
     pub(crate) contents: String,
@@ -260,6 +261,9 @@ pub(crate) struct History {
     /// When a run of its job has last used the result.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) reused: Option<u64>,
+    /// Whether a run of its job has [invalidated](Declared) the result.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_invalidated: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) failures: u32,
     /// The claims that were lost, without one that is [expired](Status::Expired) now.
