@@ -38,7 +38,7 @@ impl Command {
     pub(crate) fn new(text: Vec<u8>, program: Option<PathBuf>) -> Arc<Self> {
         let command = Self {
             text,
-            program: program.map(Watched::new),
+            program: program.map(|path| Watched::new(path, Arc::default())),
             latest: AtomicU64::default(),
         };
         command.read();

@@ -12,6 +12,7 @@ use tokio::sync::OnceCell;
 
 use super::disk::{Follow, check_count, hash_of_file, metadata_of, select};
 use super::outputs::{Content, Equal, OutputTree, Overwrite, Saver};
+use super::renames::Renames;
 use super::watched::{Stamp, Watched};
 use crate::error::Error;
 use crate::host;
@@ -62,6 +63,7 @@ pub struct Files {
     /// The files without a placeholder, which are read only once while they do not change.
     shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
     watched: Arc<Mutex<BTreeMap<PathBuf, Arc<Watched>>>>,
+    renames: Arc<Renames>,
 }
 
 /// Which files of a result a reader saves.
@@ -270,6 +272,7 @@ impl Files {
         Self {
             shared: Arc::default(),
             watched: Arc::default(),
+            renames: Arc::default(),
             ..self.clone()
         }
     }
@@ -371,7 +374,7 @@ impl Files {
         let mut ancestors = Ancestors::default();
         for name in names? {
             let path = self.directory.join(&name);
-            let new = || Arc::new(Watched::new(path.clone()));
+            let new = || Arc::new(Watched::new(path.clone(), Arc::clone(&self.renames)));
             let watched = Arc::clone(lock(&self.watched).entry(path.clone()).or_insert_with(new));
             let digests = watched.digests(since).map_err(Error::file("read", &path))?;
             contents.update(Sha256::digest(name));

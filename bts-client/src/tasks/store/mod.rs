@@ -39,3 +39,16 @@ pub(crate) use queue::{
     is_temporary, next_step, patiently, recheck_after,
 };
 pub(crate) use trust::{Decided, Signed, hash_of_access, verify_access};
+
+/// Other systems report no renames.
+#[cfg(not(target_os = "linux"))]
+mod renames {
+    #[derive(Debug, Default)]
+    pub(super) struct Renames;
+
+    impl Renames {
+        pub(super) fn latest(&self, _directory: &std::path::Path) -> Option<u64> {
+            None
+        }
+    }
+}

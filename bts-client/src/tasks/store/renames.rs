@@ -5,53 +5,60 @@ use std::collections::BTreeMap;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{LazyLock, Mutex};
+use std::sync::{Mutex, OnceLock};
 
 use rustix::fs::inotify::{self, CreateFlags, Reader, WatchFlags};
 
+use super::watched::Stamp;
 use crate::mutex::lock;
 
 /// All programs of a user share the watches, of which older kernels allow 8,192.
 const DIRECTORIES_MAX: usize = 4096;
 
-static RENAMES: LazyLock<Option<Mutex<Renames>>> = LazyLock::new(|| {
-    let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
-    let directories = BTreeMap::new();
-    Some(Mutex::new(Renames {
-        events,
-        directories,
-    }))
-});
+/// The directories that one run of a job or one worker watches, until it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Renames(OnceLock<Option<Mutex<Watches>>>);
 
-struct Renames {
+#[derive(Debug)]
+struct Watches {
     events: OwnedFd,
     /// By watch descriptor.
     directories: BTreeMap<i32, Rename>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum Rename {
     None,
     Undated,
     At(u64),
 }
 
-/// Returns the time of the latest rename of a directory since the first call for it. Events have no
-/// times, so the first call after a rename dates it with `changed`.
-pub(super) fn latest(directory: &Path, changed: impl FnOnce() -> Option<u64>) -> Option<u64> {
-    let mut renames = lock(RENAMES.as_ref()?);
-    renames.read_events();
-    let rename = renames.watch(directory)?;
-    let time = match *rename {
-        Rename::None => return None,
-        Rename::Undated => changed()?,
-        Rename::At(time) => time,
-    };
-    *rename = Rename::At(time);
-    Some(time)
+impl Renames {
+    /// Returns the time of the latest rename of a directory since the first call for it. Events
+    /// have no times, so the first call after a rename dates it with the directory's `ctime`.
+    pub(super) fn latest(&self, directory: &Path) -> Option<u64> {
+        let watches = self.0.get_or_init(|| Watches::new().map(Mutex::new));
+        let mut watches = lock(watches.as_ref()?);
+        watches.read_events();
+        let rename = watches.watch(directory)?;
+        let time = match *rename {
+            Rename::None => return None,
+            Rename::Undated => Stamp::of(&directory.metadata().ok()?).changed_ns()?,
+            Rename::At(time) => time,
+        };
+        *rename = Rename::At(time);
+        Some(time)
+    }
 }
 
-impl Renames {
+impl Watches {
+    fn new() -> Option<Self> {
+        Some(Self {
+            events: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?,
+            directories: BTreeMap::new(),
+        })
+    }
+
     fn read_events(&mut self) {
         let mut buffer = [MaybeUninit::uninit(); 512];
         let mut reader = Reader::new(&self.events, &mut buffer);

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
 use super::disk::{hash_of_file, is_executable, modified_ns};
+use super::renames::Renames;
 use crate::mutex::lock;
 use crate::scratch::directory_of;
 use crate::tasks::record::Ancestors;
@@ -41,6 +42,7 @@ pub(crate) struct Stamp {
 #[derive(Debug)]
 pub(crate) struct Watched {
     pub(super) path: PathBuf,
+    renames: Arc<Renames>,
     latest: Mutex<Option<Reading>>,
 }
 
@@ -83,6 +85,10 @@ impl Stamp {
         }
     }
 
+    pub(super) fn changed_ns(self) -> Option<u64> {
+        self.changed.as_nanos().try_into().ok()
+    }
+
     fn add_to(self, stamps: &mut Sha256) {
         stamps.update(self.changed.as_nanos().to_be_bytes());
         stamps.update(self.identity.1.to_be_bytes());
@@ -101,9 +107,10 @@ impl Digests {
 }
 
 impl Watched {
-    pub(super) fn new(path: PathBuf) -> Self {
+    pub(super) fn new(path: PathBuf, renames: Arc<Renames>) -> Self {
         Self {
             path,
+            renames,
             latest: Mutex::default(),
         }
     }
@@ -116,12 +123,16 @@ impl Watched {
             return Ok(reading.digests);
         }
         let known = latest.take().map(|reading| reading.files);
-        let reading = read(&self.path, &known.unwrap_or_default())?;
+        let reading = read(&self.path, &known.unwrap_or_default(), &self.renames)?;
         Ok(latest.insert(reading).digests)
     }
 }
 
-fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Reading> {
+fn read(
+    root: &Path,
+    known: &BTreeMap<PathBuf, (Stamp, Hash)>,
+    renames: &Renames,
+) -> io::Result<Reading> {
     let began = Instant::now();
     let mut files = BTreeMap::new();
     let mut digest = Sha256::new();
@@ -139,7 +150,7 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
         digest.update([0, metadata.is_file().into()]);
         Stamp::of(&metadata).add_to(&mut stamps);
         if entry.depth() == 0 || entry.path_is_symlink() {
-            ancestors.add(stamp_links(entry.path(), &mut stamps)?);
+            ancestors.add(stamp_links(entry.path(), &mut stamps, renames)?);
         }
         if metadata.is_file() {
             let stamp = Stamp::of(&metadata);
@@ -169,15 +180,18 @@ fn read(root: &Path, known: &BTreeMap<PathBuf, (Stamp, Hash)>) -> io::Result<Rea
 
 /// Adds the stamps of all symbolic links on the way to a file, and returns the times of all
 /// directories on it.
-fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<Ancestors> {
+fn stamp_links(path: &Path, stamps: &mut Sha256, renames: &Renames) -> io::Result<Ancestors> {
     let mut ancestors = Ancestors::default();
     // A slash at the end would hide a link.
     let mut way: PathBuf = std::path::absolute(path)?.components().collect();
     for _ in 0..=LINKS_MAX {
         for directory in way.ancestors().skip(1) {
             ancestors.add(times_if_touched(directory).unwrap_or_default());
-            #[cfg(target_os = "linux")]
-            ancestors.add(times_if_seen_renamed(directory).unwrap_or_default());
+            let renamed = renames.latest(directory).unwrap_or(0);
+            ancestors.add(Ancestors {
+                touched: renamed,
+                renamed,
+            });
         }
         let Some(link) = way.ancestors().filter(|part| part.is_symlink()).last() else {
             return Ok(ancestors);
@@ -193,7 +207,7 @@ fn stamp_links(path: &Path, stamps: &mut Sha256) -> io::Result<Ancestors> {
 /// Returns the times of a directory, unless its latest change has added or removed an entry.
 fn times_if_touched(directory: &Path) -> Option<Ancestors> {
     let stamp = Stamp::of(&directory.metadata().ok()?);
-    let touched = u64::try_from(stamp.changed.as_nanos()).ok()?;
+    let touched = stamp.changed_ns()?;
     if touched == stamp.modified_ns {
         return None;
     }
@@ -203,18 +217,6 @@ fn times_if_touched(directory: &Path) -> Option<Ancestors> {
     Some(Ancestors {
         touched,
         renamed: if may_be_renamed { touched } else { 0 },
-    })
-}
-
-#[cfg(target_os = "linux")]
-fn times_if_seen_renamed(directory: &Path) -> Option<Ancestors> {
-    let renamed = super::renames::latest(directory, || {
-        let stamp = Stamp::of(&directory.metadata().ok()?);
-        stamp.changed.as_nanos().try_into().ok()
-    })?;
-    Some(Ancestors {
-        touched: renamed,
-        renamed,
     })
 }
 
@@ -247,7 +249,7 @@ mod tests {
         symlink(".", path("tree/loop"))?;
         symlink("absent", path("tree/dangling"))?;
         std::thread::sleep(TIME_RESOLUTION + Duration::from_millis(50));
-        let watched = Watched::new(path("tree"));
+        let watched = Watched::new(path("tree"), Arc::default());
         let mut digests = vec![watched.digests(Instant::now())?];
         fs::remove_file(path("tree/tool"))?;
         symlink("../v2", path("tree/tool"))?;
@@ -302,7 +304,7 @@ mod tests {
         run("mkdir v1 v2; touch v1/model; ln -s v1 current; ln -s current alias")?;
         // File systems take their times from a coarse clock.
         run("ln -s ../v1/model v2/link; touch -d @1 . v1; sleep 0.05")?;
-        let watched = Watched::new(directory.path().join(declared));
+        let watched = Watched::new(directory.path().join(declared), Arc::default());
         let before = watched.digests(Instant::now())?;
         run(change)?;
         let after = watched.digests(Instant::now())?;
