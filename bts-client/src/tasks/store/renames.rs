@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
 use rustix::fs::inotify::{self, CreateFlags, Reader, WatchFlags};
 
-use super::watched::Stamp;
 use crate::mutex::lock;
 
 /// All programs of a user share the watches, of which older kernels allow 8,192.
@@ -43,7 +43,7 @@ impl Renames {
         let rename = watches.watch(directory)?;
         let time = match *rename {
             Rename::None => return None,
-            Rename::Undated => Stamp::of(&directory.metadata().ok()?).changed_ns()?,
+            Rename::Undated => changed_ns(directory)?,
             Rename::At(time) => time,
         };
         *rename = Rename::At(time);
@@ -79,4 +79,10 @@ impl Watches {
         }
         Some(self.directories.entry(watch).or_insert(Rename::None))
     }
+}
+
+fn changed_ns(directory: &Path) -> Option<u64> {
+    let metadata = directory.metadata().ok()?;
+    let time = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
+    time.try_into().ok()
 }

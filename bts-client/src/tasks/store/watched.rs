@@ -85,10 +85,6 @@ impl Stamp {
         }
     }
 
-    pub(super) fn changed_ns(self) -> Option<u64> {
-        self.changed.as_nanos().try_into().ok()
-    }
-
     fn add_to(self, stamps: &mut Sha256) {
         stamps.update(self.changed.as_nanos().to_be_bytes());
         stamps.update(self.identity.1.to_be_bytes());
@@ -207,7 +203,7 @@ fn stamp_links(path: &Path, stamps: &mut Sha256, renames: &Renames) -> io::Resul
 /// Returns the times of a directory, unless its latest change has added or removed an entry.
 fn times_if_touched(directory: &Path) -> Option<Ancestors> {
     let stamp = Stamp::of(&directory.metadata().ok()?);
-    let touched = stamp.changed_ns()?;
+    let touched = u64::try_from(stamp.changed.as_nanos()).ok()?;
     if touched == stamp.modified_ns {
         return None;
     }
