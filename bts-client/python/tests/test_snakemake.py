@@ -129,11 +129,11 @@ def test_job_that_would_differ_on_its_worker_is_refused(workflow):
         rule all:
             params: flags=["--strict"] if os.path.exists("st" + "rict") else []
             output: "out"
-            shell: "echo {params.flags} >{output}; touch unnamed"
+            shell: "echo {params.flags} >{output}"
         """
     workflow.write({"Snakefile": snakefile, "strict": ""})
     assert "in its params, only the submitter has --strict" in workflow.run("far", *PRIVATE, status=1)
-    assert "such as 'unnamed'" in workflow.run("far", *PRIVATE, "--bts-send", "strict")
+    workflow.run("far", *PRIVATE, "--bts-send", "strict")
     assert workflow.read("out") == "--strict\n"
 
 
@@ -143,15 +143,32 @@ def test_no_unnamed_file_is_missed_or_changed_in_silence(workflow):
         rule all:
             params: "ref", "database"
             output: "out"
-            shell: "(cat {params[0]}/{config[mask]} || true) | wc -c >{output}; echo row >>ledger.tsv"
+            shell: "(cat {params[0]}/{config[mask]} || true) | wc -c >{output}; echo row >>ledger.tsv; touch ref/$$.tmp"
         """
     large = "x" * 2_000_000
     others = {"config/config.yaml": "{mask: mask.bed, other: other.bed}", "config/secrets.env": "", "ledger.tsv": "", "ref/mask.bed": large, "database/a": "", "other.bed": large}
     workflow.write({"Snakefile": snakefile, **others})
-    errors = workflow.run("far", *PRIVATE)
+    errors = workflow.run("far", *PRIVATE, "--bts-discard", "*.tmp", status=1)
+    assert all(it in errors for it in ("name them: other.bed", "mentions database, which", "does not name them: ledger.tsv. ")), errors
+    assert not (workflow.directory / "out").exists()
+    workflow.run("far", *PRIVATE, "--bts-discard", "*.tmp,ledger.tsv")
     assert workflow.read("out") == "2000000\n"
-    assert all(it in errors for it in ("name them: other.bed", "mentions database, which", "such as 'ledger.tsv'")), errors
     assert workflow.read(".snakemake/bts/sources.txt").split() == ["Snakefile", "config/config.yaml", "ledger.tsv"]
+
+
+def test_link_between_two_inputs_stays_a_link(workflow):
+    snakefile = """
+        rule all:
+            input: "data/file", "near", "far"
+            output: "out"
+            shell: "(stat -c '%F %Y' near; readlink near; stat -c %F far; cat near far) >{output}"
+        """
+    workflow.write({"Snakefile": snakefile, "data/file": "sent ", "elsewhere": "copied"})
+    for link, target in ("near", "data/file"), ("far", "elsewhere"):
+        (workflow.directory / link).symlink_to(workflow.directory / target)
+    os.utime(workflow.directory / "near", (5, 5), follow_symlinks=False)
+    workflow.run("far", *PRIVATE)
+    assert workflow.read("out") == "symbolic link 5\ndata/file\nregular file\nsent copied"
 
 
 def test_failed_job_leaves_its_log_and_what_it_was_to_update(workflow):

@@ -33,6 +33,7 @@ class ExecutorSettings(ExecutorSettingsBase):
     queue: str = _setting(QUEUE, "The queue that the workers serve.")
     trust: Optional[str] = _setting(None, "The only clients that may read and run the jobs, separated by commas. By default, all clients of the space may.")
     send: Optional[str] = _setting(None, "Files or directories that each job gets although its rule does not name them, separated by commas.")
+    discard: Optional[str] = _setting(None, "Patterns of files that may be lost if a job writes them although its rule does not name them, separated by commas.")
     lease: int = _setting(120, "The seconds, up to 600, after which the jobs stop if this Snakemake is dead or cut off. It submits them again when it is back.")
 
 

@@ -152,8 +152,6 @@ class Executor(RealExecutor):
             handle, result = await self._submit(job, plan, check)
             if not is_shared:
                 await asyncio.to_thread(self._touch_and_protect, job)
-                if result:
-                    self._say(f"{job.name} has written files that stay on its worker, because it does not name them as outputs, such as {result!r:.200}", job.name)
             if not is_shared or result != UNSHARED:
                 return handle
             self._say("a worker does not see this directory, so files travel from now on; --shared-fs-usage none says so at once")

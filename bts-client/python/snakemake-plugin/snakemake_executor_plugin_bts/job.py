@@ -1,7 +1,6 @@
 """The program that a worker runs for each task. It reads the task, which `plan` has written, and starts Snakemake for its job.
 
-It imports only the standard library, so that it starts quickly. Its result is `UNSHARED`, or names a file that stays behind. That of
-a checked job is empty, because attesters must deliver equal bytes.
+It imports only the standard library, so that it starts quickly. Its result is `UNSHARED`, or empty.
 """
 
 import json
@@ -11,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import time
+from fnmatch import fnmatchcase
 from threading import Thread
 
 VERSION = 1
@@ -73,6 +73,7 @@ def run_private(task: dict) -> int:
         os.renames(alias, name)
     date_back()
     unpack(task["sources"], task["sources_base"])
+    restore_links(task["links"])
     for directory in task["directory"], task["workdir"]:
         os.makedirs(directory, exist_ok=True)
     expected = os.path.abspath(".snakemake-expected.json")
@@ -81,6 +82,13 @@ def run_private(task: dict) -> int:
     returned = {*task["outputs"], *task["logs"]}
     brought = other_files(returned)
     has_failed = start(task, sys.executable, {EXPECTED: expected}).wait() != 0
+    if not has_failed and (lost := lost_files(task, brought, other_files(returned))):
+        print(
+            f"the job has written files that would be lost, because its rule does not name them: {', '.join(lost[:10])}. "
+            "Make them outputs or logs. If nothing needs them, name them in --bts-discard, or use --bts-discard '*'",
+            file=sys.stderr,
+        )
+        has_failed = True
     for name in task["outputs"] + task["logs"]:
         replace_links(name)
     logs = [it for it in task["logs"] if os.path.isfile(it)]
@@ -88,9 +96,6 @@ def run_private(task: dict) -> int:
         print_logs(logs)
     elif has_failed:
         keep_only(logs, task["outputs"])
-    else:
-        changes = brought.items() ^ other_files(returned).items()
-        print(min((name for name, _ in changes), default=""), end="")
     return int(has_failed)
 
 
@@ -119,6 +124,12 @@ def other_files(skipped: set[str]) -> dict[str, tuple[int, int]]:
     return found
 
 
+def lost_files(task: dict, before: dict, after: dict) -> list[str]:
+    """Return the new and the changed files that the submitter has not given up. A later job might miss them without an error."""
+    names = (os.path.relpath(path, task["workdir"]) for path, _ in after.items() - before.items())
+    return sorted(name for name in names if not any(fnmatchcase(name, it) for it in task["discard"]))
+
+
 def date_back() -> None:
     """Snakemake refuses outputs that are older than their inputs, and the submitter's clock may be ahead."""
     now = time.time()
@@ -135,6 +146,14 @@ def unpack(archive: str, base: str) -> None:
     with tarfile.open(archive) as sources:
         members = [it for it in sources if not os.path.lexists(os.path.join(base, it.name))]
         sources.extractall(base, members, filter="data")
+
+
+def restore_links(links: dict[str, tuple[str, int]]) -> None:
+    """Links arrive as copies. Each of these has a target that has arrived too, and a time in nanoseconds."""
+    for name, (target, modified) in links.items():
+        os.remove(name)
+        os.symlink(target, name)
+        os.utime(name, ns=(min(modified, time.time_ns()),) * 2, follow_symlinks=False)
 
 
 def replace_links(path: str) -> None:
