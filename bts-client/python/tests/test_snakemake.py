@@ -140,6 +140,7 @@ def test_job_that_would_differ_on_its_worker_is_refused(workflow):
 def test_no_unnamed_file_is_missed_or_changed_in_silence(workflow):
     snakefile = """
         configfile: "config/config.yaml"
+        shell("date >when-parsed.$$")
         rule all:
             params: "ref", "database"
             output: "out"
@@ -156,19 +157,19 @@ def test_no_unnamed_file_is_missed_or_changed_in_silence(workflow):
     assert workflow.read(".snakemake/bts/sources.txt").split() == ["Snakefile", "config/config.yaml", "ledger.tsv"]
 
 
-def test_link_between_two_inputs_stays_a_link(workflow):
+def test_sources_keep_their_times_and_the_links_between_them(workflow):
     snakefile = """
         rule all:
-            input: "data/file", "near", "far"
             output: "out"
-            shell: "(stat -c '%F %Y' near; readlink near; stat -c %F far; cat near far) >{output}"
+            shell: "(stat -c '%F %Y' near data/file far; cat near far) >{output}"
         """
     workflow.write({"Snakefile": snakefile, "data/file": "sent ", "elsewhere": "copied"})
     for link, target in ("near", "data/file"), ("far", "elsewhere"):
         (workflow.directory / link).symlink_to(workflow.directory / target)
-    os.utime(workflow.directory / "near", (5, 5), follow_symlinks=False)
+    for time, name in enumerate(["near", "data/file", "far"], 5):
+        os.utime(workflow.directory / name, (time, time), follow_symlinks=False)
     workflow.run("far", *PRIVATE)
-    assert workflow.read("out") == "symbolic link 5\ndata/file\nregular file\nsent copied"
+    assert workflow.read("out") == "symbolic link 5\nregular file 6\nregular file 7\nsent copied"
 
 
 def test_failed_job_leaves_its_log_and_what_it_was_to_update(workflow):

@@ -7,6 +7,7 @@
 | `run` | the submitter | the files of the executor in `.snakemake/bts` |
 | `worker` | a worker | the command ``bts-snakemake-worker`` |
 | `job`, `spawned` | a worker | the program of each task, and the Snakemake that it starts |
+| `unnamed` | a worker | finds the files that a job would lose |
 | `comparison` | both | checks that the worker means the same job as the submitter |
 """
 

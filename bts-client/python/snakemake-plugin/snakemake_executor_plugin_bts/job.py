@@ -10,7 +10,6 @@ import shutil
 import subprocess
 import sys
 import time
-from fnmatch import fnmatchcase
 from threading import Thread
 
 VERSION = 1
@@ -73,22 +72,13 @@ def run_private(task: dict) -> int:
         os.renames(alias, name)
     date_back()
     unpack(task["sources"], task["sources_base"])
-    restore_links(task["links"])
     for directory in task["directory"], task["workdir"]:
         os.makedirs(directory, exist_ok=True)
     expected = os.path.abspath(".snakemake-expected.json")
     with open(expected, "w") as file:
-        json.dump({"workdir": os.path.abspath(task["workdir"]), "jobs": task["expected"]}, file)
-    returned = {*task["outputs"], *task["logs"]}
-    brought = other_files(returned)
+        unnamed = {"root": os.getcwd(), "returned": task["outputs"] + task["logs"], "discarded": task["discard"]}
+        json.dump({"workdir": os.path.abspath(task["workdir"]), "jobs": task["expected"], "unnamed": unnamed}, file)
     has_failed = start(task, sys.executable, {EXPECTED: expected}).wait() != 0
-    if not has_failed and (lost := lost_files(task, brought, other_files(returned))):
-        print(
-            f"the job has written files that would be lost, because its rule does not name them: {', '.join(lost[:10])}. "
-            "Make them outputs or logs. If nothing needs them, name them in --bts-discard, or use --bts-discard '*'",
-            file=sys.stderr,
-        )
-        has_failed = True
     for name in task["outputs"] + task["logs"]:
         replace_links(name)
     logs = [it for it in task["logs"] if os.path.isfile(it)]
@@ -111,25 +101,6 @@ def start(task: dict, python: str, variables: dict[str, str]) -> subprocess.Pope
     return subprocess.Popen(command, cwd=task["directory"], env=environment, stdin=subprocess.DEVNULL, stdout=sys.stderr)
 
 
-def other_files(skipped: set[str]) -> dict[str, tuple[int, int]]:
-    """Return the length and the time of each file that is neither at nor below a skipped path, and belongs to neither Snakemake nor Python."""
-    found = {}
-    for directory, children, files in os.walk("."):
-        path_of = lambda name: os.path.normpath(os.path.join(directory, name))
-        is_other = lambda name: not name.startswith((".snakemake", "__pycache__")) and path_of(name) not in skipped
-        children[:] = filter(is_other, children)
-        for path in map(path_of, filter(is_other, sorted(files))):
-            status = os.lstat(path)
-            found[path] = status.st_size, status.st_mtime_ns
-    return found
-
-
-def lost_files(task: dict, before: dict, after: dict) -> list[str]:
-    """Return the new and the changed files that the submitter has not given up. A later job might miss them without an error."""
-    names = (os.path.relpath(path, task["workdir"]) for path, _ in after.items() - before.items())
-    return sorted(name for name in names if not any(fnmatchcase(name, it) for it in task["discard"]))
-
-
 def date_back() -> None:
     """Snakemake refuses outputs that are older than their inputs, and the submitter's clock may be ahead."""
     now = time.time()
@@ -146,14 +117,10 @@ def unpack(archive: str, base: str) -> None:
     with tarfile.open(archive) as sources:
         members = [it for it in sources if not os.path.lexists(os.path.join(base, it.name))]
         sources.extractall(base, members, filter="data")
-
-
-def restore_links(links: dict[str, tuple[str, int]]) -> None:
-    """Links arrive as copies. Each of these has a target that has arrived too, and a time in nanoseconds."""
-    for name, (target, modified) in links.items():
-        os.remove(name)
-        os.symlink(target, name)
-        os.utime(name, ns=(min(modified, time.time_ns()),) * 2, follow_symlinks=False)
+    # tarfile sets no time for a link, and the submitter's clock may be ahead.
+    for member in members:
+        modified = min(member.mtime, time.time())
+        os.utime(os.path.join(base, member.name), (modified, modified), follow_symlinks=False)
 
 
 def replace_links(path: str) -> None:

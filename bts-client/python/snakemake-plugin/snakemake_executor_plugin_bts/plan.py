@@ -123,7 +123,6 @@ class Planner:
             sources=name(archive),
             sources_base=name(self.sources.base),
             aliases={name(copy): name(path) for path, copy in copies.items()},
-            links={name(it): (os.path.relpath(it.resolve(), it.parent), it.lstat().st_mtime_ns) for it in _links_among(inputs)},
             discard=discard.split(",") if discard else [],
             outputs=plan.outputs,
             logs=plan.logs,
@@ -215,11 +214,6 @@ def _unrelated(paths: set[Path], others: set[Path]) -> set[Path]:
     """Return the paths that neither contain one of the others, nor lie within one."""
     above = {parent for it in others for parent in it.parents}
     return {it for it in paths - above if others.isdisjoint([it, *it.parents])}
-
-
-def _links_among(paths: set[Path]) -> list[Path]:
-    """Return the symbolic links that lead to another of these files."""
-    return sorted(it for it in paths if it.is_symlink() and it.is_file() and it.resolve() in paths)
 
 
 def _outermost(paths: set[Path]) -> set[Path]:

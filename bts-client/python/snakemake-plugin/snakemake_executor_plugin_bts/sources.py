@@ -135,7 +135,11 @@ class Sources:
         with tarfile.open(unnamed, "w") as archive:
             for path in sorted(files | placeholders - parents):
                 member = tarfile.TarInfo(str(path.relative_to(self.base)))
-                if path in files:
+                member.mtime = int(path.lstat().st_mtime)
+                if path in files and path.is_symlink() and path.resolve() in files:
+                    member.type, member.linkname = tarfile.SYMTYPE, os.path.relpath(path.resolve(), path.parent)
+                    archive.addfile(member)
+                elif path in files:
                     member.size, member.mode = path.stat().st_size, 0o755 if os.access(path, os.X_OK) else 0o644
                     with path.open("rb") as file:
                         archive.addfile(member, file)

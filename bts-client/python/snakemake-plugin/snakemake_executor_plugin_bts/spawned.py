@@ -12,23 +12,34 @@ from snakemake_interface_executor_plugins.executors.base import AbstractExecutor
 
 from .comparison import difference, members, name_of
 from .job import EXPECTED
+from .unnamed import UnnamedFiles
 
 
 def main() -> None:
+    unnamed = None
     if path := os.environ.pop(EXPECTED, None):
         with open(path) as file:
-            expect(**json.load(file))
+            expected = json.load(file)
+        unnamed = UnnamedFiles(expected["workdir"], **expected["unnamed"])
+        expect(expected["workdir"], expected["jobs"], unnamed)
     try:
         cli.main()
     except SystemExit as end:
         # Python would wait for all threads: the timers of Snakemake's scheduler, and those that a Snakefile starts for its submitter.
         atexit._run_exitfuncs()
+        lost = unnamed.written() if unnamed and not end.code else []
+        if lost:
+            print(
+                f"the job has written files that would be lost, because its rule does not name them: {', '.join(lost[:10])}. "
+                "Make them outputs or logs. If nothing needs them, name them in --bts-discard, or use --bts-discard '*'",
+                file=sys.stderr,
+            )
         sys.stdout.flush()
         sys.stderr.flush()
-        os._exit(int(bool(end.code)))
+        os._exit(int(bool(end.code or lost)))
 
 
-def expect(workdir: str, jobs: dict) -> None:
+def expect(workdir: str, jobs: dict, unnamed: UnnamedFiles) -> None:
     """Let Snakemake run only these jobs, and only in this directory."""
     announce, change_directory = AbstractExecutor.run_job_pre, Workflow.workdir
 
@@ -40,6 +51,7 @@ def expect(workdir: str, jobs: dict) -> None:
                     "Probably the Snakefile looks at files that no rule names as inputs. Send them with --bts-send. "
                     "If it depends on the time, the host or chance, pass these values with --config."
                 )
+        unnamed.note_start_of_job()
         announce(executor, job)
 
     AbstractExecutor.run_job_pre = check

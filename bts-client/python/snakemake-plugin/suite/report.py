@@ -10,7 +10,7 @@ WRONG = "wrong result produced", "not produced", "expected error on execution"
 # docs/snakemake.md explains why these differ. Any other difference fails the check.
 EXPLAINED = {
     "shared": {"test_groupid_expand_local", "test_output_file_cache"},
-    "private": {"test_groupid_expand_local", "test_symlink_time_handling", "test_priority", "test_profile_filename", "test_profile_none"},
+    "private": {"test_groupid_expand_local"},
 }
 
 
