@@ -163,7 +163,7 @@ impl Client {
             Input::Background(op) => self.begin(now, None, op, out),
             Input::Cancel(handle) => self.on_cancel(now, handle, out),
             Input::Consumed(handle, events) => self.on_consumed(now, handle, events, out),
-            Input::Connected(replica) => self.on_connected(replica, out),
+            Input::Connected(replica) => self.on_connected(now, replica, out),
             Input::Disconnected(replica) => self.shared.rtt.on_disconnected(replica),
             Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
             Input::Reconfigured(next) => self.on_reconfigured(now, next, out),
@@ -293,7 +293,8 @@ impl Client {
         });
     }
 
-    fn on_connected(&mut self, replica: ReplicaId, out: &mut Outputs) {
+    fn on_connected(&mut self, now: Time, replica: ReplicaId, out: &mut Outputs) {
+        self.shared.connected_at = now;
         self.accepted_by.insert(replica);
         self.shared.rtt.on_connected(replica);
         let messages = self.shared.requests.on_connected(replica);

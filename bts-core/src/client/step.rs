@@ -45,6 +45,8 @@ pub(super) struct Shared {
     pub(super) requests: Requests,
     pub(super) takes: TakeNumbers,
     pub(super) rtt: RttEstimates,
+    /// When a replica has last connected, and got all open requests again.
+    pub(super) connected_at: Time,
     pub(super) taken_versions: TakenVersions,
     pub(super) blocked_takes: BlockedTakes,
     pub(super) prefetch: Prefetch,
@@ -74,6 +76,7 @@ impl Shared {
             requests: Requests::default(),
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
+            connected_at: Time::ZERO,
             taken_versions: TakenVersions::default(),
             blocked_takes: BlockedTakes::default(),
             prefetch: Prefetch::default(),

@@ -1,9 +1,9 @@
 //! Tests of `inp` and `in` (R-4.3b). The client tries one entry after the other, until it has taken
 //! one.
 
-use bts_core::client::Outcome;
+use bts_core::client::{Input, Outcome};
 use bts_core::content::TakeRequest;
-use bts_core::ids::TakeNumber;
+use bts_core::ids::{ReplicaId, TakeNumber};
 use bts_core::message::{ClientBody, Refused, ReplyBody};
 
 use crate::harness::{Harness, payload_of};
@@ -129,6 +129,22 @@ fn take_that_has_waited_for_an_hour_is_repeated_soon_after_q_votes() {
     harness.takes();
     harness.pass_ms(10_000);
     assert!(harness.takes().iter().any(|(to, ..)| *to == 0));
+}
+
+/// The replica whose vote is missing may know the decision already. A renewal must learn it within
+/// the grace of its lease.
+#[test]
+fn take_r820_is_repeated_soon_after_the_q_votes_that_follow_a_pause() {
+    let (mut harness, _, request) = Harness::taking();
+    (0..4).for_each(|id| harness.input(Input::Disconnected(ReplicaId(id))));
+    harness.pass_ms(60_000);
+    (0..4).for_each(|id| harness.input(Input::Connected(ReplicaId(id))));
+    harness.replies(0..3, request, &ReplyBody::Voted);
+    harness.reply(3, request, ReplyBody::Won);
+    harness.takes();
+    harness.pass_ms(500);
+    let asked: Vec<_> = harness.takes().iter().map(|take| take.0).collect();
+    assert!(asked.contains(&0), "{asked:?}");
 }
 
 /// E6: a client that may read but not take must not wait forever.

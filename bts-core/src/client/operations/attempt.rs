@@ -210,8 +210,10 @@ impl TakeAttempt {
     /// Repeats the request early if the other votes stay away. A faulty replica may send its vote
     /// only to its peers, which then believe that the client knows the outcome.
     fn on_quorum(&mut self, step: &Step<'_>) {
+        // A pause does not count, because a renewal has only the grace after it.
+        let sent_at = self.began.max(step.shared.connected_at);
         // The request may have waited for hours, for quota or while its process slept.
-        let took = step.now.since(self.began).min(BACKOFF_MAX);
+        let took = step.now.since(sent_at).min(BACKOFF_MAX);
         let due_at = step.now + took.max(step.timeout()).times(2).max(RETRY_AFTER_QUORUM);
         self.retry = Backoff::starting(due_at, RETRY_INTERVAL);
     }
