@@ -171,11 +171,7 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
             next.end(error, now);
             next.put_back(Failed(*reason))
         }
-        (_, Event::Cancel) if !task.is_finished() => {
-            next.history.lost = task.lost_claims();
-            next.end(CANCELLED, now);
-            Cancelled
-        }
+        (_, Event::Cancel) if !task.is_finished() => next.cancel(now),
         (Failed(_) | Cancelled, Event::Retry(place)) => next.retry(*place, now),
         (Done, Event::Reuse) => {
             next.history.reused = Some(now);
@@ -211,6 +207,12 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
 
 /// These methods update the history, and return the next status.
 impl Task {
+    fn cancel(&mut self, now: u64) -> Status {
+        self.history.lost = self.lost_claims();
+        self.end(CANCELLED, now);
+        Status::Cancelled
+    }
+
     fn claim(&mut self, by: &Claimant, now: u64) -> Status {
         let lost = self.lost_claims();
         let is_suspect = lost >= LOST_BEFORE_ALONE;
