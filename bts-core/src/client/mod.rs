@@ -300,7 +300,9 @@ impl Client {
         let messages = self.shared.requests.on_connected(replica);
         self.shared.post(messages, out);
         let all: Vec<_> = self.running.keys().copied().collect();
-        all.into_iter().for_each(|op_id| self.set_timer(op_id));
+        for op_id in all {
+            self.step(now, op_id, out, |_, _| None);
+        }
     }
 
     fn on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {

@@ -147,6 +147,37 @@ fn take_r820_is_repeated_soon_after_the_q_votes_that_follow_a_pause() {
     assert!(asked.contains(&0), "{asked:?}");
 }
 
+/// No vote is new after the pause, and the client has repeated its request ever more rarely.
+#[test]
+fn take_r820_is_repeated_soon_after_a_pause_that_follows_the_q_votes() {
+    for pause_ms in (60_000..65_000).step_by(1_000) {
+        let (mut harness, _, request) = Harness::taking();
+        harness.replies(0..3, request, &ReplyBody::Voted);
+        (0..4).for_each(|id| harness.input(Input::Disconnected(ReplicaId(id))));
+        harness.pass_ms(pause_ms);
+        (0..4).for_each(|id| harness.input(Input::Connected(ReplicaId(id))));
+        harness.replies(0..3, request, &ReplyBody::Voted);
+        harness.reply(3, request, ReplyBody::Won);
+        harness.takes();
+        harness.pass_ms(500);
+        let asked: Vec<_> = harness.takes().iter().map(|take| take.0).collect();
+        assert!(asked.contains(&0), "{pause_ms} ms: {asked:?}");
+    }
+}
+
+#[test]
+fn take_is_repeated_beside_a_replica_that_keeps_connecting() {
+    let (mut harness, _, request) = Harness::taking();
+    harness.replies(0..2, request, &ReplyBody::Voted);
+    harness.takes();
+    for _ in 0..20 {
+        harness.input(Input::Disconnected(ReplicaId(3)));
+        harness.input(Input::Connected(ReplicaId(3)));
+        harness.pass_ms(50);
+    }
+    assert!(harness.takes().iter().any(|(to, ..)| *to == 0));
+}
+
 /// E6: a client that may read but not take must not wait forever.
 #[test]
 fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {

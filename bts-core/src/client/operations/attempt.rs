@@ -29,6 +29,8 @@ pub(super) struct TakeAttempt {
     content: Option<UnverifiedContent>,
     take: Verified<TakeRequest>,
     began: Time,
+    /// When the request was first sent, or a replica has last connected.
+    sent_at: Time,
     request: RequestId,
     voted: ReplicaSet,
     won: ReplicaSet,
@@ -94,18 +96,18 @@ impl TakeAttempt {
         };
         let request = step.new_request_id();
         step.ask_each(request, step.everyone().map(body));
-        let retry_at = step.now + step.timeout().max(RETRY_INTERVAL);
         Self {
             request,
             content,
             take,
             began: step.now,
+            sent_at: step.now,
             voted: ReplicaSet::default(),
             won: ReplicaSet::default(),
             lost: ReplicaSet::default(),
             refusals: Refusals::default(),
             postponed_by: ReplicaSet::default(),
-            retry: Backoff::starting(retry_at, RETRY_INTERVAL.doubled(1)),
+            retry: Backoff::starting(first_retry_at(step), RETRY_INTERVAL.doubled(1)),
             replied: ReplicaSet::default(),
         }
     }
@@ -210,16 +212,21 @@ impl TakeAttempt {
     /// Repeats the request early if the other votes stay away. A faulty replica may send its vote
     /// only to its peers, which then believe that the client knows the outcome.
     fn on_quorum(&mut self, step: &Step<'_>) {
-        // A pause does not count, because a renewal has only the grace after it.
-        let sent_at = self.began.max(step.shared.connected_at);
         // The request may have waited for hours, for quota or while its process slept.
-        let took = step.now.since(sent_at).min(BACKOFF_MAX);
+        let took = step.now.since(self.sent_at).min(BACKOFF_MAX);
         let due_at = step.now + took.max(step.timeout()).times(2).max(RETRY_AFTER_QUORUM);
         self.retry = Backoff::starting(due_at, RETRY_INTERVAL);
     }
 
     /// Repeats the take request if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+        // The delays have grown during a pause, but a renewal has only the grace after it.
+        if self.sent_at < step.shared.connected_at {
+            self.sent_at = step.shared.connected_at;
+            // A replica that connects again and again must not prevent the repetition.
+            let due_at = self.retry.due_at().min(first_retry_at(step));
+            self.retry = Backoff::starting(due_at, RETRY_INTERVAL);
+        }
         self.retry.postpone(self.began + step.timeout());
         if self.retry.fires(step.now, step.timeout()) {
             // The client repeats the request to the others anyway.
@@ -245,6 +252,10 @@ impl TakeAttempt {
     pub(super) fn take(&self) -> &TakeRequest {
         &self.take
     }
+}
+
+fn first_retry_at(step: &Step<'_>) -> Time {
+    step.now + step.timeout().max(RETRY_INTERVAL)
 }
 
 fn request_of(take: &Verified<TakeRequest>, content: Option<Content>) -> ClientBody {
