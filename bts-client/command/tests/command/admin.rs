@@ -214,11 +214,11 @@ fn admin_changes_after_a_backup_keep_the_data_of_a_single_replica() -> Outcome {
 fn admin_pauses_are_visible_and_new_clients_wait() -> Outcome {
     let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
-    // The figure depends on the load of this machine. The tests of `estimate.rs` check it.
+    // The estimate measures the links, so a busy moment raises it.
     site.until(
         "ann admin repair replica-0 --dry-run",
         0,
-        "would pause for about ",
+        "would pause for about 1 s",
     );
     site.stop(3);
     let in_the_way = site.file("replica-0.data/changes/status");
