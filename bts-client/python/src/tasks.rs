@@ -419,7 +419,7 @@ pub(crate) fn verify(
     let keys = attesters.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
     let files = files_of(files);
     let verify = |receipt: Receipt| match &output {
-        Some(output) => receipt.verify_with_files(&keys, agree, (&task.0, &output.0), &files),
+        Some(output) => receipt.verify_with_files(&keys, agree, &task.0, &output.0, &files),
         None => receipt.verify_returned(&keys, agree, &task.0, &files),
     };
     let verified = Receipt::from_json(receipt).and_then(verify);

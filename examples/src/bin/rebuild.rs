@@ -140,7 +140,7 @@ async fn rebuild() -> Result {
     drop((workers, cluster));
 
     let receipt = Receipt::from_json(&fs::read("rebuild/login.json")?)?;
-    let verified = receipt.verify_with_files(&attesters, Some(AGREE), ("login", ""), &files())?;
+    let verified = receipt.verify_with_files(&attesters, Some(AGREE), "login", "", &files())?;
     println!(
         "the cluster has stopped; {} attesters have signed the receipt of rebuild/login",
         verified.signers.len()

@@ -187,7 +187,7 @@ impl Verify {
         let files = self.files.files();
         match result {
             Some(result) if !self.files.returns_any() => {
-                receipt.verify_with_files(keys, self.agree, (task, result), &files)
+                receipt.verify_with_files(keys, self.agree, task, result, &files)
             }
             Some(result) => receipt
                 .verify_returned(keys, self.agree, task, &files)?

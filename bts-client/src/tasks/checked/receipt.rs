@@ -254,7 +254,7 @@ impl Receipt {
         task: &(impl Serialize + ?Sized),
         output: &(impl Serialize + ?Sized),
     ) -> Result<Verified, ReceiptError> {
-        self.verify_with_files(attesters, agree, (task, output), &Files::default())
+        self.verify_with_files(attesters, agree, task, output, &Files::default())
     }
 
     /// Works like [`verify`](Self::verify), for a task with files. They must be exactly those that
@@ -269,7 +269,8 @@ impl Receipt {
         &self,
         attesters: &[PublicKey],
         agree: Option<usize>,
-        (task, output): (&(impl Serialize + ?Sized), &(impl Serialize + ?Sized)),
+        task: &(impl Serialize + ?Sized),
+        output: &(impl Serialize + ?Sized),
         files: &Files,
     ) -> Result<Verified, ReceiptError> {
         let verified = self.compare(attesters, agree, task, files)?;
