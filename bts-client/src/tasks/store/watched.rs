@@ -20,6 +20,10 @@ use crate::tasks::record::Ancestors;
 /// A file that is younger than this may change again without getting a new time.
 const TIME_RESOLUTION: Duration = Duration::from_secs(2);
 
+/// This host's clock is assumed to be less than this ahead of that of a file server. It covers a
+/// wrong time zone, and spares older files a second reading.
+const CLOCK_ERROR_MAX: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+
 /// Linux follows at most this many links in one path.
 const LINKS_MAX: usize = 40;
 
@@ -61,8 +65,17 @@ pub(super) struct Digests {
 struct Reading {
     began: Instant,
     digests: Digests,
-    /// The files whose stamps will show their next change.
-    files: BTreeMap<PathBuf, (Stamp, Hash)>,
+    files: BTreeMap<PathBuf, HashedFile>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct HashedFile {
+    stamp: Stamp,
+    /// When this process first saw the stamp. The stamp's own times are from another clock.
+    seen_at: Instant,
+    hash: Hash,
+    /// Whether the stamp will show each change since the hash.
+    is_settled: bool,
 }
 
 impl Stamp {
@@ -90,9 +103,27 @@ impl Stamp {
         stamps.update(self.identity.1.to_be_bytes());
     }
 
-    fn is_settled(self) -> bool {
+    fn is_old(self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        now.is_ok_and(|now| now.saturating_sub(self.changed) > TIME_RESOLUTION)
+        now.is_ok_and(|now| now.saturating_sub(self.changed) > CLOCK_ERROR_MAX)
+    }
+}
+
+impl HashedFile {
+    /// Reads the file, unless its stamp proves that the earlier hash still holds.
+    fn of(path: &Path, stamp: Stamp, earlier: Option<&Self>) -> io::Result<Self> {
+        let seen_at = match earlier.filter(|earlier| earlier.stamp == stamp) {
+            Some(earlier) if earlier.is_settled => return Ok(*earlier),
+            Some(earlier) => earlier.seen_at,
+            None => Instant::now(),
+        };
+        let is_settled = seen_at.elapsed() > TIME_RESOLUTION || stamp.is_old();
+        Ok(Self {
+            stamp,
+            seen_at,
+            hash: hash_of_file(path)?,
+            is_settled,
+        })
     }
 }
 
@@ -126,7 +157,7 @@ impl Watched {
 
 fn read(
     root: &Path,
-    known: &BTreeMap<PathBuf, (Stamp, Hash)>,
+    known: &BTreeMap<PathBuf, HashedFile>,
     renames: &Renames,
 ) -> io::Result<Reading> {
     let began = Instant::now();
@@ -149,15 +180,10 @@ fn read(
             ancestors.add(stamp_links(entry.path(), &mut stamps, renames)?);
         }
         if metadata.is_file() {
-            let stamp = Stamp::of(&metadata);
-            let is_settled = stamp.is_settled();
-            let hash = match known.get(name) {
-                Some((earlier, hash)) if *earlier == stamp => *hash,
-                _ => hash_of_file(entry.path())?,
-            };
+            let file = HashedFile::of(entry.path(), Stamp::of(&metadata), known.get(name))?;
             digest.update([is_executable(&metadata).into()]);
-            digest.update(hash);
-            files.extend(is_settled.then(|| (name.into(), (stamp, hash))));
+            digest.update(file.hash);
+            files.insert(name.into(), file);
         } else if !metadata.is_dir() && entry.depth() == 0 {
             let why = "it is neither a regular file nor a directory";
             return Err(io::Error::other(why));
@@ -244,8 +270,9 @@ mod tests {
         symlink("../v1", path("tree/tool"))?;
         symlink(".", path("tree/loop"))?;
         symlink("absent", path("tree/dangling"))?;
-        std::thread::sleep(TIME_RESOLUTION + Duration::from_millis(50));
         let watched = Watched::new(path("tree"), Arc::default());
+        watched.digests(Instant::now())?;
+        std::thread::sleep(TIME_RESOLUTION + Duration::from_millis(50));
         let mut digests = vec![watched.digests(Instant::now())?];
         fs::remove_file(path("tree/tool"))?;
         symlink("../v2", path("tree/tool"))?;
@@ -255,6 +282,30 @@ mod tests {
         assert_ne!(digests[0].contents, digests[1].contents);
         assert_eq!(digests[0].contents, digests[2].contents);
         assert_ne!(digests[0].stamps, digests[2].stamps);
+        Ok(())
+    }
+
+    #[test]
+    fn second_write_in_one_tick_is_noticed_on_a_server_with_a_wrong_clock() -> io::Result<()> {
+        let now = UNIX_EPOCH.elapsed().map_err(io::Error::other)?;
+        let hour = Duration::from_secs(3600);
+        for changed in [now - 2 * TIME_RESOLUTION, now - 14 * hour, now + hour] {
+            let stamp = Stamp {
+                changed,
+                ..Stamp::default()
+            };
+            let path = tempfile::NamedTempFile::new()?.into_temp_path();
+            fs::write(&path, "one")?;
+            let mut first = HashedFile::of(&path, stamp, None)?;
+            fs::write(&path, "two")?;
+            first.seen_at -= 2 * TIME_RESOLUTION;
+            let second = HashedFile::of(&path, stamp, Some(&first))?;
+            assert_ne!(first.hash, second.hash);
+            // From now on, the file is not read again.
+            fs::remove_file(&path)?;
+            let third = HashedFile::of(&path, stamp, Some(&second))?;
+            assert_eq!(third.hash, second.hash);
+        }
         Ok(())
     }
 
