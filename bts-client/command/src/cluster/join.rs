@@ -164,7 +164,7 @@ impl Found {
         output.message("continue only if you expect exactly these members in these roles, and all founders see the same hash after `cluster`");
         if cluster.unchanged().faults == 0 {
             output.message(
-                "warning: this cluster tolerates no faulty replica: tolerating one needs four",
+                "warning: this cluster tolerates no faulty replica: tolerating one needs four, and no `--faults 0`",
             );
         }
         for member in &members {
