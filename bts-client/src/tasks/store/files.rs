@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use data_encoding::BASE64_NOPAD;
 use sha2::{Digest, Sha256};
-use tokio::sync::OnceCell;
 
 use super::disk::{Follow, check_count, hash_of_file, metadata_of, select};
 use super::outputs::{Content, Equal, OutputTree, Overwrite, Saver};
 use super::renames::Renames;
-use super::watched::{Stamp, Watched};
+use super::stamp::{Sighting, Stamp};
+use super::watched::Watched;
 use crate::error::Error;
 use crate::host;
 use crate::large::source::{Bytes, FileKey, Source};
@@ -60,7 +60,7 @@ pub struct Files {
     pub(super) saving: Saving,
     overwrite: Overwrite,
     results: Option<PathBuf>,
-    /// The files without a placeholder, which are read only once while they do not change.
+    /// The files without a placeholder, whose scans the tasks share.
     shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
     watched: Arc<Mutex<BTreeMap<PathBuf, Arc<Watched>>>>,
     renames: Arc<Renames>,
@@ -90,8 +90,8 @@ pub(crate) struct ResultDirectory {
     pub(crate) description: Vec<(&'static str, Vec<u8>)>,
 }
 
-/// What a scan has found when the file had this stamp.
-type Cached = (Stamp, Arc<OnceCell<Scanned>>);
+/// The latest scan of a file.
+type Cached = Arc<tokio::sync::Mutex<Option<(Sighting, Scanned)>>>;
 
 /// The files to send, each with whether all tasks bring it.
 pub(super) type Listing = BTreeMap<FileName, (Metadata, bool)>;
@@ -438,17 +438,40 @@ impl Files {
         Ok(listing)
     }
 
-    /// Returns the cell for the scan of a file that all tasks bring.
-    pub(super) fn shared_scan(&self, path: &Path, stamp: Stamp) -> Arc<OnceCell<Scanned>> {
+    /// Returns a current scan of a file that all tasks bring, and runs `scan` if there is none.
+    /// Callers that wait for each other share one scan.
+    pub(super) async fn shared_scan(
+        &self,
+        path: &Path,
+        stamp: Stamp,
+        scan: impl Future<Output = Result<Scanned, Error>>,
+    ) -> Result<Scanned, Error> {
+        // The simulation controls this clock.
+        let now = || tokio::time::Instant::now().into_std();
+        let since = now();
+        let mut latest = self.cached_scan(path).lock_owned().await;
+        if let Some((sighting, scanned)) = &*latest
+            && sighting.is_current(stamp, since)
+        {
+            return Ok(scanned.clone());
+        }
+        let sighting = Sighting::new(stamp, now(), latest.as_ref().map(|latest| latest.0));
+        let fresh = scan.await?;
+        let scanned = match latest.take() {
+            // The earlier source knows whether the replicas have these bytes.
+            Some((_, earlier)) if earlier.packed.sha256 == fresh.packed.sha256 => earlier,
+            _ => fresh,
+        };
+        *latest = Some((sighting, scanned.clone()));
+        Ok(scanned)
+    }
+
+    fn cached_scan(&self, path: &Path) -> Cached {
         let mut shared = lock(&self.shared);
         if shared.len() > SCANS_MAX {
             shared.clear();
         }
-        let (known, cell) = shared.entry(path.into()).or_default();
-        if *known != stamp {
-            (*known, *cell) = (stamp, Arc::default());
-        }
-        Arc::clone(cell)
+        Arc::clone(shared.entry(path.into()).or_default())
     }
 
     fn add_to_listing(
@@ -546,5 +569,29 @@ impl Scanned {
             is_shared: false,
         };
         Ok(Self { packed, source })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// On a file system with coarse times, quick writes of one length leave the same stamp.
+    #[tokio::test(start_paused = true)]
+    async fn shared_file_is_scanned_again_until_its_stamp_has_settled() -> std::io::Result<()> {
+        let stamp = Stamp::of(&tempfile::tempfile()?.metadata()?);
+        let files = Files::default();
+        let source_of = async |text: &str| {
+            let scan = async { Scanned::of(Bytes::Memory(text.into()), None) };
+            let scanned = files.shared_scan(Path::new("model"), stamp, scan).await;
+            scanned.expect("memory can be read").source
+        };
+        let first = source_of("one").await;
+        let second = source_of("two").await;
+        assert_ne!(first.root(), second.root());
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        assert!(Arc::ptr_eq(&second, &source_of("two").await));
+        assert!(Arc::ptr_eq(&second, &source_of("never read").await));
+        Ok(())
     }
 }

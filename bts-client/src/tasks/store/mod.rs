@@ -6,6 +6,7 @@
 //! | `files`, `overlaps`, `parcels`, `disk` | the names of the files of tasks, and those that they bring |
 //! | `unpack`, `outputs`, `ledger` | how the returned files are saved, and what they may replace |
 //! | `command`, `watched`, `renames` | the program and the declared files, which a job compares |
+//! | `stamp` | whether a file must be read again |
 //! | `job_list`, `charges` | which tasks belong to a job, and what workers pay for its files |
 //! | `trust`, `junk` | who has submitted a task or delivered a result, and how to skip all other tuples |
 //! | `latch` | the entries that tell dependants how a task has ended |
@@ -27,6 +28,7 @@ pub(crate) mod presence;
 mod queue;
 #[cfg(target_os = "linux")]
 mod renames;
+mod stamp;
 #[cfg(test)]
 mod tests;
 mod trust;

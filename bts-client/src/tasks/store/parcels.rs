@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::disk::read_attributes;
 use super::files::{Files, Listing, Scanned, bytes_of};
 use super::queue::{Queue, Stored};
-use super::watched::Stamp;
+use super::stamp::Stamp;
 use crate::error::{Error, Unusable, if_usable};
 use crate::large::source::Bytes;
 use crate::large::{self, Upload, transfer};
@@ -239,13 +239,14 @@ impl Queue {
             return Ok(Scanned::empty_directory());
         }
         let path = self.files.directory.join(name.as_path());
-        let cell = if is_shared {
-            self.files.shared_scan(&path, Stamp::of(metadata))
+        let bytes = Bytes::Path(path.clone());
+        let scan = self.on_disk(|_| Scanned::of(bytes, None));
+        let mut scanned = if is_shared {
+            let stamp = Stamp::of(metadata);
+            self.files.shared_scan(&path, stamp, scan).await?
         } else {
-            Arc::default()
+            scan.await?
         };
-        let scan = || self.on_disk(|_| Scanned::of(Bytes::Path(path), None));
-        let mut scanned = cell.get_or_try_init(scan).await?.clone();
         scanned.packed.is_shared = is_shared;
         Ok(scanned)
     }

@@ -2,45 +2,25 @@
 //! functions block.
 
 use std::collections::BTreeMap;
-use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
 use super::disk::{hash_of_file, is_executable, modified_ns};
 use super::renames::Renames;
+use super::stamp::{Sighting, Stamp, TIME_RESOLUTION};
 use crate::mutex::lock;
 use crate::scratch::directory_of;
 use crate::tasks::record::Ancestors;
-
-/// A file that is younger than this may change again without getting a new time.
-const TIME_RESOLUTION: Duration = Duration::from_secs(2);
-
-/// This host's clock is assumed to be less than this ahead of that of a file server. It covers a
-/// wrong time zone, and spares older files a second reading.
-const CLOCK_ERROR_MAX: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
 /// Linux follows at most this many links in one path.
 const LINKS_MAX: usize = 40;
 
 type Hash = [u8; 32];
-
-/// What changes whenever the bytes behind a path change. The length and the time alone do not
-/// suffice: programs can set the time, and package stores give all files the same one. Git compares
-/// the same values.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stamp {
-    length: u64,
-    modified_ns: u64,
-    /// The time of the latest change of the inode, which no program can set.
-    changed: Duration,
-    /// The device and the inode.
-    identity: (u64, u64),
-}
 
 /// A file, or a directory with all that it contains. Symbolic links are followed.
 #[derive(Debug)]
@@ -65,66 +45,7 @@ pub(super) struct Digests {
 struct Reading {
     began: Instant,
     digests: Digests,
-    files: BTreeMap<PathBuf, HashedFile>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct HashedFile {
-    stamp: Stamp,
-    /// When this process first saw the stamp. The stamp's own times are from another clock.
-    seen_at: Instant,
-    hash: Hash,
-    /// Whether the stamp will show each change since the hash.
-    is_settled: bool,
-}
-
-impl Stamp {
-    pub(super) fn of(metadata: &Metadata) -> Self {
-        #[cfg(unix)]
-        let (changed, identity) = {
-            use std::os::unix::fs::MetadataExt;
-            let seconds = metadata.ctime().try_into().unwrap_or(0);
-            let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or(0);
-            let changed = Duration::new(seconds, nanoseconds);
-            (changed, (metadata.dev(), metadata.ino()))
-        };
-        #[cfg(not(unix))]
-        let (changed, identity) = (Duration::from_nanos(modified_ns(metadata)), (0, 0));
-        Self {
-            length: metadata.len(),
-            modified_ns: modified_ns(metadata),
-            changed,
-            identity,
-        }
-    }
-
-    fn add_to(self, stamps: &mut Sha256) {
-        stamps.update(self.changed.as_nanos().to_be_bytes());
-        stamps.update(self.identity.1.to_be_bytes());
-    }
-
-    fn is_old(self) -> bool {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        now.is_ok_and(|now| now.saturating_sub(self.changed) > CLOCK_ERROR_MAX)
-    }
-}
-
-impl HashedFile {
-    /// Reads the file, unless its stamp proves that the earlier hash still holds.
-    fn of(path: &Path, stamp: Stamp, earlier: Option<&Self>) -> io::Result<Self> {
-        let seen_at = match earlier.filter(|earlier| earlier.stamp == stamp) {
-            Some(earlier) if earlier.is_settled => return Ok(*earlier),
-            Some(earlier) => earlier.seen_at,
-            None => Instant::now(),
-        };
-        let is_settled = seen_at.elapsed() > TIME_RESOLUTION || stamp.is_old();
-        Ok(Self {
-            stamp,
-            seen_at,
-            hash: hash_of_file(path)?,
-            is_settled,
-        })
-    }
+    files: BTreeMap<PathBuf, (Sighting, Hash)>,
 }
 
 impl Digests {
@@ -157,7 +78,7 @@ impl Watched {
 
 fn read(
     root: &Path,
-    known: &BTreeMap<PathBuf, HashedFile>,
+    known: &BTreeMap<PathBuf, (Sighting, Hash)>,
     renames: &Renames,
 ) -> io::Result<Reading> {
     let began = Instant::now();
@@ -180,10 +101,16 @@ fn read(
             ancestors.add(stamp_links(entry.path(), &mut stamps, renames)?);
         }
         if metadata.is_file() {
-            let file = HashedFile::of(entry.path(), Stamp::of(&metadata), known.get(name))?;
+            let stamp = Stamp::of(&metadata);
+            let earlier = known.get(name);
+            let sighting = Sighting::new(stamp, Instant::now(), earlier.map(|file| file.0));
+            let hash = match earlier {
+                Some((earlier, hash)) if earlier.is_current(stamp, began) => *hash,
+                _ => hash_of_file(entry.path())?,
+            };
             digest.update([is_executable(&metadata).into()]);
-            digest.update(file.hash);
-            files.insert(name.into(), file);
+            digest.update(hash);
+            files.insert(name.into(), (sighting, hash));
         } else if !metadata.is_dir() && entry.depth() == 0 {
             let why = "it is neither a regular file nor a directory";
             return Err(io::Error::other(why));
@@ -253,6 +180,7 @@ fn leads_nowhere(error: &walkdir::Error) -> bool {
 mod tests {
     use std::fs::{self, File};
     use std::os::unix::fs::symlink;
+    use std::time::UNIX_EPOCH;
 
     use super::*;
 
@@ -282,30 +210,6 @@ mod tests {
         assert_ne!(digests[0].contents, digests[1].contents);
         assert_eq!(digests[0].contents, digests[2].contents);
         assert_ne!(digests[0].stamps, digests[2].stamps);
-        Ok(())
-    }
-
-    #[test]
-    fn second_write_in_one_tick_is_noticed_on_a_server_with_a_wrong_clock() -> io::Result<()> {
-        let now = UNIX_EPOCH.elapsed().map_err(io::Error::other)?;
-        let hour = Duration::from_secs(3600);
-        for changed in [now - 2 * TIME_RESOLUTION, now - 14 * hour, now + hour] {
-            let stamp = Stamp {
-                changed,
-                ..Stamp::default()
-            };
-            let path = tempfile::NamedTempFile::new()?.into_temp_path();
-            fs::write(&path, "one")?;
-            let mut first = HashedFile::of(&path, stamp, None)?;
-            fs::write(&path, "two")?;
-            first.seen_at -= 2 * TIME_RESOLUTION;
-            let second = HashedFile::of(&path, stamp, Some(&first))?;
-            assert_ne!(first.hash, second.hash);
-            // From now on, the file is not read again.
-            fs::remove_file(&path)?;
-            let third = HashedFile::of(&path, stamp, Some(&second))?;
-            assert_eq!(third.hash, second.hash);
-        }
         Ok(())
     }
 

@@ -1,0 +1,130 @@
+//! Decides whether a file must be read again, or still has the bytes of an earlier reading.
+
+use std::fs::Metadata;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use sha2::{Digest, Sha256};
+
+use super::disk::modified_ns;
+
+/// A file that is younger than this may change again without getting a new time.
+pub(super) const TIME_RESOLUTION: Duration = Duration::from_secs(2);
+
+/// This host's clock is assumed to be less than this ahead of that of a file server. It covers a
+/// wrong time zone, and spares older files a second reading.
+const CLOCK_ERROR_MAX: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+
+/// What changes whenever the bytes behind a path change. The length and the time alone do not
+/// suffice: programs can set the time, and package stores give all files the same one. Git compares
+/// the same values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    length: u64,
+    pub(super) modified_ns: u64,
+    /// The time of the latest change of the inode, which no program can set.
+    pub(super) changed: Duration,
+    /// The device and the inode.
+    identity: (u64, u64),
+}
+
+/// The stamp that a file had just before this process read it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sighting {
+    stamp: Stamp,
+    /// When this process first saw the stamp. The stamp's own times are from another clock.
+    first_at: Instant,
+    read_at: Instant,
+    /// Whether each later change gives the file another stamp.
+    is_settled: bool,
+}
+
+impl Stamp {
+    pub(super) fn of(metadata: &Metadata) -> Self {
+        #[cfg(unix)]
+        let (changed, identity) = {
+            use std::os::unix::fs::MetadataExt;
+            let seconds = metadata.ctime().try_into().unwrap_or(0);
+            let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or(0);
+            let changed = Duration::new(seconds, nanoseconds);
+            (changed, (metadata.dev(), metadata.ino()))
+        };
+        #[cfg(not(unix))]
+        let (changed, identity) = (Duration::from_nanos(modified_ns(metadata)), (0, 0));
+        Self {
+            length: metadata.len(),
+            modified_ns: modified_ns(metadata),
+            changed,
+            identity,
+        }
+    }
+
+    pub(super) fn add_to(self, stamps: &mut Sha256) {
+        stamps.update(self.changed.as_nanos().to_be_bytes());
+        stamps.update(self.identity.1.to_be_bytes());
+    }
+
+    fn is_old(self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        now.is_ok_and(|now| now.saturating_sub(self.changed) > CLOCK_ERROR_MAX)
+    }
+}
+
+impl Sighting {
+    /// Call this before reading the file. `earlier` belongs to the previous reading.
+    pub(super) fn new(stamp: Stamp, now: Instant, earlier: Option<Self>) -> Self {
+        let earlier = earlier.filter(|earlier| earlier.stamp == stamp);
+        let first_at = earlier.map_or(now, |earlier| earlier.first_at);
+        Self {
+            stamp,
+            first_at,
+            read_at: now,
+            is_settled: now - first_at > TIME_RESOLUTION || stamp.is_old(),
+        }
+    }
+
+    /// Returns whether the reading has seen all changes before `since`, if the file now has this
+    /// stamp.
+    pub(super) fn is_current(&self, stamp: Stamp, since: Instant) -> bool {
+        self.stamp == stamp && (self.is_settled || self.read_at > since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn stamp_of_age(seconds: i64) -> Stamp {
+        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+        Stamp {
+            changed: Duration::from_secs(now.saturating_add_signed(-seconds)),
+            ..Stamp::default()
+        }
+    }
+
+    #[test]
+    fn stamp_settles_by_the_own_clock_if_that_of_the_file_server_is_wrong() {
+        let began = Instant::now();
+        for stamp in [0, 10, 14 * 3600, -3600].map(stamp_of_age) {
+            let mut latest = None;
+            for (seconds, is_settled) in [(0, false), (1, false), (3, true)] {
+                let sighting = Sighting::new(stamp, began + seconds * SECOND, latest);
+                assert_eq!(sighting.is_current(stamp, began + 9 * SECOND), is_settled);
+                latest = Some(sighting);
+            }
+        }
+    }
+
+    #[test]
+    fn old_file_is_read_once_until_it_changes() {
+        let began = Instant::now();
+        let [old, new] = [30 * 86_400, 0].map(stamp_of_age);
+        let first = Sighting::new(old, began, None);
+        assert!(first.is_current(old, began + SECOND));
+        assert!(!first.is_current(new, began + SECOND));
+        let second = Sighting::new(new, began + 5 * SECOND, Some(first));
+        assert!(second.is_current(new, began + 4 * SECOND));
+        assert!(!second.is_current(new, began + 6 * SECOND));
+    }
+}
