@@ -17,6 +17,9 @@ const ROUND_TRIPS: u32 = 16;
 /// While clients write, the snapshots of correct replicas differ in some chunks. A replica fetches
 /// about this much.
 const DIFFERING_BYTES: u64 = 4 << 20;
+/// The shortest round trip of this time counts, because a single one may have waited for a core or
+/// behind the measurement of another replica.
+const PROBED: Duration = Duration::from_millis(300);
 /// A measurement asks for no more after this time, or after this many bytes.
 const MEASURED: (Duration, u64) = (Duration::from_millis(700), 8 << 20);
 /// A peer that takes longer counts as absent.
@@ -73,9 +76,14 @@ async fn measure(mut poller: Poller) -> Option<Speed> {
     };
     // The first request opens the connection.
     fetch(0).await?;
-    let began = Instant::now();
-    fetch(0).await?;
-    let round_trip = began.elapsed();
+    let mut round_trip = TIMEOUT;
+    let mut probed = Duration::ZERO;
+    while probed < PROBED {
+        let began = Instant::now();
+        fetch(0).await?;
+        round_trip = round_trip.min(began.elapsed());
+        probed += began.elapsed();
+    }
     let mut fetched = 0;
     let began = Instant::now();
     while began.elapsed() < MEASURED.0 && fetched < MEASURED.1 {
