@@ -21,7 +21,7 @@ use crate::tuple::Field;
 pub struct StateCounts([u64; TaskState::ALL.len()]);
 
 /// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers
-/// of correct replicas.
+/// of correct replicas. They can lag: a task that was just removed may count for a moment.
 ///
 /// The replicas count without checking signatures. So the numbers include well-formed imitations,
 /// which no listing shows.

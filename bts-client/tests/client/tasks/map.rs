@@ -151,7 +151,8 @@ async fn local_worker_runs_no_imitation() {
 
 #[tokio::test]
 async fn feed_withdraws_only_inputs_that_no_worker_has() -> Tested {
-    let tasks = queue::<u64, u64>("map-feed").await;
+    let (_, space) = connect("map-feed").await;
+    let tasks = space.tasks::<u64, u64>("q");
     let (feed, mut map) = tasks.map_unordered()?;
     let running = feed.send(0, Batching::Alone);
     let gate = Arc::new(tokio::sync::Notify::new());
@@ -166,6 +167,7 @@ async fn feed_withdraws_only_inputs_that_no_worker_has() -> Tested {
     until(async || feed.has_begun(running).await).await;
     let waiting = feed.send(1, Batching::Alone);
     until_count(&tasks, TaskState::Waiting, |count| count == 1).await;
+    assert!(space.rdp(having(QUEUE, "q")).await?.is_some());
     assert!(!feed.has_begun(waiting).await);
     assert!(feed.withdraw(waiting).await && !feed.withdraw(running).await);
     drop(feed);
@@ -176,7 +178,8 @@ async fn feed_withdraws_only_inputs_that_no_worker_has() -> Tested {
     gate.notify_one();
     assert_eq!(map.next_outcome().await?, Some(Ok(0)));
     assert_eq!(map.next_outcome().await?, None);
-    assert_eq!(total(&tasks).await, 0);
+    // Unlike a count, a read is linearizable.
+    assert_eq!(space.rdp(having(QUEUE, "q")).await?, None);
     Ok(())
 }
 

@@ -373,6 +373,7 @@ async fn submitter_sees_one_state_in_counts_lists_and_retries() -> Outcome {
         };
         assert_eq!((failed, total(&queue).await), (2, 2));
         assert_eq!(queue.clear().await?, 2);
+        until(async || total(&queue).await == 0).await;
     }
     Ok(())
 }
