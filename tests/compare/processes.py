@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = Path(os.environ.get("BTS_PROGRAMS", ROOT / "target/release"))
+PROGRAMS = Path(os.environ.get("BTS_PROGRAMS", ROOT / "target/dist"))
 REPLICAS = 4
 
 
@@ -21,7 +21,7 @@ class Processes:
         self._cleanup = contextlib.ExitStack()
         self.directory = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="bts-compare-")))
         self._log = self._cleanup.enter_context(open(self.directory / "log", "a"))
-        self._started = []
+        self.started = []
         return self
 
     def __exit__(self, kind, error, traceback):
@@ -35,21 +35,21 @@ class Processes:
         command = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
         process = subprocess.Popen(command, stdout=stdout or self._log, stderr=self._log, start_new_session=True)
         self._cleanup.callback(kill_group, process)
-        self._started.append(process)
+        self.started.append(process)
         return process
 
     def output(self, *command):
         """Run a command to its end, and return its output."""
         process = self.start(*command, stdout=subprocess.PIPE)
         output, _ = process.communicate()
-        self._started.remove(process)
+        self.started.remove(process)
         if process.returncode != 0:
             raise subprocess.CalledProcessError(process.returncode, command)
         return output.decode()
 
     def cpu_seconds(self):
         """Return the user and system time of all started processes. Fail if one has ended."""
-        return sum(cpu_seconds(process) for process in self._started)
+        return sum(cpu_seconds(process) for process in self.started)
 
 
 def start_bts(servers, clients):

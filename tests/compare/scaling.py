@@ -39,6 +39,7 @@ class Point(NamedTuple):
     tasks_per_second: float
     replicas_cpu_ms: float
     clients_cpu_ms: float
+    serial_cpu_ms: float
 
 
 def run(is_quick, path):
@@ -50,7 +51,7 @@ def run(is_quick, path):
     more_workers = [measure(REPLICAS[0], workers, backlog) for workers in WORKERS[steps]]
     plot([smallest, *more_replicas], [smallest, *more_workers], path)
     print(f"wrote {path}", file=sys.stderr)
-    header = ["replicas", "workers", "tasks a second", "CPU per task, ms: all replicas", "all clients"]
+    header = ["replicas", "workers", "tasks a second", "CPU per task, ms: all replicas", "all clients", "serial"]
     rows = [cells(point) for point in [smallest, *more_replicas, *more_workers]]
     return f"A backlog of {backlog:,} tasks, and a fifth of that with more replicas. Each worker has its own client and {SLOTS} slots.\n\n{table(header, rows)}"
 
@@ -61,11 +62,13 @@ def measure(replicas, workers, backlog):
     with Processes() as processes:
         output = processes.output(PROGRAMS / "bts", "bench", "backlog", *options, "--dir", processes.directory)
     result = json.loads(output)["workloads"][0]
-    return Point(replicas, workers, result["ops_per_s"], result["replicas_cpu_us_per_op"] / 1000, result["clients_cpu_us_per_op"] / 1000)
+    cpu_ms = [result[f"{part}_cpu_us_per_op"] / 1000 for part in ("replicas", "clients", "serial")]
+    return Point(replicas, workers, result["ops_per_s"], *cpu_ms)
 
 
 def cells(point):
-    return [point.replicas, point.workers, number(point.tasks_per_second), number(point.replicas_cpu_ms), number(point.clients_cpu_ms)]
+    replicas, workers, *measured = point
+    return [replicas, workers, *map(number, measured)]
 
 
 def plot(by_replicas, by_workers, path):
