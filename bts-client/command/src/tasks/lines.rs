@@ -1,6 +1,6 @@
 //! Reads tasks from the standard input.
 
-use std::io::{BufRead, IsTerminal, stdin};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, stdin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -17,16 +17,21 @@ use crate::output::Output;
 /// counts with `LINE_BYTES` more.
 const AHEAD_BYTES: usize = 64 << 20;
 const LINE_BYTES: usize = 64;
+/// One read takes all that a pipe holds on Linux.
+const READ_BYTES: usize = 64 << 10;
 
 /// How far the input has been read.
 #[derive(Default)]
 pub(super) struct Reading {
     lines: AtomicU64,
-    ended: OnceLock<std::io::Result<()>>,
+    ended: OnceLock<io::Result<()>>,
 }
 
 /// Returns the non-empty lines, which end with NUL if `null` is set. After the last one, call
 /// [`Reading::check`].
+///
+/// Lines that arrive together become ready together, so that a caller can check all of them before
+/// it pushes the first.
 pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, Arc<Reading>) {
     if stdin().is_terminal() {
         output.message("type a task on each line; Ctrl-D ends the input");
@@ -37,24 +42,42 @@ pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, A
         Arc::new(Semaphore::new(AHEAD_BYTES)),
     );
     let (shared, runtime) = (Arc::clone(&reading), Handle::current());
+    let separator = if null { 0 } else { b'\n' };
     std::thread::spawn(move || {
-        let lines = stdin().lock().split(if null { 0 } else { b'\n' });
-        for line in lines.filter(|line| !line.as_ref().is_ok_and(Vec::is_empty)) {
-            let line = match line {
-                Ok(line) => line,
-                Err(error) => return drop(shared.ended.set(Err(error))),
+        let mut input = BufReader::with_capacity(READ_BYTES, stdin());
+        let ended = loop {
+            let lines = match arrived(&mut input, separator) {
+                Ok(lines) if !lines.is_empty() => lines,
+                ended => break ended.map(drop),
             };
-            let bytes = (line.len() + LINE_BYTES).min(AHEAD_BYTES) as u32;
-            let permit = runtime.block_on(Arc::clone(&room).acquire_many_owned(bytes));
-            shared.lines.fetch_add(1, Ordering::Relaxed);
-            if sender.send((field(line), permit)).is_err() {
+            let bytes: usize = lines.iter().map(|line| line.len() + LINE_BYTES).sum();
+            let permit = Arc::clone(&room).acquire_many_owned(bytes.min(AHEAD_BYTES) as u32);
+            let permit = runtime.block_on(permit);
+            let count = lines.len() as u64;
+            shared.lines.fetch_add(count, Ordering::Relaxed);
+            if sender.send((lines, permit)).is_err() {
                 return;
             }
-        }
-        let _ = shared.ended.set(Ok(()));
+        };
+        let _ = shared.ended.set(ended);
     });
-    let lines = stream::poll_fn(move |context| receiver.poll_recv(context));
-    (lines.map(|(line, _permit)| line).boxed(), reading)
+    let groups = stream::poll_fn(move |context| receiver.poll_recv(context));
+    let lines = groups.flat_map(|(lines, _permit)| stream::iter(lines));
+    (lines.map(field).boxed(), reading)
+}
+
+/// Waits for a non-empty line, and returns it with those that need no further read. Returns no
+/// lines at the end of the input.
+fn arrived(input: &mut BufReader<impl Read>, separator: u8) -> io::Result<Vec<Vec<u8>>> {
+    let mut lines = Vec::new();
+    while lines.is_empty() || input.buffer().contains(&separator) {
+        match input.split(separator).next().transpose()? {
+            Some(line) if line.is_empty() => {}
+            Some(line) => lines.push(line),
+            None => break,
+        }
+    }
+    Ok(lines)
 }
 
 impl Reading {
@@ -79,5 +102,20 @@ impl Reading {
         };
         let message = format!("cannot read the standard input: {error}");
         Err(Failure::new(Exit::Usage, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_one_read_stay_together_and_wait_for_no_other() {
+        let reads = b"a\n\nb\nc".chain(&b"d\n\n"[..]).chain(&b"\n"[..]);
+        let mut input = BufReader::new(reads.chain(&b"e"[..]));
+        for expected in ["a b", "cd", "e", ""] {
+            let lines = arrived(&mut input, b'\n').unwrap();
+            assert_eq!(lines.join(&b' '), expected.as_bytes());
+        }
     }
 }

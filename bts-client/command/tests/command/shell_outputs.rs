@@ -131,11 +131,11 @@ fn shell_attempt_fails_if_its_worker_has_to_kill_a_writer_and_so_does_debug() {
 fn shell_missing_and_oversize_files_are_refused_before_any_upload() {
     let site = Site::with_processes(1, "", "[limits]\nfile_bytes_per_client = 2000000");
     let script = r#"head -c 1500000 /dev/urandom | tee a > b; echo > c; echo first | push q
-        refused() { text=$1; lines=$2; shift 2; printf "$lines" | code bts "$@" 2> log; grep -q "$text" log; ! grep 'take effect\|perhaps' log; }
+        refused() { text=$1; lines=$2; shift 2; printf "$lines" > lines; code bts "$@" < lines 2> log; grep -q "$text" log; ! grep 'take effect\|perhaps' log; }
         refused 'cannot send a: .*raise --size-limit' 'x\n' --size-limit 1M tasks map q --file a -- true
         refused 'raise `file_bytes_per_client`' 'x\n' tasks push q --file a --file b
         refused 'cannot read later' 'x\n' tasks push q --after $(cat ids) --file later
-        refused 'cannot read later' 'c\nlater\n' tasks push q --file {}
+        refused 'cannot read later' "$(yes c | head -n 500)\nlater\n" tasks push q --file {}
         refused 'cannot send a' 'c\na\n' --size-limit 1M tasks map q --job j --file {}
         refused 'cannot read later' 'c\nlater\n' tasks map q --job j --depends {}
         counts q; ls ../replica-0.data/files | grep -c '^[0-9a-f]\{64\}' || :"#;
