@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
 use bts_client::{Error, Field, ResultStream, Tuple};
+use tokio::task::spawn_blocking;
 
 use crate::exit::{Exit, Failure};
 use crate::output::printer::Printer;
@@ -93,7 +94,13 @@ impl Output {
                 },
                 () = pipe::closed() => None,
             };
-            if !item.map_or(Ok(false), |item| self.try_line(&line(item)))? {
+            let Some(item) = item else {
+                return Ok(Exit::Done);
+            };
+            let (output, text) = (*self, self.escaped(&line(item)));
+            // Ctrl-C must also work while a slow reader blocks the write.
+            let written = spawn_blocking(move || output.write(text.as_bytes())).await;
+            if !written.map_err(|error| Failure::new(Exit::Failed, error))?? {
                 return Ok(Exit::Done);
             }
         }
@@ -122,11 +129,6 @@ impl Output {
     pub(crate) fn lines(&self, lines: impl IntoIterator<Item: AsRef<str>>) -> Result<(), Failure> {
         let lines = lines.into_iter().map(|line| self.escaped(line.as_ref()));
         self.write(lines.collect::<String>().as_bytes()).map(drop)
-    }
-
-    /// Prints a line. Returns false if the reader has closed the pipe.
-    pub(crate) fn try_line(&self, line: &str) -> Result<bool, Failure> {
-        self.write(self.escaped(line).as_bytes())
     }
 
     fn escaped(&self, line: &str) -> String {

@@ -361,6 +361,16 @@ fn shell_interrupted_command_takes_no_tuple() {
     expect(&site.bts(&["inp", "(1)"]), 0, "(1)\n");
 }
 
+/// The line is longer than a pipe holds, and only its first byte is read.
+#[cfg(target_os = "linux")]
+#[test]
+fn shell_listing_is_interrupted_while_its_reader_stalls() {
+    let script = r#"bts out "(\"$(printf %0120000d 0)\")"; mkfifo pipe
+        bts rdp --all '(_)' > pipe 2> log & echo $! > pid
+        exec 3< pipe; head -c 1 <&3; kill $!; eventually 'dead pid'; code wait $!"#;
+    crate::shell_tasks::step(&Site::start(), script, "(code 130\n");
+}
+
 #[test]
 fn shell_closed_output_is_not_an_error() {
     let site = Site::start();
