@@ -158,6 +158,25 @@ fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
     }
 }
 
+#[test]
+fn reconfigurer_r96_stores_a_fetched_file_only_if_it_has_its_hash() {
+    let chunk = 0_usize.to_be_bytes();
+    let file = FileId::of(&chunk);
+    for sent in [chunk, 1_usize.to_be_bytes()] {
+        let mut fixture = Fixture::stopped(1 << 20);
+        fixture.announce(2, List::Entries, &[file.length]);
+        let request = fixture.announce(1, List::Entries, &[file.length]);
+        assert!(matches!(request, Some(ChangeRequest::Fetch { .. })));
+        let part = ChangeReply::Part {
+            file: file.hash,
+            offset: 0,
+            bytes: sent.into(),
+        };
+        fixture.handle(Input::Reply(fixture.keys.key(1), part));
+        assert_eq!(fixture.files.has(file), sent == chunk);
+    }
+}
+
 /// Otherwise a faulty replica could multiply the size of the data with each checkpoint.
 #[test]
 fn reconfigurer_r915_lets_one_snapshot_add_only_a_margin() {
