@@ -71,6 +71,11 @@ pub fn run_sizes(seed: u64, detail: Detail) -> Report {
     execute(Plan::of_sizes(seed), detail)
 }
 
+/// Works like [`run`], but in each run a worker drops results.
+pub(crate) fn run_drops(seed: u64, detail: Detail) -> Report {
+    execute(Plan::of_drops(seed), detail)
+}
+
 fn execute(plan: Plan, detail: Detail) -> Report {
     let running = || runtime(plan.seed).block_on(simulate(plan, detail));
     catch_panic(running).unwrap_or_else(|panic| Report {

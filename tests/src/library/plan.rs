@@ -105,6 +105,13 @@ impl Plan {
         }
     }
 
+    /// Returns the plan of a later seed, in which a worker drops results. One seed in 32 has one.
+    pub(super) fn of_drops(seed: u64) -> Self {
+        let mut plans = (seed.wrapping_mul(32)..).map(Self::draw);
+        let found = plans.find(|plan| plan.pressure == Pressure::UnreadResults);
+        found.expect("the seeds do not end")
+    }
+
     /// Returns the TTL of the locks in a run about pauses.
     pub(super) fn lease_ttl(&self) -> Duration {
         Duration::from_secs(Rng::new(self.seed ^ 0x771).one_of([3, 15, 15, 40]))

@@ -77,6 +77,7 @@ fn own_simulation(mutant: &Mutant) -> Option<fn(u64, Detail) -> Report> {
     match mutant.rule.as_str() {
         "R-8.20" => Some(library::run_pauses),
         "sizes" => Some(library::run_sizes),
+        "drops" => Some(library::run_drops),
         _ if mutant.package == Package::Client => Some(library::run),
         rule if FILE_RULES.contains(&rule) => Some(files::run),
         rule if ACCIDENT_RULES.contains(&rule) => Some(accidents::run),
