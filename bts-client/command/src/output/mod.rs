@@ -97,10 +97,9 @@ impl Output {
             let Some(item) = item else {
                 return Ok(Exit::Done);
             };
-            let (output, text) = (*self, self.escaped(&line(item)));
-            // Ctrl-C must also work while a slow reader blocks the write.
-            let written = spawn_blocking(move || output.write(text.as_bytes())).await;
-            if !written.map_err(|error| Failure::new(Exit::Failed, error))?? {
+            let text = self.escaped(&line(item));
+            let output = *self;
+            if !interruptible(move || output.write(text.as_bytes())).await? {
                 return Ok(Exit::Done);
             }
         }
@@ -159,6 +158,14 @@ impl Output {
     pub(crate) fn message(&self, message: &str) {
         let _ = Stderr.write_all(format!("bts: {message}\n").as_bytes());
     }
+}
+
+/// Runs [`Output::write`] on another thread, so that Ctrl-C works while a slow reader blocks it.
+pub(crate) async fn interruptible(
+    write: impl FnOnce() -> Result<bool, Failure> + Send + 'static,
+) -> Result<bool, Failure> {
+    let written = spawn_blocking(write).await;
+    written.map_err(|error| Failure::new(Exit::Failed, error))?
 }
 
 /// Escapes the output of a program, except for line feeds and tabs, and ends its last line.

@@ -25,9 +25,9 @@ use super::terminal::{self, counted};
 use super::{Queue, Suggester, results};
 use crate::authors;
 use crate::exit::{Exit, Failure};
-use crate::output::Output;
 use crate::output::pipe;
 use crate::output::printer::above;
+use crate::output::{Output, interruptible};
 use crate::process::signals::Signals;
 use crate::value;
 
@@ -441,9 +441,7 @@ impl Printer {
                     output.write(&bytes)
                 }
             };
-            // Ctrl-C must also work while a slow reader blocks the write.
-            let written = tokio::task::spawn_blocking(write).await;
-            if !written.map_err(|error| Failure::new(Exit::Failed, error))?? {
+            if !interruptible(write).await? {
                 return Ok(());
             }
             self.printed += outcomes;
