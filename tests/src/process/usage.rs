@@ -17,6 +17,15 @@ pub(crate) fn memory(pid: u32) -> Memory {
     memory_of(pid).unwrap_or_default()
 }
 
+/// Returns the most memory that a process has used since the last call for it, or zero if the
+/// system does not report it.
+pub(crate) fn take_peak_kib(pid: u32) -> u64 {
+    let peak_kib = memory(pid).peak_kib;
+    // Resets the peak to the current size; see proc_pid_clear_refs(5).
+    let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
+    peak_kib
+}
+
 /// Returns the size of all files in and below a directory.
 pub(crate) fn disk_kib(directory: &Path) -> u64 {
     bytes_in(directory) / 1024
@@ -50,6 +59,15 @@ pub(crate) fn latency(mut took: Vec<Duration>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn usage_peak_that_has_passed_is_reported_once() {
+        drop(std::hint::black_box(vec![1u8; 256 << 20]));
+        let first = mib(take_peak_kib(std::process::id()));
+        let second = mib(take_peak_kib(std::process::id()));
+        assert!(first > second + 128.0, "{first} MiB, then {second} MiB");
+    }
 
     #[test]
     fn usage_latency_reports_the_right_quantiles() {

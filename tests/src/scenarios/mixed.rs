@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::load::{settle, take, write};
 use super::{Result, Scenario};
 use crate::process::farm_worker::{self, QUEUE, Squares, Task};
-use crate::process::usage::{disk_kib, memory, mib};
+use crate::process::usage::{disk_kib, mib, take_peak_kib};
 use crate::process::{Cluster, Deployment, positive};
 
 const FREEZES: u16 = 2;
@@ -80,7 +80,8 @@ enum Step {
 /// Sizes in MiB.
 #[derive(Debug)]
 struct Sample {
-    /// Of the replicas that never restart, and of this process with its clients.
+    /// The peaks since the previous sample: of the replicas that never restart, and of this process
+    /// with its clients.
     memory: [f64; 4],
     disk: [f64; 4],
 }
@@ -155,7 +156,9 @@ impl Scenario for Mixed {
             }
             cluster.check_alive()?;
             let (seconds, chores) = (began.elapsed().as_secs(), round.chores_done.get());
-            println!("{seconds} s: {chores} chores; {:.1?}", Sample::of(cluster));
+            if let Some(sample) = round.samples.borrow().last() {
+                println!("{seconds} s: {chores} chores; {sample:.1?}");
+            }
         }
         round.is_stopped.set(true);
         Ok(())
@@ -244,7 +247,7 @@ impl Sample {
         let processes = [first, second, third, std::process::id()];
         let data_of = |replica| cluster.deployment().data_of(ReplicaId(replica));
         Self {
-            memory: processes.map(|pid| mib(memory(pid).resident_kib)),
+            memory: processes.map(|pid| mib(take_peak_kib(pid))),
             disk: [0, 1, 2, 3].map(|replica| mib(disk_kib(&data_of(replica)))),
         }
     }
