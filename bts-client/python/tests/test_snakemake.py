@@ -189,6 +189,29 @@ def test_failed_job_leaves_its_log_and_what_it_was_to_update(workflow):
     assert "\nno key\n" in saved.read_text() and saved.name in errors
 
 
+@pytest.mark.parametrize("queue", ["near", "far"])
+def test_group_fails_although_the_reader_of_its_pipe_starts_after_the_failure(workflow, queue):
+    snakefile = """
+        import threading, time
+        class LateProgram:
+            def __str__(self):
+                if threading.current_thread().name.startswith("ThreadPool"):
+                    time.sleep(3)
+                return "cat"
+        CAT = LateProgram()
+        rule read:
+            input: "pipe"
+            output: "out"
+            shell: "{CAT} <{input} >{output}"
+        rule write:
+            output: pipe("pipe")
+            shell: "false"
+        """
+    workflow.write({"Snakefile": snakefile})
+    assert "Error in rule write" in workflow.run(queue, status=1)
+    assert not (workflow.directory / "out").exists()
+
+
 @pytest.mark.parametrize("queue, options, output", [("near", (), '"table/a"'), ("far", PRIVATE, 'directory("table")')])
 def test_no_failure_or_refusal_loses_what_a_job_was_to_update(workflow, queue, options, output):
     workflow.write({"Snakefile": f"rule all:\n  output: update({output})\n  shell: 'echo new >>table/a; false'", "table/a": "old"})

@@ -6,6 +6,7 @@ import os
 import sys
 
 from snakemake import cli
+from snakemake.executors.local import Executor
 from snakemake.workflow import Workflow
 from snakemake_interface_common.exceptions import WorkflowError
 from snakemake_interface_executor_plugins.executors.base import AbstractExecutor
@@ -22,6 +23,7 @@ def main() -> None:
             expected = json.load(file)
         unnamed = UnnamedFiles(expected["workdir"], **expected["unnamed"])
         expect(expected["workdir"], expected["jobs"], unnamed)
+    abandon_failed_groups()
     try:
         cli.main()
     except SystemExit as end:
@@ -37,6 +39,23 @@ def main() -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(int(bool(end.code or lost)))
+
+
+def abandon_failed_groups() -> None:
+    """Let Snakemake end without the other jobs of a pipe that has failed. The worker then kills them.
+
+    Snakemake kills only those that have started. A later one would wait for ever for the other end of its pipe.
+    """
+    run = Executor.run_group_job
+
+    def run_or_abandon(executor, group):
+        try:
+            run(executor, group)
+        except Exception:
+            executor.shutdown = lambda: executor.pool.shutdown(wait=False)
+            raise
+
+    Executor.run_group_job = run_or_abandon
 
 
 def expect(workdir: str, jobs: dict, unnamed: UnnamedFiles) -> None:
