@@ -18,7 +18,8 @@ pub(super) const ALL: &[Schedule] = schedules![
     r84_restart_after_expired,
     r86_slow_consumer,
     r86_shortened_log,
-    r87_late_replica
+    r87_late_replica,
+    r87_lease_returns
 ];
 
 /// Long enough for several repetitions of `Expired`.
@@ -144,6 +145,32 @@ fn r87_late_replica() {
     c.world.release(late);
     c.check_history();
     assert!(c.world.watch(watcher).missed_us.is_some());
+}
+
+/// A holder swaps its tuple for another one, and back to exactly the first. The watch has reported
+/// that one as taken, so it must not stay silent.
+fn r87_lease_returns() {
+    let mut c = Cluster::new(4, 1, &[]);
+    let [watcher, holder] = c.clients();
+    let key = c.world.clients[holder].identity.key;
+    let held = |word| {
+        let mut new = expiring(tuple(word), TTL_MS, 0);
+        new.attributes.get_or_insert_default().take = Some(vec![key]);
+        new
+    };
+    watch(&mut c, watcher, 200);
+    c.start(holder, out(held("first")));
+    for word in ["second", "first"] {
+        c.run_ms(200);
+        let current = c.rdp(holder, template("*")).expect("it is held");
+        let swap = compare_and_swap(current.id, current.hash, held(word));
+        c.start(holder, swap);
+    }
+    c.run_ms(200);
+    assert!(c.world.watch(watcher).missed_us.is_some());
+    // The checker of histories knows `CompareAndSwap` only for keys.
+    c.world.end_watches();
+    c.assert_no_violation();
 }
 
 /// Returns the first write of a key with the name `a`.

@@ -65,6 +65,7 @@ struct JournalProgress {
 
 impl Watch {
     pub(super) fn begin(step: &mut Step<'_>, first: WatchRequest, with_existing: bool) -> Self {
+        let tally = WatchTally::new(step.size(), first.with_taken);
         Self {
             request: step.ask(step.everyone(), ClientBody::Watch(first.clone())),
             first,
@@ -73,7 +74,7 @@ impl Watch {
             starts_at: None,
             has_started: false,
             is_resumed: false,
-            tally: WatchTally::new(step.size()),
+            tally,
             unconsumed: 0,
             refusals: Refusals::default(),
         }

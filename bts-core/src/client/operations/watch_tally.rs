@@ -36,6 +36,8 @@ pub(super) struct WatchTally {
     /// Confirmed removals that wait until the write of their tuple is delivered. A faulty replica
     /// could otherwise reverse the two events.
     delayed_removals: ByAge<JournalEvent>,
+    /// `None` if the watch reports no removals.
+    leases: Option<Leases>,
     /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
     /// The last `Missed` event covers all events that were reported before this time.
@@ -45,13 +47,14 @@ pub(super) struct WatchTally {
 }
 
 impl WatchTally {
-    pub(super) fn new(size: ClusterSize) -> Self {
+    pub(super) fn new(size: ClusterSize, with_taken: bool) -> Self {
         Self {
             size,
             events: Vec::new(),
             unconfirmed: BTreeMap::new(),
             delivered: ByAge::new(),
             delayed_removals: ByAge::new(),
+            leases: with_taken.then(Leases::new),
             gaps: ReplicaSet::default(),
             warned_until: Time::ZERO,
             checked_until: Time::ZERO,
@@ -60,6 +63,11 @@ impl WatchTally {
 
     /// Counts the report of an event.
     pub(super) fn on_event(&mut self, from: ReplicaId, event: JournalEvent, now: Time) {
+        if let Some(leases) = &mut self.leases
+            && leases.on_report(from, &event, now)
+        {
+            self.on_gap(from);
+        }
         let id = id_of(&event);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
@@ -69,7 +77,10 @@ impl WatchTally {
             return self.remember(id, &event, reporters, delivered_at);
         }
         let own = self.unconfirmed.entry(from).or_insert_with(ByAge::new);
-        if !own.values.contains_key(&id) {
+        // A lease that has returned ends again, at a later version.
+        let is_superseded = |version| event.change == Taken && version < event.id.version();
+        let reported = own.values.get(&id);
+        if reported.is_none_or(|&(_, version)| is_superseded(version)) {
             own.insert(id, event.id.version(), now);
         }
         let reports = self
@@ -105,7 +116,7 @@ impl WatchTally {
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
         while let Some(event) = self.delayed_removals.pop_if(is_overdue) {
-            self.events.push(WatchEvent::Journal(event));
+            self.emit(event, read_until);
         }
         if self.gaps.is_empty() || !is_overdue(self.checked_until) {
             return;
@@ -135,8 +146,20 @@ impl WatchTally {
         } else {
             [Some(event), self.delayed_removals.remove(&(hash, Taken))]
         };
-        self.events
-            .extend(due.into_iter().flatten().map(WatchEvent::Journal));
+        for event in due.into_iter().flatten() {
+            self.emit(event, now);
+        }
+    }
+
+    fn emit(&mut self, event: JournalEvent, now: Time) {
+        let holders = match &mut self.leases {
+            Some(leases) => leases.on_delivered(&event, now),
+            None => Vec::new(),
+        };
+        self.events.push(WatchEvent::Journal(event));
+        for replica in holders {
+            self.on_gap(replica);
+        }
     }
 
     /// Remembers a delivered event while a correct replica may still report it. After a gap, it
@@ -168,10 +191,70 @@ impl WatchTally {
     }
 }
 
+/// Notices held tuples that return after their removal was delivered.
+///
+/// A malicious holder can swap its tuple for another one, and back. The second write then equals
+/// the first, and is not delivered. So it counts as a gap of each replica that has it.
+#[derive(Debug)]
+struct Leases {
+    /// For each replica, the leases that it has, each with its latest version.
+    present: BTreeMap<ReplicaId, ByAge<u64>>,
+    /// The leases whose removal was delivered, each with the removed version.
+    ended: ByAge<u64>,
+}
+
+impl Leases {
+    fn new() -> Self {
+        Self {
+            present: BTreeMap::new(),
+            ended: ByAge::new(),
+        }
+    }
+
+    /// Returns whether the report concerns a lease that has returned at this replica.
+    fn on_report(&mut self, from: ReplicaId, event: &JournalEvent, now: Time) -> bool {
+        let Some(id) = lease_of(event) else {
+            return false;
+        };
+        let own = self.present.entry(from).or_insert_with(ByAge::new);
+        let version = if event.change == Taken {
+            own.remove(&id)
+        } else {
+            own.insert(id, event.id.version(), now);
+            own.pop_over(WATCH_EVENTS_MAX);
+            Some(event.id.version())
+        };
+        let ended = self.ended.values.get(&id);
+        ended.is_some_and(|&(_, ended)| version > Some(ended))
+    }
+
+    /// If the event ends a lease, returns the replicas at which that has returned already.
+    fn on_delivered(&mut self, event: &JournalEvent, now: Time) -> Vec<ReplicaId> {
+        let Some(id) = lease_of(event).filter(|_| event.change == Taken) else {
+            return Vec::new();
+        };
+        let ended = event.id.version();
+        self.ended.insert(id, ended, now);
+        self.ended.pop_over(WATCH_EVENTS_MAX);
+        let has_later = |own: &ByAge<u64>| own.values.get(&id).is_some_and(|&(_, has)| has > ended);
+        let holders = self.present.iter().filter(|(_, own)| has_later(own));
+        holders.map(|(replica, _)| *replica).collect()
+    }
+}
+
+/// Identifies the lease of a held tuple by the event of its write.
+fn lease_of(event: &JournalEvent) -> Option<EventId> {
+    is_held_tuple(event).then(|| (hash_of(event, None), Written))
+}
+
 /// All versions of a held tuple share its write and its removal, because a replica that has missed
 /// some reports another one. A watch of a key needs each version, and compares them itself.
 fn id_of(event: &JournalEvent) -> EventId {
     let version = (!is_held_tuple(event) || event.change == Renewed).then(|| event.id.version());
+    (hash_of(event, version), event.change)
+}
+
+fn hash_of(event: &JournalEvent, version: Option<u64>) -> Digest {
     let written = (
         event.id.at(0),
         version,
@@ -181,7 +264,7 @@ fn id_of(event: &JournalEvent) -> EventId {
         &event.tuple,
     );
     let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
-    (hasher.finish(), event.change)
+    hasher.finish()
 }
 
 fn is_held_tuple(event: &JournalEvent) -> bool {
@@ -253,7 +336,7 @@ mod tests {
 
     /// Each report has a replica, a version of one lease, and a change.
     fn events_of(reports: &[(u16, u64, JournalChange)]) -> Vec<WatchEvent> {
-        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"), true);
         for &(replica, version, change) in reports {
             tally.on_event(ReplicaId(replica), held(version, change), Time::ZERO);
         }
@@ -300,9 +383,85 @@ mod tests {
         }
     }
 
+    /// Returns each way to merge the reports of the replicas that keeps the order of each.
+    fn merges<T: Copy>(lists: &[&[T]]) -> Vec<Vec<T>> {
+        let mut all = Vec::new();
+        for (index, list) in lists.iter().enumerate() {
+            let Some((first, tail)) = list.split_first() else {
+                continue;
+            };
+            let mut rest = lists.to_vec();
+            rest[index] = tail;
+            let tails = merges(&rest).into_iter();
+            all.extend(tails.map(|tail| [vec![*first], tail].concat()));
+        }
+        if all.is_empty() {
+            all.push(Vec::new());
+        }
+        all
+    }
+
+    fn is_removal(event: &WatchEvent) -> bool {
+        matches!(event, WatchEvent::Journal(event) if event.change == Taken)
+    }
+
+    #[test]
+    fn r87_lease_that_returns_causes_a_warning_after_its_removal() {
+        let complete = [(0, 0, Written), (0, 0, Taken), (0, 2, Written)];
+        let also_complete = [(1, 0, Written), (1, 0, Taken), (1, 2, Written)];
+        let without_the_swap = [(1, 0, Written), (1, 2, Renewed)];
+        let liar = [(3, 0, Taken)];
+        for other in [&also_complete[..], &without_the_swap] {
+            for reports in merges(&[&complete, other, &liar]) {
+                let events = events_of(&reports);
+                let removal = events.iter().position(is_removal).expect("two report it");
+                let later = &events[removal..];
+                assert!(later.contains(&WatchEvent::Missed), "{reports:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn r87_second_end_of_a_lease_is_not_hidden() {
+        let complete = [
+            (0, 0, Written),
+            (0, 0, Taken),
+            (0, 2, Written),
+            (0, 2, Taken),
+        ];
+        let also_complete = complete.map(|(_, version, change)| (1, version, change));
+        let without_the_swap = [(1, 0, Written), (1, 2, Renewed), (1, 2, Taken)];
+        for other in [&also_complete[..], &without_the_swap] {
+            let (before, ends): (Vec<_>, Vec<_>) = [&complete[..], other]
+                .concat()
+                .into_iter()
+                .partition(|&(_, version, change)| (version, change) != (2, Taken));
+            let known = events_of(&before).len();
+            let events = events_of(&[before, ends].concat());
+            let tells = |event| is_removal(event) || *event == WatchEvent::Missed;
+            assert!(events[known..].iter().any(tells), "{events:?}");
+        }
+    }
+
+    #[test]
+    fn r87_liar_alone_makes_no_lease_return() {
+        let honest = |replica| {
+            [
+                (replica, 0, Written),
+                (replica, 1, Renewed),
+                (replica, 1, Taken),
+            ]
+        };
+        let liar = [(3, 0, Taken), (3, 9, Written), (3, 10, Renewed)];
+        for reports in merges(&[&honest(0), &honest(1), &liar]) {
+            let events = events_of(&reports);
+            assert!(!events.contains(&WatchEvent::Missed), "{reports:?}");
+        }
+    }
+
     #[test]
     fn r87_further_reports_do_not_change_the_order_of_eviction() {
-        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"), true);
         let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
         let event = JournalEvent {
             signer: PublicKey([1; 32]),

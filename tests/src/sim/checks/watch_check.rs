@@ -36,7 +36,8 @@ pub struct WatchCheck {
     with_taken: bool,
     /// The correct replicas that have answered.
     answered: BTreeSet<ReplicaId>,
-    /// The correct replicas that have reported a gap, or answered after the start.
+    /// The correct replicas that have reported a gap or the return of a lease, or answered after
+    /// the start.
     gaps: BTreeSet<ReplicaId>,
     /// The changes that correct replicas have reported.
     reported: Vec<JournalEvent>,
@@ -98,7 +99,12 @@ impl WatchCheck {
         if is_late || page.has_gap {
             self.gaps.insert(from);
         }
-        self.reported.extend_from_slice(&page.events);
+        for change in &page.events {
+            if self.reported.iter().any(|end| returns(change, end)) {
+                self.gaps.insert(from);
+            }
+            self.reported.push(change.clone());
+        }
     }
 
     /// Checks an event. `faulty` is the number of faulty replicas. Returns the coverage mark of the
@@ -250,4 +256,15 @@ impl WatchCheck {
             && self.template.matches(&new.tuple)
             && policy.may_read(&self.client, &self.space, new.attributes.as_ref())
     }
+}
+
+/// Returns whether `change` writes a held tuple again that `end` has removed.
+fn returns(change: &JournalEvent, end: &JournalEvent) -> bool {
+    (end.change, change.change) == (Taken, Written)
+        && change.leased_at_ms.is_some()
+        && !change.id.is_key()
+        && change.id.version() > end.id.version()
+        && change.id.at(0) == end.id.at(0)
+        && change.leased_at_ms == end.leased_at_ms
+        && change.tuple == end.tuple
 }
