@@ -420,6 +420,13 @@ impl fmt::Display for RunParams {
             let removals = self.setup.limits.journal_removals;
             writeln!(f, "  keys and watches; journals keep {removals} removals")?;
         }
+        if !self.speeds.is_empty() {
+            writeln!(
+                f,
+                "  inputs take time; speeds in thousandths: {:?}",
+                self.speeds
+            )?;
+        }
         if self.reconfigures {
             writeln!(f, "  its configuration changes after the fault stage")?;
         }
