@@ -629,7 +629,7 @@ impl Replica {
                 if let Some(held) = writes::admit_fetched(ctx, by, &id, content)
                     && self.store_copy(by, &held).is_err()
                 {
-                    self.repair.on_fetched_over_quota(&mut self.ctx, from, &id);
+                    self.repair.anti_entropy.skip_creator_of(from, &id);
                 }
                 self.repair.anti_entropy.note_answer(from);
             }

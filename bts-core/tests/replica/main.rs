@@ -35,6 +35,7 @@ mod ranks;
 mod reads;
 mod reconfigurer;
 mod recover;
+mod reflection;
 mod rescue;
 mod reservations;
 mod restart;

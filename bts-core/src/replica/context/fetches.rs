@@ -1,5 +1,9 @@
 //! Fetches: requests to peers for what this replica lacks. Each fetch counts against the
 //! limit of the client or peer whose message made it necessary.
+//!
+//! A fetch goes to all peers, so no sender may control how often it is repeated. It ends
+//! only when its item has arrived or its tries are used up, and each replica can restart its backoff
+//! only once.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +35,8 @@ const REPEATED_AT_ONCE: usize = 64;
 struct Fetch {
     /// The client or peer whose message made the fetch necessary.
     by: Principal,
+    /// The replicas that have named the item.
+    named_by: ReplicaSet,
     tries: u32,
     again_at: Time,
 }
@@ -116,13 +122,14 @@ impl Context {
         if let Some(open) = self.fetches.open.get_mut(&target) {
             let is_for_a_client = matches!(open.by, Principal::Client(_));
             if !is_for_a_client || matches!(by, Principal::Client(_)) {
-                // Another peer names the same item, so the fetch becomes due earlier. Otherwise a
-                // faulty peer could name the item before it exists, and the backoff would delay the
-                // fetch.
-                if open.by != by && matches!(by, Principal::Replica(_)) && open.again_at > again_at
+                // Another peer names the same item, so the backoff restarts. Otherwise a faulty peer
+                // could name the item before it exists, and the backoff would delay the fetch.
+                if let Principal::Replica(peer) = by
+                    && open.named_by.insert(peer)
                 {
-                    open.again_at = again_at;
-                    self.effects.arm(Timer::Fetch(target), again_at);
+                    open.tries = 0;
+                    open.again_at = open.again_at.min(again_at);
+                    self.effects.arm(Timer::Fetch(target), open.again_at);
                 }
                 return FetchOutcome::AlreadyOpen;
             }
@@ -135,8 +142,13 @@ impl Context {
             return FetchOutcome::OverLimit;
         }
         self.fetches.open_of.add(charged_to, 1);
+        let named_by = match by {
+            Principal::Replica(peer) => peer.into(),
+            Principal::Client(_) => ReplicaSet::default(),
+        };
         let fetch = Fetch {
             by,
+            named_by,
             tries: 0,
             again_at,
         };

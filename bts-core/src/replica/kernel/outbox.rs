@@ -47,9 +47,9 @@ pub(crate) enum MatchReply {
     NewMatch(Box<Candidate>),
 }
 
-/// A vote whose record is durable.
+/// A vote whose record is durable, and the peers that it goes to.
 #[derive(Debug)]
-pub(crate) struct DurableVote(VoteKind, Statement);
+pub(crate) struct DurableVote(VoteKind, Statement, ReplicaSet);
 
 impl DurableVote {
     pub(crate) fn kind(&self) -> VoteKind {
@@ -58,6 +58,10 @@ impl DurableVote {
 
     pub(crate) fn id(&self) -> &VersionId {
         &self.1.id
+    }
+
+    pub(crate) fn recipients(&self) -> ReplicaSet {
+        self.2
     }
 
     pub(super) fn into_parts(self) -> (VoteKind, Statement) {
@@ -69,7 +73,7 @@ impl DurableVote {
 #[derive(Debug)]
 enum Unsynced {
     Message(Outgoing),
-    Vote(VoteKind, Statement),
+    Vote(VoteKind, Statement, ReplicaSet),
 }
 
 impl Unsynced {
@@ -106,12 +110,12 @@ impl Outbox {
         (self.last, self.synced) = (lsn, lsn);
     }
 
-    /// Appends the record of a mutation, and returns its number. A vote is released when its record
-    /// is durable.
-    pub(super) fn log(&mut self, mutation: &Mutation) -> Lsn {
+    /// Appends the record of a mutation, and returns its number. A vote goes to `peers` when its
+    /// record is durable.
+    pub(super) fn log(&mut self, mutation: &Mutation, peers: ReplicaSet) -> Lsn {
         self.last = Lsn(self.last.0 + 1);
         if let Some((kind, statement)) = mutation.vote() {
-            self.hold_vote(kind, statement);
+            self.hold_vote(kind, statement, peers);
         }
         self.records.push((self.last, mutation.to_record()));
         self.last
@@ -134,8 +138,8 @@ impl Outbox {
         self.ready.push(message);
     }
 
-    pub(super) fn hold_vote(&mut self, kind: VoteKind, statement: Statement) {
-        self.hold(Unsynced::Vote(kind, statement));
+    pub(super) fn hold_vote(&mut self, kind: VoteKind, statement: Statement, to: ReplicaSet) {
+        self.hold(Unsynced::Vote(kind, statement, to));
     }
 
     fn hold(&mut self, held: Unsynced) {
@@ -162,7 +166,9 @@ impl Outbox {
     fn release(&mut self, held: Unsynced) {
         match held {
             Unsynced::Message(message) => self.ready.push(message),
-            Unsynced::Vote(kind, statement) => self.votes.push(DurableVote(kind, statement)),
+            Unsynced::Vote(kind, statement, to) => {
+                self.votes.push(DurableVote(kind, statement, to))
+            }
         }
     }
 }

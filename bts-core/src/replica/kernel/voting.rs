@@ -106,13 +106,17 @@ impl Kernel {
         self.log(&Mutation::CommitVote(prepared));
     }
 
-    /// Signs votes together, and sends them to all peers. Returns them, so that the replica can
+    /// Signs votes together, and sends them to these peers. Returns them, so that the replica can
     /// count its own votes.
-    pub(crate) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
+    pub(crate) fn send_votes(
+        &mut self,
+        votes: Vec<DurableVote>,
+        to: ReplicaSet,
+    ) -> Vec<VerifiedVote> {
         let votes = votes.into_iter().map(DurableVote::into_parts).collect();
         let generation = self.configuration().generation().number;
         let (batch, own) = VoteBatch::sign(&self.signer, self.me, generation, votes);
-        for peer in self.peers().iter() {
+        for peer in to.iter() {
             let votes = PeerMessage::Votes(batch.clone());
             self.outbox.send_durable(Outgoing::Peer(peer, votes));
         }
@@ -132,10 +136,11 @@ impl Kernel {
         self.send_to(to, &message);
     }
 
-    /// Queues this replica's votes in an instance again. [`Kernel::take_votes`] returns them.
-    pub(crate) fn requeue_votes(&mut self, id: &VersionId) {
+    /// Queues this replica's votes in an instance again, for these peers. [`Kernel::take_votes`]
+    /// returns them.
+    pub(crate) fn requeue_votes(&mut self, id: &VersionId, to: ReplicaSet) {
         for (kind, statement) in self.state.acceptor(id).votes(id) {
-            self.outbox.hold_vote(kind, statement);
+            self.outbox.hold_vote(kind, statement, to);
         }
     }
 

@@ -200,19 +200,6 @@ impl Repair {
         self.anti_entropy.note_answer(from);
         instances.on_take_fetched(ctx, take);
     }
-
-    /// Stops fetching a version, because it does not fit on the disk or in its creator's quotas.
-    /// The replica fetches the version again if something needs it.
-    pub(super) fn on_fetched_over_quota(
-        &mut self,
-        ctx: &mut Context,
-        from: ReplicaId,
-        id: &VersionId,
-    ) {
-        self.anti_entropy.skip_creator_of(from, id);
-        let open: Vec<_> = ctx.fetches.contents_of(id).cloned().collect();
-        open.iter().for_each(|target| ctx.close_fetch(target));
-    }
 }
 
 fn fetch_reply(ctx: &Context, instances: &Instances, target: &FetchTarget) -> Option<FetchReply> {

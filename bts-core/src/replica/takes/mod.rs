@@ -234,7 +234,7 @@ impl Instances {
                 }
             }
             // The replica may have stopped before it sent these votes.
-            ctx.kernel.requeue_votes(&id);
+            ctx.kernel.requeue_votes(&id, ctx.kernel.peers());
             if let Some((promise, takes)) = promise {
                 self.add_promise(ctx, promise, takes);
             }
@@ -267,12 +267,11 @@ impl Instances {
         ctx.effects.arm(Timer::Repeat(peer), ctx.now);
     }
 
-    /// Resends this replica's promise and proposal in an instance to peers. Its votes go to all
-    /// peers with the next batch.
+    /// Resends this replica's promise, proposal and votes in an instance to these peers.
     fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: ReplicaSet) {
         ctx.kernel.send_promise(id, to);
         self.repeat_proposal(ctx, id, to);
-        ctx.kernel.requeue_votes(id);
+        ctx.kernel.requeue_votes(id, to);
     }
 
     /// Sets the timers of an instance in which the replica waits. It repeats its messages

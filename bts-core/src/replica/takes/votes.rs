@@ -66,25 +66,24 @@ impl UnsentVotes {
 }
 
 impl Instances {
-    /// Sends the durable votes if it is time. Returns whether it sent any.
+    /// Sends a batch of durable votes with the same recipients, if it is time. Returns whether it
+    /// sent one.
     pub(in crate::replica) fn send_votes(&mut self, ctx: &mut Context) -> bool {
         for vote in ctx.kernel.take_votes() {
             self.queue_vote(ctx, vote);
         }
-        if self.unsent.votes.is_empty() {
+        let Some(to) = self.unsent.votes.first().map(DurableVote::recipients) else {
             return false;
-        }
+        };
         if self.unsent.send_at > ctx.now {
             ctx.effects.arm(Timer::Votes, self.unsent.send_at);
             return false;
         }
-        let rest = self
-            .unsent
-            .votes
-            .split_off(self.unsent.votes.len().min(VOTES_PER_BATCH_MAX));
-        let votes = std::mem::replace(&mut self.unsent.votes, rest);
+        let fits = |vote: &mut DurableVote| vote.recipients() == to;
+        let votes = self.unsent.votes.extract_if(.., fits);
+        let votes = votes.take(VOTES_PER_BATCH_MAX).collect();
         self.unsent.sent_at = ctx.now;
-        let own = ctx.kernel.send_votes(votes);
+        let own = ctx.kernel.send_votes(votes, to);
         self.count_votes(ctx, ctx.options.id, own);
         true
     }
