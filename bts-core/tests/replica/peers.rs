@@ -7,7 +7,7 @@ use bts_core::message::{ClientBody, FetchTarget, PeerMessage};
 use bts_core::replica::Input;
 
 use crate::queries::ACK;
-use crate::signed_messages::{applied, task, vote_request_with};
+use crate::signed_messages::{applied, collected, task, vote_request_with};
 use crate::support::{ALL, BALLOT_TIMEOUT, World};
 
 #[test]
@@ -243,6 +243,33 @@ fn peers_open_fetches_are_repeated_to_a_new_peer_in_several_steps() {
     assert!((1..count / 2).contains(&fetched(&world)));
     world.pass_ms(1);
     assert!(fetched(&world) >= count);
+}
+
+/// E5: each peer announces as many decisions as it may, all about versions that the replica has not
+/// reached. The replica must still be able to ask about the versions before.
+#[test]
+fn peers_e5_later_versions_leave_room_to_fetch_the_current_ones() {
+    let (mut world, client, target) = World::with_entry(&[0]);
+    let hash = world.hash(&client.take(&target, 1));
+    let id_of = |peer: u16, number: u64| client.id_in("jobs", u64::from(peer) * 10_000 + number);
+    for peer in 1..4 {
+        for number in 1..=FETCHES_PER_SENDER_MAX as u64 {
+            let items = vec![(number, id_of(peer, number).at(1), hash)];
+            world.peer(peer, 0, applied(number - 1, items));
+        }
+    }
+    // Meanwhile the entries have ended, and the peers have collected all their decisions.
+    for _ in 0..10 {
+        world.pass_ms(100);
+        for (_, peer, message) in std::mem::take(&mut world.wire) {
+            if let PeerMessage::Fetch(FetchTarget::Decision(id)) = message {
+                world.peer(peer, 0, collected(&id));
+            }
+        }
+    }
+    for peer in 1..4 {
+        assert!(world.is_removed(&client, 0, &id_of(peer, 1)), "s{peer}");
+    }
 }
 
 /// A step must stay short, however many instances are pending.

@@ -1,12 +1,14 @@
 //! H11: faulty peers repeat a message, so that a correct replica floods the others. These
 //! share their time among their peers, so its votes would wait behind the flood.
 
+use bts_core::consensus::certificate::VoteKind;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{FetchReply, PeerMessage};
+use bts_core::limits::{FETCHES_PER_SENDER_MAX, TAKES_PER_INSTANCE_MAX};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage};
 use bts_core::replica::Input;
 use bts_core::tuple::{Field, Tuple};
 
-use crate::signed_messages::{Client, Target, applied, collected, task};
+use crate::signed_messages::{Client, Target, applied, collected, jobs, task};
 use crate::support::{Plan, World};
 
 /// The faulty peers of replica 0.
@@ -77,21 +79,84 @@ fn reflection_h11_liars_announce_a_decision_again() {
     });
 }
 
-/// The liar names a content in a promise. It waits until the replica has asked all its peers, and
-/// then sends the content, which does not fit.
+/// The replica needs a content for its commit vote, and looks for it after each message of the
+/// liar. The liar sends the content, which does not fit.
 #[test]
-fn reflection_h11_liar_names_a_content_that_does_not_fit() {
+fn reflection_h11_liar_sends_a_content_that_does_not_fit() {
     let (mut world, client, _) = with_entry(|plan| plan.limits.stored_bytes_per_client = 10_000);
     let long = Tuple(vec![Field::Bytes(vec![0; 30_000])]);
     let target = world.target(client.entry(2, long));
     let take = client.take(&target, 1);
+    world.votes(&[1, 2, 3, 4, 5], 0, VoteKind::Prepare, 1, &take);
+    let reply = FetchReply::Take(take.clone());
+    world.peer(LIARS[0], 0, PeerMessage::FetchReply(reply));
     assert_not_reflected(&mut world, is_fetch, |world, _| {
-        world.promises(&LIARS[..1], 0, 1, &take);
+        world.votes(&LIARS[..1], 0, VoteKind::Prepare, 1, &take);
         world.pass_ms(200);
         let reply = FetchReply::Content(target.id.clone(), target.content.clone());
         world.peer(LIARS[0], 0, PeerMessage::FetchReply(reply));
     });
     assert!(!world.is_held(&client, 0, &target));
+}
+
+/// The liar has as many fetches as it may have. It names the item of a client's fetch, so that the
+/// client can open this fetch again.
+#[test]
+fn reflection_h11_liar_takes_over_the_fetch_of_a_client() {
+    let (mut world, client, target) = with_entry(|_| {});
+    let hash = world.hash(&client.take(&target, 1));
+    for number in 0..FETCHES_PER_SENDER_MAX as u64 {
+        let items = vec![(number + 1, client.id_in("invented", number), hash)];
+        world.peer(LIARS[0], 0, applied(number, items));
+    }
+    let is_hinted = |message: &PeerMessage| match message {
+        PeerMessage::Fetch(FetchTarget::Decision(id)) => *id.space() == jobs(),
+        _ => false,
+    };
+    assert_not_reflected(&mut world, is_hinted, |world, _| {
+        let id = target.id.clone();
+        world.send(&client, 0, ClientBody::RemovalHint { id });
+        world.peer(LIARS[0], 0, collected(&target.id));
+        world.pass_ms(200);
+    });
+}
+
+/// One take would end the fetches of all these versions and contents, and the liar could go on with
+/// the next entry.
+#[test]
+fn reflection_h11_liar_invents_versions_and_contents_of_an_entry() {
+    let (mut world, client, target) = with_entry(|_| {});
+    let hash = world.hash(&client.take(&target, 1));
+    assert_not_reflected(&mut world, is_fetch, |world, number| {
+        let invented = target.id.at(number + 1);
+        let items = vec![(number + 1, invented.clone(), hash)];
+        world.peer(LIARS[0], 0, applied(number, items));
+        world.peer(LIARS[0], 0, collected(&invented));
+        let other = world.target(client.entry(1, task(1_000 + number)));
+        world.promises(&LIARS[..1], 0, 1, &client.take(&other, number));
+        world.pass_ms(200);
+    });
+}
+
+/// A client has sent the replica as many take requests as it keeps, and the votes are for a worse
+/// one. If the replica dropped that one on arrival, it would ask all peers for it without end.
+#[test]
+fn reflection_h11_fetched_take_request_is_kept() {
+    for kind in [VoteKind::First, VoteKind::Commit] {
+        let (mut world, client, target) = with_entry(|_| {});
+        for number in 0..TAKES_PER_INSTANCE_MAX as u64 {
+            world.ask_vote(&client, 0, &client.take(&target, number));
+        }
+        let longer = Tuple(vec![Field::Bytes(vec![0; 1_000])]);
+        let take = client.take_and_replace(&target, 9, longer);
+        world.votes(&[1, 2, 3, 4, 5], 0, kind, 0, &take);
+        world.pass_ms(200);
+        let reply = FetchReply::Take(take);
+        world.peer(VICTIM, 0, PeerMessage::FetchReply(reply));
+        world.wire.clear();
+        world.pass_ms(200);
+        assert_eq!(world.sent(is_fetch), 0, "{kind:?}");
+    }
 }
 
 #[test]

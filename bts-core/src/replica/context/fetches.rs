@@ -1,9 +1,9 @@
 //! Fetches: requests to peers for what this replica lacks. Each fetch counts against the
 //! limit of the client or peer whose message made it necessary.
 //!
-//! A fetch goes to all peers, so no sender may control how often it is repeated. It ends
-//! only when its item has arrived or its tries are used up, and each replica can restart its backoff
-//! only once.
+//! No peer may control how many fetches the others get. So a fetch ends only when its item
+//! has arrived or its tries are used up, and each peer can restart its backoff only once. And on the
+//! word of a peer, the others are asked only for the next decision of an entry.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,9 @@ const RESUME_AFTER: Span = Span::from_millis(10);
 /// Number of timeouts after which the replica gives up a fetch. The exception is the fetch of a
 /// decision that a replica has mentioned: this fetch continues, and its delay stops doubling.
 const FETCH_TRIES: u32 = 9;
+/// Limit on the open fetches of a sender, above which it can add none for later decisions. Each of
+/// these can end only after a fetch for the next decision of its entry, which needs room too.
+const LATER_DECISIONS_MAX: usize = FETCHES_PER_SENDER_MAX / 2;
 /// Number of fetches that one step repeats to a peer that has connected.
 const REPEATED_AT_ONCE: usize = 64;
 
@@ -83,9 +86,9 @@ pub(in crate::replica) enum FetchOutcome {
 }
 
 impl Context {
-    /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later.
-    /// If no peer mentioned it, asks all peers at once. Opens no fetch if `by` has reached its
-    /// limit.
+    /// Requests a missing item. Asks the peer that mentioned the item at once, and the
+    /// [`Self::sources_of`] it later. If no peer mentioned it, asks all peers at once. Opens no fetch
+    /// if `by` has reached its limit.
     pub(in crate::replica) fn fetch(&mut self, target: FetchTarget, by: Principal) {
         if self.fetch_after(target.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
             return;
@@ -111,7 +114,7 @@ impl Context {
         }
     }
 
-    /// Requests a missing item from all peers after `delay`, if the replica still lacks it then.
+    /// Requests a missing item after `delay`, if the replica still lacks it then.
     pub(in crate::replica) fn fetch_after(
         &mut self,
         target: FetchTarget,
@@ -133,14 +136,19 @@ impl Context {
                 }
                 return FetchOutcome::AlreadyOpen;
             }
-            self.close_fetch(&target);
         }
         let Some(charged_to) = self.key_of(by) else {
             return FetchOutcome::OverLimit;
         };
-        if self.fetches.open_of.of(&charged_to) >= FETCHES_PER_SENDER_MAX {
+        let limit = match target {
+            FetchTarget::Decision(_) if !self.is_next_decision(&target) => LATER_DECISIONS_MAX,
+            _ => FETCHES_PER_SENDER_MAX,
+        };
+        if self.fetches.open_of.of(&charged_to) >= limit {
             return FetchOutcome::OverLimit;
         }
+        // A peer takes over the fetch of a client, which would end after a few tries.
+        self.close_fetch(&target);
         self.fetches.open_of.add(charged_to, 1);
         let named_by = match by {
             Principal::Replica(peer) => peer.into(),
@@ -173,10 +181,10 @@ impl Context {
         }
     }
 
-    /// Returns whether this peer may cause more fetches.
+    /// Returns whether this peer may cause more fetches of any kind.
     pub(in crate::replica) fn may_fetch_for(&self, peer: ReplicaId) -> bool {
         let key = self.options.configuration.key_of(peer);
-        key.is_none_or(|key| self.fetches.open_of.of(&key) < FETCHES_PER_SENDER_MAX)
+        key.is_none_or(|key| self.fetches.open_of.of(&key) < LATER_DECISIONS_MAX)
     }
 
     /// Repeats all open fetches to a peer that has just connected, a few in each tick.
@@ -225,8 +233,26 @@ impl Context {
             return self.close_fetch(target);
         }
         fetch.again_at = self.now + FETCH_AGAIN.doubled(fetch.tries);
-        let at = fetch.again_at;
+        let (at, named_by) = (fetch.again_at, fetch.named_by);
         self.effects.arm(Timer::Fetch(target.clone()), at);
-        self.broadcast(&PeerMessage::Fetch(target.clone()));
+        let sources = self.sources_of(target, named_by);
+        self.send_peers(sources, &PeerMessage::Fetch(target.clone()));
+    }
+
+    /// Returns the peers to ask for an item. A correct peer that has named it can send it, or has
+    /// collected it. Then the replica needs the next decision of the entry, and may need `f+1`
+    /// answers about it.
+    fn sources_of(&self, target: &FetchTarget, named_by: ReplicaSet) -> ReplicaSet {
+        let is_only_of_peers = !named_by.is_empty() && !named_by.contains(self.options.id);
+        if is_only_of_peers && !self.is_next_decision(target) {
+            named_by
+        } else {
+            self.kernel.peers()
+        }
+    }
+
+    /// Returns whether the item is the decision about the current version of its entry.
+    fn is_next_decision(&self, target: &FetchTarget) -> bool {
+        matches!(target, FetchTarget::Decision(id) if *id == self.state().current(id))
     }
 }

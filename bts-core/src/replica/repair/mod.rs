@@ -130,21 +130,20 @@ impl Repair {
         }
         // The limit on open fetches also limits the memory for peers' reports of collected
         // decisions.
-        if ctx.fetches.contains(&target) {
-            ctx.kernel.note_collected_range(from, id, until);
+        if !ctx.fetches.contains(&target) {
+            return false;
         }
+        ctx.kernel.note_collected_range(from, id, until);
         let current = ctx.state().current(id);
-        if !ctx.kernel.peers_collected_entry(id) {
-            // A later decision may have waited for this report.
-            ctx.deferred_for_version.wake(id);
-        } else if *id == current {
+        if *id != current {
+            // Versions are removed in order. Some peers may still keep the decision about the
+            // current one, if its winner has not settled it.
+            ctx.fetch(FetchTarget::Decision(current), Principal::Replica(from));
+        } else if ctx.kernel.peers_collected_entry(id) {
             return true;
-        } else {
-            // Some peers may still keep the decision about the current version, if its winner has
-            // not settled it.
-            let earlier = FetchTarget::Decision(current);
-            ctx.fetch(earlier, Principal::Replica(from));
         }
+        // A later decision may have waited for this report.
+        ctx.deferred_for_version.wake(id);
         false
     }
 

@@ -130,7 +130,7 @@ impl Pending {
     }
 
     /// If too many take requests are known, drops and returns the one that a recovery would choose
-    /// last. Keeps the one that got this replica's first vote.
+    /// last. Keeps the one that got this replica's first vote, and the one that a certificate names.
     pub(super) fn drop_worst_take(
         &mut self,
         ctx: &Context,
@@ -139,10 +139,13 @@ impl Pending {
         if self.takes.len() <= TAKES_PER_INSTANCE_MAX {
             return None;
         }
-        let others = self
-            .takes
-            .values()
-            .filter(|take| Some(take.hash()) != first);
+        let votes = &self.instance.votes;
+        let certificate = votes
+            .decision(ctx.size)
+            .or_else(|| votes.prepared(ctx.size));
+        let needed = [first, certificate.map(|votes| votes.statement().hash)];
+        let others = self.takes.values();
+        let others = others.filter(|take| !needed.contains(&Some(take.hash())));
         let worst = others.max_by_key(|take| total_rank(ctx, take))?.hash();
         self.takes.remove(&worst)
     }
