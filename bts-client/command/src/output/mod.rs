@@ -97,12 +97,21 @@ impl Output {
             let Some(item) = item else {
                 return Ok(Exit::Done);
             };
-            let text = self.escaped(&line(item));
-            let output = *self;
-            if !interruptible(move || output.write(text.as_bytes())).await? {
+            if !self.many_lines([line(item)]).await? {
                 return Ok(Exit::Done);
             }
         }
+    }
+
+    /// Prints a part of an output that may fill a pipe, so that Ctrl-C still works. Returns false if
+    /// the reader has closed the pipe.
+    pub(crate) async fn many_lines(
+        &self,
+        lines: impl IntoIterator<Item = String>,
+    ) -> Result<bool, Failure> {
+        let text: String = lines.into_iter().map(|line| self.escaped(&line)).collect();
+        let output = *self;
+        interruptible(move || output.write(text.as_bytes())).await
     }
 
     pub(crate) fn show_value(&self, value: Option<&Field>) -> String {

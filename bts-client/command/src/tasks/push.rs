@@ -72,13 +72,14 @@ async fn push_lines(
             let id = old.id();
             output.message(&format!("task {id} exists already, so nothing was added"));
         }
-        output.lines(handles.iter().map(|handle| {
+        let ids = handles.iter().map(|handle| {
             if output.json {
                 json!({ "id": handle.id(), "new": handle.is_new() }).to_string()
             } else {
                 handle.id().into()
             }
-        }))?;
+        });
+        output.many_lines(ids).await?;
     }
     reading.check().map(|()| Exit::Done)
 }

@@ -10,6 +10,8 @@ use crate::output::Output;
 
 /// Maximum number of concurrent listings.
 const CONCURRENT: usize = 8;
+/// Number of sorted tuples that are printed with one write.
+const PRINTED_AT_ONCE: usize = 64;
 /// Every dump says this, because a client cannot see all that its dump lacks.
 const OMITTED: &str = "a dump has only the fields of the tuples that this client may read. It omits keys, counters, logs, locks, \
     authors, access lists and TTLs, and its tasks cannot be loaded again. `bts backup` saves everything";
@@ -31,7 +33,7 @@ pub(crate) async fn run<M: Mode>(
         match found {
             // Prints large tuples immediately, because keeping them for sorting could fill the
             // memory.
-            Ok(tuple) if tuple.check().is_err() => list.add(&tuple)?,
+            Ok(tuple) if tuple.check().is_err() => list.add(&[tuple]).await?,
             Ok(tuple) => tuples.push(tuple),
             // One malicious writer must not prevent the dump of the other tuples.
             Err(error @ Error::Unreadable { .. }) => {
@@ -45,8 +47,10 @@ pub(crate) async fn run<M: Mode>(
         }
     }
     tuples.sort_unstable();
-    tuples.iter().try_for_each(|tuple| list.add(tuple))?;
-    list.end()?;
+    for part in tuples.chunks(PRINTED_AT_ONCE) {
+        list.add(part).await?;
+    }
+    list.end().await?;
     output.message(OMITTED);
     Ok(exit)
 }
@@ -59,21 +63,25 @@ struct List<'a> {
 }
 
 impl List<'_> {
-    fn add(&mut self, tuple: &Tuple) -> Result<(), Failure> {
-        match (self.last.replace(self.output.show(tuple)), self.output.json) {
-            (None, true) => self.output.line("["),
-            (None, false) => Ok(()),
-            (Some(line), true) => self.output.line(&(line + ",")),
-            (Some(line), false) => self.output.line(&line),
-        }
+    async fn add(&mut self, tuples: &[Tuple]) -> Result<(), Failure> {
+        let lines = tuples.iter().filter_map(|tuple| {
+            match (self.last.replace(self.output.show(tuple)), self.output.json) {
+                (None, true) => Some("[".into()),
+                (Some(line), true) => Some(line + ","),
+                (line, false) => line,
+            }
+        });
+        let lines: Vec<_> = lines.collect();
+        self.output.many_lines(lines).await.map(drop)
     }
 
-    fn end(self) -> Result<(), Failure> {
-        match (self.last, self.output.json) {
-            (None, true) => self.output.line("[]"),
-            (None, false) => Ok(()),
-            (Some(line), true) => self.output.lines([&line, "]"]),
-            (Some(line), false) => self.output.line(&line),
-        }
+    async fn end(self) -> Result<(), Failure> {
+        let lines = match (self.last, self.output.json) {
+            (None, true) => vec!["[]".into()],
+            (None, false) => Vec::new(),
+            (Some(line), true) => vec![line, "]".into()],
+            (Some(line), false) => vec![line],
+        };
+        self.output.many_lines(lines).await.map(drop)
     }
 }

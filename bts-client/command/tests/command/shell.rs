@@ -365,10 +365,27 @@ fn shell_interrupted_command_takes_no_tuple() {
 #[cfg(target_os = "linux")]
 #[test]
 fn shell_listing_is_interrupted_while_its_reader_stalls() {
-    let script = r#"bts out "(\"$(printf %0120000d 0)\")"; mkfifo pipe
-        bts rdp --all '(_)' > pipe 2> log & echo $! > pid
-        exec 3< pipe; head -c 1 <&3; kill $!; eventually 'dead pid'; code wait $!"#;
-    crate::shell_tasks::step(&Site::start(), script, "(code 130\n");
+    let site = Site::start();
+    crate::shell_tasks::step(&site, r#"bts out "(\"$(printf %0120000d 0)\")""#, "");
+    for listing in ["rdp --all '(_)'", "dump"] {
+        let script = format!(
+            "rm -f pipe; mkfifo pipe; bts {listing} > pipe 2> log & echo $! > pid
+            exec 3< pipe; head -c 1 <&3; kill $!; eventually 'dead pid'; code wait $!"
+        );
+        crate::shell_tasks::step(&site, &script, "(code 130\n");
+    }
+}
+
+/// Another writer has filled the pipe.
+#[cfg(target_os = "linux")]
+#[test]
+fn shell_push_is_interrupted_while_its_reader_stalls() {
+    let script = r"mkfifo pipe; exec 3<> pipe
+        dd if=/dev/zero of=pipe oflag=nonblock bs=4096 2> log || true
+        echo task | bts tasks push stalled > pipe 2> log & echo $! > pid
+        eventually 'bts tasks ls | grep -q stalled'
+        kill $!; eventually 'dead pid'; code wait $!";
+    crate::shell_tasks::step(&Site::start(), script, "code 130\n");
 }
 
 #[test]
