@@ -772,6 +772,7 @@ impl Replica {
         self.end_instance(id);
         if let Some(replacement) = decided.replacement() {
             self.on_present(&replacement);
+            self.ctx.on_current(&replacement.id);
         }
         if let Some(next) = key::neighbor_in_log(id, 1) {
             // The entry belongs to a client's append-only log, whose next index can be written from

@@ -272,6 +272,23 @@ fn peers_e5_later_versions_leave_room_to_fetch_the_current_ones() {
     }
 }
 
+/// E5: the replica has long asked only one peer about version 1. When it reaches this version, it
+/// asks the others soon, because it may need `f+1` answers.
+#[test]
+fn peers_e5_version_that_becomes_current_is_asked_of_all() {
+    let (mut world, client, first) = World::with_entry(&[0]);
+    let swap = world.decision(&client.take_and_replace(&first, 0, task(2)));
+    let second = world.replacement_of(&swap);
+    let hash = world.hash(&client.take(&second, 1));
+    world.peer(1, 0, applied(0, vec![(1, second.id.clone(), hash)]));
+    world.pass_ms(60_000);
+    world.wire.clear();
+    world.decide(&[0], &swap);
+    world.pass_ms(200);
+    let fetch = PeerMessage::Fetch(FetchTarget::Decision(second.id));
+    assert!(world.wire.contains(&(0, 2, fetch)));
+}
+
 /// A step must stay short, however many instances are pending.
 #[test]
 fn peers_pending_instances_are_repeated_to_a_new_peer_in_several_steps() {

@@ -121,7 +121,6 @@ impl Context {
         by: Principal,
         delay: Span,
     ) -> FetchOutcome {
-        let again_at = self.now + delay;
         if let Some(open) = self.fetches.open.get_mut(&target) {
             let is_for_a_client = matches!(open.by, Principal::Client(_));
             if !is_for_a_client || matches!(by, Principal::Client(_)) {
@@ -130,9 +129,7 @@ impl Context {
                 if let Principal::Replica(peer) = by
                     && open.named_by.insert(peer)
                 {
-                    open.tries = 0;
-                    open.again_at = open.again_at.min(again_at);
-                    self.effects.arm(Timer::Fetch(target), open.again_at);
+                    self.restart_backoff(target, delay);
                 }
                 return FetchOutcome::AlreadyOpen;
             }
@@ -150,6 +147,7 @@ impl Context {
         // A peer takes over the fetch of a client, which would end after a few tries.
         self.close_fetch(&target);
         self.fetches.open_of.add(charged_to, 1);
+        let again_at = self.now + delay;
         let named_by = match by {
             Principal::Replica(peer) => peer.into(),
             Principal::Client(_) => ReplicaSet::default(),
@@ -163,6 +161,22 @@ impl Context {
         self.fetches.open.insert(target.clone(), fetch);
         self.effects.arm(Timer::Fetch(target), again_at);
         FetchOutcome::Opened
+    }
+
+    /// Notes that a swap has made this version current. If the replica fetches its decision, it now
+    /// asks all peers, without the backoff of its earlier tries.
+    pub(in crate::replica) fn on_current(&mut self, id: &VersionId) {
+        self.restart_backoff(FetchTarget::Decision(id.clone()), FETCH_AGAIN);
+    }
+
+    /// Repeats a fetch after `delay` at the latest, if it is open.
+    fn restart_backoff(&mut self, target: FetchTarget, delay: Span) {
+        let Some(open) = self.fetches.open.get_mut(&target) else {
+            return;
+        };
+        open.tries = 0;
+        open.again_at = open.again_at.min(self.now + delay);
+        self.effects.arm(Timer::Fetch(target), open.again_at);
     }
 
     pub(in crate::replica) fn close_fetch(&mut self, target: &FetchTarget) {
@@ -239,9 +253,10 @@ impl Context {
         self.send_peers(sources, &PeerMessage::Fetch(target.clone()));
     }
 
-    /// Returns the peers to ask for an item. A correct peer that has named it can send it, or has
-    /// collected it. Then the replica needs the next decision of the entry, and may need `f+1`
-    /// answers about it.
+    /// Returns the peers to ask for an item. Those that named it suffice for a content, because the
+    /// correct voters of a take request hold it, and name it in their promises. They suffice for a
+    /// later decision too: if they have collected it, the replica fetches the next decision of the
+    /// entry. For this one, it may need `f+1` answers.
     fn sources_of(&self, target: &FetchTarget, named_by: ReplicaSet) -> ReplicaSet {
         let is_only_of_peers = !named_by.is_empty() && !named_by.contains(self.options.id);
         if is_only_of_peers && !self.is_next_decision(target) {
