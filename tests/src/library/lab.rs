@@ -19,6 +19,7 @@ use super::ledger::Ledger;
 use super::network::Order;
 use super::plan::{Plan, WORKERS};
 use super::process::Process;
+use super::warnings::Warnings;
 use crate::kit::rng::Rng;
 
 /// The names of the queue of ordinary tasks, and of that of checked ones.
@@ -33,6 +34,7 @@ pub(super) struct Lab {
     pub(super) plan: Plan,
     /// Becomes true when the collection has ended.
     pub(super) is_over: watch::Sender<bool>,
+    pub(super) warnings: Warnings,
     began: Instant,
     configs: BTreeMap<&'static str, Config>,
     orders: mpsc::UnboundedSender<Order>,
@@ -72,6 +74,7 @@ impl Lab {
             rng: Mutex::new(Rng::new(plan.seed ^ 0x1ab)),
             plan,
             is_over: watch::Sender::new(false),
+            warnings: Warnings::default(),
             began: Instant::now(),
             configs,
             orders,

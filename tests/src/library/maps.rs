@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Batching, Map, Part};
+use bts_client::tasks::{Batching, JobPlan, Map, Part};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program, Queue};
 use super::ledger::{Behavior, Cancellation, Input, Submission};
-use super::plan::Length;
+use super::plan::{Length, Pressure};
 use super::pushes::draw_behavior;
 
 /// How long the tasks of a map that may crash stay without it. No process is silent for so long.
@@ -165,7 +165,9 @@ async fn job(lab: &Arc<Lab>) {
             let mut done = numbers.clone();
             done.retain(|number| program.lab.ledger().inputs[*number].result.is_some());
             let plan = run_job(&program, &queue, &done).await?.plan();
-            Ok::<_, Error>(plan.filter(|plan| plan.done != done.len() as u64))
+            let removed = excused_removals(&program.lab);
+            let is_short = |plan: &JobPlan| plan.done + plan.new.min(removed) != done.len() as u64;
+            Ok::<_, Error>(plan.filter(is_short))
         };
         match finishing.await {
             Ok(None) => program.lab.ledger().mark("job finished"),
@@ -193,9 +195,18 @@ async fn run_job(
         let mut ledger = program.lab.ledger();
         values.push(ledger.value_of(*number));
         ledger.inputs[*number].job_runs += 1;
+        ledger.inputs[*number].job_removals = excused_removals(&program.lab);
         ledger.inputs[*number].failed_at = None;
     }
     queue.map_job(JOB, values).await
+}
+
+/// Only full quotas may cost the job results, and only as many as it has warned of.
+fn excused_removals(lab: &Lab) -> u64 {
+    match lab.plan.pressure {
+        Pressure::None => 0,
+        _ => lab.warnings.results_removed_by(JOB),
+    }
 }
 
 fn add_inputs(lab: &Lab, is_short: bool) -> Vec<usize> {

@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `plan` | what a seed decides |
 //! | `network`, `process`, `lab` | the replicas, the machine of each program, and what the programs share |
-//! | `ledger` | what has really happened to each input, and the checks |
+//! | `ledger`, `warnings` | what has really happened to each input, what the library has warned of, and the checks |
 //! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile`, `dropped` | the programs |
 //! | `faults`, `stages` | the course of a run |
 //! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
@@ -40,6 +40,7 @@ mod process;
 mod pushes;
 mod sizes;
 mod stages;
+mod warnings;
 mod workers;
 
 use std::sync::Arc;
@@ -104,6 +105,7 @@ async fn simulate(plan: Plan, detail: Detail) -> Report {
         orders,
         detail != Detail::Nothing,
     ));
+    let _collecting = lab.warnings.collect();
     let violation = tokio::select! {
         biased;
         violation = lab.violation() => Some(violation),
