@@ -19,8 +19,9 @@ const HEADROOM_MAX: u64 = 128 * SEGMENT_BYTES;
 /// `headroom + headroom / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
-/// The smallest limit of a store: the smallest headroom, and some disk space for entries.
-pub(crate) const STORE_BYTES_MIN: u64 = 48 << 20;
+/// The smallest limit of a store: the smallest headroom with its margin, the two newest files, which
+/// are never compacted, and one segment of entries. A smaller store could stay low for ever.
+pub(crate) const STORE_BYTES_MIN: u64 = 64 << 20;
 /// Besides one snapshot of each replica, a change needs room for this many copies of a store
 /// the store itself, its initial state, and the results of two merges.
 const FURTHER_COPIES: u64 = 4;
@@ -172,7 +173,7 @@ mod tests {
         );
         assert_eq!(limit(Some(500), 0, 2400), 300);
         assert_eq!(limit(Some(100), 0, 2400), 100);
-        assert_eq!(limit(None, 0, 60), 48);
+        assert_eq!(limit(None, 0, 80), 64);
     }
 
     #[test]

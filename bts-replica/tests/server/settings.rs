@@ -78,7 +78,7 @@ fn settings_out_of_bounds_are_refused() {
             15,
             "1000 is out of range",
         ),
-        ("[limits]\nstore_bytes = 1000000", 15, "50331648 to"),
+        ("[limits]\nstore_bytes = 1000000", 15, "67108864 to"),
         (
             "[limits]\nlive_contents_per_writer = 1",
             15,

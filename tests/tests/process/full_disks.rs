@@ -12,7 +12,7 @@ use bts_tests::process::{Cluster, Deployment, TIMEOUT, until};
 use crate::NODE;
 
 /// The smallest size that a store can have.
-const STORE_BYTES: u64 = 48 << 20;
+const STORE_BYTES: u64 = 64 << 20;
 /// How long an operation waits for free disk space before the client gives up.
 const SHORT: Duration = Duration::from_secs(4);
 

@@ -131,6 +131,33 @@ fn headroom_counts_against_the_configured_size() {
     assert!(has_free_disk_space(&mut store));
 }
 
+/// The two newest files are never compacted. Even the smallest store must leave room for them, or
+/// it would refuse entries for ever, although it holds hardly any.
+#[test]
+fn smallest_store_recovers_when_its_records_are_obsolete() {
+    let (lock, sim) = (directory(), Sim::default());
+    // Segments have 8 MiB outside of tests.
+    let segments = crate::store::STORE_BYTES_MIN / (8 << 20);
+    let mut store = open_in(&sim, lock.path()).expect("a new store");
+    let limit = crate::store::StoreLimit {
+        replicas: 4,
+        bytes: Some(segments * SEGMENT_BYTES),
+        archived: 0,
+    };
+    store.limit_disk_space(limit).expect("measured");
+    let mut live = Vec::new();
+    let mut next = 1;
+    for round in 0..30 {
+        let last = fill(&mut store, next);
+        // A few records of each round stay until the next one.
+        let (staying, dead): (Vec<_>, Vec<_>) = (next..=last).partition(|lsn| lsn % 20 == 0);
+        let earlier = std::mem::replace(&mut live, staying);
+        free(&mut store, earlier.into_iter().chain(dead));
+        assert!(has_free_disk_space(&mut store), "round {round}");
+        next = last + 1;
+    }
+}
+
 /// Compaction considers the length of the obsolete records, not their number. Otherwise a few live
 /// records could keep a large file.
 #[test]

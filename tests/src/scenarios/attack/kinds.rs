@@ -65,8 +65,7 @@ impl Attack {
     pub(super) fn conditions(self) -> Conditions {
         Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
-            // On a disk of 64 MiB, the headroom and one full quota leave less than a segment to
-            // other clients.
+            // The store on such a disk has the smallest size.
             disk_mib: (self == Self::Fill).then_some(256),
             connects: matches!(self, Self::HandshakeFlood | Self::Sessions),
             competes: self == Self::Claims,

@@ -280,10 +280,10 @@ async fn operations_references_to_one_broken_value_cost_one_download() -> Outcom
     Ok(())
 }
 
-/// The headroom is most of the smallest store.
+/// The headroom is half of the smallest store.
 #[tokio::test]
 async fn operations_full_zone_leaves_room_in_a_small_store() -> Outcome {
-    let limits = "[limits]\nstore_bytes = 50331648\nstored_bytes_per_client = 50331648";
+    let limits = "[limits]\nstore_bytes = 67108864\nstored_bytes_per_client = 67108864";
     let site = Site::with_processes(1, "[policy.spaces.public]", limits);
     let public = site
         .client("eve")
