@@ -82,6 +82,7 @@ impl Instances {
         let fits = |vote: &mut DurableVote| vote.recipients() == to;
         let votes = self.unsent.votes.extract_if(.., fits);
         let votes = votes.take(VOTES_PER_BATCH_MAX).collect();
+        self.unsent.votes.shrink_to_fit();
         self.unsent.sent_at = ctx.now;
         let own = ctx.kernel.send_votes(votes, to);
         self.count_votes(ctx, ctx.options.id, own);
