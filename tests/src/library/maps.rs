@@ -190,12 +190,13 @@ async fn run_job(
     queue: &Queue,
     numbers: &[usize],
 ) -> Result<Map<String>, Error> {
+    let removals = excused_removals(&program.lab);
     let mut values = Vec::new();
     for number in numbers {
         let mut ledger = program.lab.ledger();
         values.push(ledger.value_of(*number));
         ledger.inputs[*number].job_runs += 1;
-        ledger.inputs[*number].job_removals = excused_removals(&program.lab);
+        ledger.inputs[*number].job_removals = removals;
         ledger.inputs[*number].failed_at = None;
     }
     queue.map_job(JOB, values).await

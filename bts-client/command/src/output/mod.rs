@@ -109,7 +109,7 @@ impl Output {
         &self,
         lines: impl IntoIterator<Item = String>,
     ) -> Result<bool, Failure> {
-        let text: String = lines.into_iter().map(|line| self.escaped(&line)).collect();
+        let text = self.text_of(lines);
         let output = *self;
         interruptible(move || output.write(text.as_bytes())).await
     }
@@ -135,8 +135,12 @@ impl Output {
     }
 
     pub(crate) fn lines(&self, lines: impl IntoIterator<Item: AsRef<str>>) -> Result<(), Failure> {
+        self.write(self.text_of(lines).as_bytes()).map(drop)
+    }
+
+    fn text_of(&self, lines: impl IntoIterator<Item: AsRef<str>>) -> String {
         let lines = lines.into_iter().map(|line| self.escaped(line.as_ref()));
-        self.write(lines.collect::<String>().as_bytes()).map(drop)
+        lines.collect()
     }
 
     fn escaped(&self, line: &str) -> String {

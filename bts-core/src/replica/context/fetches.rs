@@ -65,14 +65,11 @@ impl Fetches {
         self.open_of.of(key)
     }
 
-    /// Returns the open fetches for contents of a version.
-    pub(in crate::replica) fn contents_of(
-        &self,
-        id: &VersionId,
-    ) -> impl Iterator<Item = &FetchTarget> {
+    /// Returns whether a fetch for any content of this version is open.
+    pub(in crate::replica) fn contains_content_of(&self, id: &VersionId) -> bool {
         let least = FetchTarget::Content(id.clone(), ContentHash(Digest([0; 32])));
-        let from = self.open.range(least..).map(|(target, _)| target);
-        from.take_while(move |target| matches!(target, FetchTarget::Content(of, _) if of == id))
+        let first = self.open.range(least..).next();
+        matches!(first, Some((FetchTarget::Content(of, _), _)) if of == id)
     }
 }
 
@@ -247,8 +244,9 @@ impl Context {
             return self.close_fetch(target);
         }
         fetch.again_at = self.now + FETCH_AGAIN.doubled(fetch.tries);
-        let (at, named_by) = (fetch.again_at, fetch.named_by);
-        self.effects.arm(Timer::Fetch(target.clone()), at);
+        self.effects
+            .arm(Timer::Fetch(target.clone()), fetch.again_at);
+        let named_by = fetch.named_by;
         let sources = self.sources_of(target, named_by);
         self.send_peers(sources, &PeerMessage::Fetch(target.clone()));
     }

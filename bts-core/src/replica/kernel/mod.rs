@@ -143,7 +143,10 @@ impl Kernel {
     /// Logs and applies a mutation. While the replica runs, all logged mutations pass through this
     /// function.
     fn log_observed(&mut self, mutation: &Mutation, observer: &mut dyn Observer) {
-        let lsn = self.outbox.log(mutation, self.peers());
+        let lsn = self.outbox.log(mutation);
+        if let Some((kind, statement)) = mutation.vote() {
+            self.outbox.hold_vote(kind, statement, self.peers());
+        }
         self.state.apply(lsn, mutation, observer);
         self.outbox.discard(self.state.take_obsolete());
     }

@@ -49,23 +49,27 @@ pub(crate) enum MatchReply {
 
 /// A vote whose record is durable, and the peers that it goes to.
 #[derive(Debug)]
-pub(crate) struct DurableVote(VoteKind, Statement, ReplicaSet);
+pub(crate) struct DurableVote {
+    kind: VoteKind,
+    statement: Statement,
+    to: ReplicaSet,
+}
 
 impl DurableVote {
     pub(crate) fn kind(&self) -> VoteKind {
-        self.0
+        self.kind
     }
 
     pub(crate) fn id(&self) -> &VersionId {
-        &self.1.id
+        &self.statement.id
     }
 
     pub(crate) fn recipients(&self) -> ReplicaSet {
-        self.2
+        self.to
     }
 
     pub(super) fn into_parts(self) -> (VoteKind, Statement) {
-        (self.0, self.1)
+        (self.kind, self.statement)
     }
 }
 
@@ -110,13 +114,9 @@ impl Outbox {
         (self.last, self.synced) = (lsn, lsn);
     }
 
-    /// Appends the record of a mutation, and returns its number. A vote goes to `peers` when its
-    /// record is durable.
-    pub(super) fn log(&mut self, mutation: &Mutation, peers: ReplicaSet) -> Lsn {
+    /// Appends the record of a mutation, and returns its number.
+    pub(super) fn log(&mut self, mutation: &Mutation) -> Lsn {
         self.last = Lsn(self.last.0 + 1);
-        if let Some((kind, statement)) = mutation.vote() {
-            self.hold_vote(kind, statement, peers);
-        }
         self.records.push((self.last, mutation.to_record()));
         self.last
     }
@@ -166,9 +166,11 @@ impl Outbox {
     fn release(&mut self, held: Unsynced) {
         match held {
             Unsynced::Message(message) => self.ready.push(message),
-            Unsynced::Vote(kind, statement, to) => {
-                self.votes.push(DurableVote(kind, statement, to))
-            }
+            Unsynced::Vote(kind, statement, to) => self.votes.push(DurableVote {
+                kind,
+                statement,
+                to,
+            }),
         }
     }
 }

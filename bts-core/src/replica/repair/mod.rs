@@ -165,7 +165,7 @@ impl Repair {
     /// Returns whether the replica has asked for a content of this version. It stores no other
     /// contents that a peer sends, or the peer could fill the disk.
     pub(super) fn expects(&self, ctx: &Context, from: ReplicaId, id: &VersionId) -> bool {
-        ctx.fetches.contents_of(id).next().is_some() || self.anti_entropy.is_fetched_from(from, id)
+        ctx.fetches.contains_content_of(id) || self.anti_entropy.is_fetched_from(from, id)
     }
 
     /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica
