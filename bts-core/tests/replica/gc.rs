@@ -55,6 +55,20 @@ fn gc_c3_settling_affects_only_the_own_session() {
     world.assert_state(&other, &[0], &target, State::Decided);
 }
 
+/// an excluded client can neither settle its take requests, nor ask for their outcomes.
+#[test]
+fn gc_r97_decision_of_an_excluded_winner_is_collected() {
+    let (mut world, [writer, winner]) = World::with_clients(&ALL);
+    let target = world.out(&writer, 1, task(1), &ALL);
+    world.take(&winner, &ALL, &target, 0);
+    world.pass(SECOND);
+    world.assert_state(&writer, &ALL, &target, State::Decided);
+    world.exclude(&winner);
+    let writer = world.client(1);
+    world.pass_ms(60_000);
+    world.assert_state(&writer, &ALL, &target, State::Collected);
+}
+
 /// A6: a replica keeps a decision until `n - f` replicas have logged it.
 #[test]
 fn gc_a6_decision_is_kept_until_others_have_logged_it() {

@@ -203,6 +203,22 @@ impl World {
         }
     }
 
+    /// Restarts all replicas with their logs, under a policy without this client.
+    pub(crate) fn exclude(&mut self, client: &Client) {
+        let size = self.keys.configuration.size();
+        let mut policy = self.keys.configuration.policy().clone();
+        policy.remove(&client.at.key);
+        let seeds = 1..1 + size.replicas() as u8;
+        self.keys = Keys::of(seeds, size.faults(), CLUSTER, 1, policy, None);
+        for options in &mut self.options {
+            options.configuration = self.keys.configuration.clone();
+        }
+        for i in 0..size.replicas() as u16 {
+            self.restart(i);
+        }
+        self.heal();
+    }
+
     pub(crate) fn log_of(&self, i: u16) -> &[(Lsn, Record)] {
         &self.disks[usize::from(i)].0
     }
