@@ -135,7 +135,8 @@ fn headroom_counts_against_the_configured_size() {
 /// it would refuse entries for ever, although it holds hardly any.
 #[test]
 fn smallest_store_recovers_when_its_records_are_obsolete() {
-    let (lock, sim) = (directory(), Sim::default());
+    let lock = directory();
+    let sim = Sim::default();
     // Segments have 8 MiB outside of tests.
     let segments = crate::store::STORE_BYTES_MIN / (8 << 20);
     let mut store = open_in(&sim, lock.path()).expect("a new store");
