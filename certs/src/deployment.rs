@@ -3,7 +3,8 @@
 //! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`,
 //! `replica-<index>.toml` for each replica and `<client>.toml` for each client. Their paths are
 //! relative, so the directory can be moved. A host needs only `cluster.toml` and the `.crt`, `.key`
-//! and `.toml` files of its replica or client. A replica also needs its directory `.data`.
+//! and `.toml` files of its replica or client. A replica also needs its directory `.data`. The
+//! `.code` files contain the join codes, which a rescue onto new hosts needs.
 
 use std::collections::VecDeque;
 use std::io;
@@ -193,7 +194,7 @@ fn files_of(
     key: &PrivateKey,
     index: Option<ReplicaId>,
     in_memory: bool,
-) -> [NewFile; 3] {
+) -> [NewFile; 4] {
     let name = &code.name;
     let settings = match &code.role {
         JoinRole::Replica(address) => {
@@ -205,6 +206,11 @@ fn files_of(
     [
         key,
         certificate,
+        (
+            dir.join(format!("{name}.code")),
+            format!("{code}\n"),
+            Visibility::Public,
+        ),
         (settings_path(dir, name), settings, Visibility::Public),
     ]
 }

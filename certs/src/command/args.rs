@@ -24,7 +24,7 @@ pub(crate) enum Command {
     /// client.
     ///
     /// If the replicas run on different hosts, specify --addresses. Each host needs cluster.toml
-    /// and the three files of its replica or client.
+    /// and the files of its replica or client.
     Cluster(ClusterArgs),
     /// Show the name, public key, validity and issuer of a certificate.
     Show {

@@ -26,7 +26,7 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
             "{name}"
         );
     }
-    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 12);
+    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 15);
     assert_eq!(mode(&path.join("replica-0.data")), 0o700);
     for identity in &identities {
         let local = load_identity(&path, &identity.name).expect("an identity");
