@@ -227,7 +227,8 @@ pub struct ConfigurationId {
 }
 
 /// The configuration of a cluster, in one generation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "EncodedConfiguration", try_from = "EncodedConfiguration")]
 pub struct Configuration {
     size: ClusterSize,
     replicas: Vec<PublicKey>,
@@ -239,6 +240,47 @@ pub struct Configuration {
     number: u64,
     generation: u64,
     genesis: Option<Genesis>,
+}
+
+/// A [`Configuration`] without its derived fields.
+#[derive(Serialize, Deserialize)]
+struct EncodedConfiguration {
+    cluster: ClusterId,
+    number: u64,
+    replicas: Vec<PublicKey>,
+    faults: usize,
+    policy: Policy,
+    generation: u64,
+    genesis: Option<Genesis>,
+}
+
+impl From<Configuration> for EncodedConfiguration {
+    fn from(configuration: Configuration) -> Self {
+        Self {
+            cluster: configuration.context.cluster,
+            number: configuration.number,
+            replicas: configuration.replicas,
+            faults: configuration.size.faults(),
+            policy: configuration.policy,
+            generation: configuration.generation,
+            genesis: configuration.genesis,
+        }
+    }
+}
+
+impl TryFrom<EncodedConfiguration> for Configuration {
+    type Error = ConfigurationError;
+
+    fn try_from(encoded: EncodedConfiguration) -> Result<Self, ConfigurationError> {
+        let unplaced = Self::new(
+            encoded.cluster,
+            encoded.number,
+            encoded.replicas,
+            encoded.faults,
+            encoded.policy,
+        )?;
+        Ok(unplaced.at(encoded.generation, encoded.genesis))
+    }
 }
 
 impl Configuration {
@@ -352,6 +394,16 @@ impl Configuration {
     /// jumps at a restore.
     pub fn number(&self) -> u64 {
         self.number
+    }
+
+    /// Returns whether transitions could lead from `earlier` to this configuration. Each change
+    /// begins a generation, so only a restore raises the number by more than the generation.
+    pub(crate) fn may_follow(&self, earlier: &Self) -> bool {
+        let changes = self.number.checked_sub(earlier.number);
+        let generations = self.generation.checked_sub(earlier.generation);
+        self.context.cluster == earlier.context.cluster
+            && changes.is_some()
+            && changes <= generations
     }
 
     /// Returns the hash of everything in the configuration, except the id of the cluster.

@@ -44,6 +44,12 @@ impl Generation {
         self.number > 0 && self.first_recent == self.number
     }
 
+    /// Returns the number of the configuration that a restore begins with this generation. It
+    /// counts milliseconds, so it exceeds all numbers that changes have reached.
+    pub fn restored_configuration_number(self) -> u64 {
+        self.key_floor / 1000
+    }
+
     /// Returns the lowest counter of a recent entry.
     pub fn first_recent_seq(self) -> Seq {
         Seq(self.first_recent << COUNTER_BITS)

@@ -2,8 +2,7 @@
 
 /// Maximum number of replicas in a cluster.
 pub const REPLICAS_MAX: usize = 40;
-/// Number of runs that a write-ahead log remembers. A peer that has missed as many cannot recognize
-/// the log.
+/// Number of runs that a write-ahead log lists.
 pub const WAL_RUNS_MAX: usize = 64;
 /// Maximum length of a space's name, in bytes. The suffixes `#keys` and `#files` do not count.
 pub const SPACE_NAME_BYTES_MAX: usize = 64;

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-use crate::ids::{Lsn, ReplicaId, ReplicaSet, RunId};
-use crate::limits::WAL_RUNS_MAX;
+use crate::ids::{Lsn, ReplicaId, ReplicaSet};
 use crate::quorum::ClusterSize;
 use crate::replica::Input;
 pub use crate::wal_history::{KnownWal, ReportedWal, WalHistory, WalRun};
@@ -45,23 +44,22 @@ pub enum WalLoss {
         /// The last record that was durable before.
         before: Lsn,
     },
-    /// The peer has continued an older copy of its WAL, or has forgotten the run that wrote the
-    /// known record.
+    /// The peer has continued an older copy of its WAL.
     #[error(
-        "the replica has lost records: it has continued an older copy of its write-ahead log, or has restarted \
-         {WAL_RUNS_MAX} times since the last contact. `bts admin repair` gives it a new copy of the data"
+        "the replica has lost records: it has continued an older copy of its write-ahead log. `bts admin repair` gives it a \
+         new copy of the data"
     )]
     Diverged,
 }
 
 impl WalLoss {
-    fn since(known: KnownWal, reported: &ReportedWal) -> Option<Self> {
+    fn since(known: KnownWal, reported: &ReportedWal, me: ReplicaId) -> Option<Self> {
         let history = &reported.history;
         // Handshakes can arrive out of order, and a WAL loses nothing while it is open.
         let is_same_run = known.run == Some(reported.run);
         if history.incarnation != known.incarnation {
             Some(Self::Whole)
-        } else if is_same_run || history.contains(known) {
+        } else if is_same_run || history.contains(known, me) {
             None
         } else if history.position < known.position {
             Some(Self::Part {
@@ -76,8 +74,9 @@ impl WalLoss {
 
 /// The last known states of all peers' WALs. The caller must store them before the replica accepts
 /// a peer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PeerWals {
+    me: ReplicaId,
     peers: Peers,
     /// The peers whose last check has failed.
     lost: ReplicaSet,
@@ -87,23 +86,29 @@ pub(crate) struct PeerWals {
 
 impl PeerWals {
     /// Begins with the states that earlier runs of this replica have stored.
-    pub(crate) fn new(peers: Peers) -> Self {
+    pub(crate) fn new(me: ReplicaId, peers: Peers) -> Self {
         Self {
+            me,
             peers,
-            ..Self::default()
+            lost: ReplicaSet::default(),
+            is_changed: false,
         }
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the length of the WAL.
     pub(crate) fn check(&mut self, peer: ReplicaId, reported: &ReportedWal) -> Result<(), WalLoss> {
         let known = self.peers.get(&peer).copied();
-        if let Some(loss) = known.and_then(|known| WalLoss::since(known, reported)) {
+        if let Some(loss) = known.and_then(|known| WalLoss::since(known, reported, self.me)) {
             self.lost.insert(peer);
             return Err(loss);
         }
         self.lost.remove(peer);
-        if known.is_none_or(|known| known.position < reported.history.position) {
-            self.peers.insert(peer, reported.history.end());
+        // A doubtful state waits for `on_position`, which shows that the peer accepts this WAL too.
+        let history = &reported.history;
+        if known
+            .is_none_or(|known| known.position < history.position && !history.has_forgotten(known))
+        {
+            self.peers.insert(peer, history.end(self.me));
             self.is_changed = true;
         }
         Ok(())
@@ -118,13 +123,13 @@ impl PeerWals {
         }
     }
 
-    /// Notes up to which record the WAL of a peer is durable. Its handshake has covered the records
-    /// of earlier runs.
-    pub(crate) fn on_position(&mut self, peer: ReplicaId, position: Lsn, run: RunId) {
-        let known = self.peers.get_mut(&peer);
-        if let Some(known) = known.filter(|known| known.position < position) {
-            known.position = position;
-            known.run = Some(run);
+    /// Notes up to which record the WAL of a connected peer is durable.
+    pub(crate) fn on_position(&mut self, peer: ReplicaId, durable: KnownWal) {
+        let is_older = |known: &&mut KnownWal| {
+            known.incarnation == durable.incarnation && known.position < durable.position
+        };
+        if let Some(known) = self.peers.get_mut(&peer).filter(is_older) {
+            *known = durable;
             self.is_changed = true;
         }
     }
@@ -259,8 +264,10 @@ impl WalAcceptance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Incarnation;
+    use crate::ids::{Incarnation, RunId};
+    use crate::limits::WAL_RUNS_MAX;
 
+    const ME: ReplicaId = ReplicaId(0);
     const PEER: ReplicaId = ReplicaId(1);
 
     /// Returns the handshake of a run, for a WAL in which earlier ones have written up to these
@@ -268,7 +275,7 @@ mod tests {
     fn reported(written: &[(u64, u64)], run: u64) -> ReportedWal {
         let mut history = WalHistory::new(Incarnation(7));
         for (run, last) in written {
-            history.extend(RunId(*run), Lsn(*last));
+            history.extend(RunId(*run), Lsn(*last), &[]);
         }
         ReportedWal {
             history,
@@ -278,7 +285,7 @@ mod tests {
 
     #[test]
     fn peer_wals_a8_shorter_wal_is_rejected_but_not_a_late_hello() {
-        let mut wals = PeerWals::default();
+        let mut wals = PeerWals::new(ME, Peers::new());
         assert_eq!(wals.check(PEER, &reported(&[(1, 10)], 1)), Ok(()));
         assert_eq!(
             wals.take_changes().expect("it is new")[&PEER].position,
@@ -305,10 +312,11 @@ mod tests {
         );
         assert_eq!(wals.check(PEER, &reported(&[(1, 30)], 2)), Ok(()));
         assert_eq!(wals.take_changes(), None);
-        wals.on_position(PEER, Lsn(20), RunId(2));
-        wals.on_position(ReplicaId(2), Lsn(90), RunId(2));
+        let end = |last| reported(&[(2, last)], 2).history.end(ME);
+        wals.on_position(PEER, end(20));
+        wals.on_position(ReplicaId(2), end(90));
         assert_eq!(wals.take_changes(), None, "nothing new, and no known peer");
-        wals.on_position(PEER, Lsn(50), RunId(2));
+        wals.on_position(PEER, end(50));
         assert_eq!(
             wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(50)
@@ -325,23 +333,36 @@ mod tests {
     #[test]
     fn peer_wals_a8_old_copy_is_rejected_however_long_it_grows() {
         let check_after_30 = |written: &[(u64, u64)]| {
-            let mut wals = PeerWals::default();
+            let mut wals = PeerWals::new(ME, Peers::new());
             assert_eq!(wals.check(PEER, &reported(&[(1, 30)], 1)), Ok(()));
             wals.check(PEER, &reported(written, 999))
         };
         assert_eq!(check_after_30(&[(1, 30), (2, 90)]), Ok(()));
         assert_eq!(check_after_30(&[(1, 29), (2, 90)]), Err(WalLoss::Diverged));
+    }
 
-        let after_runs = |runs: u64, records: u64| {
-            let written: Vec<_> = (0..=runs)
-                .map(|run| (1 + run, 30 + run * records))
-                .collect();
-            check_after_30(&written)
+    /// A8, R-1.2: this replica has seen record 30, and is then away.
+    #[test]
+    fn forgotten_runs_change_no_verdict() {
+        let check_after_runs = |copied_at: u64, runs: u64| {
+            let log_up_to = |last| {
+                let mut history = WalHistory::new(Incarnation(7));
+                history.extend(RunId(1), Lsn(last), &[ME]);
+                history
+            };
+            let mut wals = PeerWals::new(ME, [(PEER, log_up_to(30).end(ME))].into());
+            let mut history = log_up_to(copied_at);
+            for run in 1..=runs {
+                history.extend(RunId(1 + run), Lsn(30 + run), &[ReplicaId(2)]);
+            }
+            let run = RunId(0);
+            wals.check(PEER, &ReportedWal { history, run })
         };
         let runs_max = WAL_RUNS_MAX as u64;
-        assert_eq!(after_runs(runs_max - 1, 1), Ok(()));
-        assert_eq!(after_runs(runs_max, 1), Err(WalLoss::Diverged));
-        assert_eq!(after_runs(runs_max, 0), Ok(()), "idle runs do not count");
+        for runs in [1, runs_max - 1, runs_max, runs_max + 1, 1000] {
+            assert_eq!(check_after_runs(30, runs), Ok(()), "{runs}");
+            assert_eq!(check_after_runs(29, runs), Err(WalLoss::Diverged), "{runs}");
+        }
     }
 
     /// A8: faulty peers can neither get a lost WAL accepted, nor get an intact one rejected.

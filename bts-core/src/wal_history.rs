@@ -1,16 +1,21 @@
 //! Describes which records a write-ahead log (WAL) has, for rollback detection.
 //!
-//! An old copy of a WAL grows again, so its length proves nothing. A record is therefore named by
-//! its number and by the run that wrote it, as an entry in Raft is by its index and its term.
+//! An old copy of a WAL grows again, so its length proves nothing. Two tests detect the copy:
+//!
+//! - A record is named by its number and by the run that wrote it, as an entry in Raft is by its
+//!   index and its term. A WAL lists only its latest runs, and a forgotten run proves nothing.
+//! - A WAL has a vector clock: for each peer, the last record that was written while this peer was
+//!   connected. An old copy cannot advance the entry of a peer that is away or rejects the copy, so
+//!   this test works after any number of restarts.
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::ids::{Incarnation, Lsn, RunId};
-use crate::limits::WAL_RUNS_MAX;
+use crate::ids::{Incarnation, Lsn, ReplicaId, RunId};
+use crate::limits::{REPLICAS_MAX, WAL_RUNS_MAX};
 
 /// The last known state of a peer's WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownWal {
     /// The random id of the WAL.
     pub incarnation: Incarnation,
@@ -18,6 +23,8 @@ pub struct KnownWal {
     pub position: Lsn,
     /// The run that wrote this record, or `None` if the WAL was empty.
     pub run: Option<RunId>,
+    /// The last record that was written while the observer was connected.
+    pub witnessed: Lsn,
 }
 
 /// Which records a WAL has, without their contents.
@@ -30,6 +37,10 @@ pub struct WalHistory {
     /// The latest runs that have written records, oldest first.
     #[serde(deserialize_with = "codec::at_most::<WAL_RUNS_MAX, _, _>")]
     pub runs: Vec<WalRun>,
+    /// For each replica by its index, the last record that was written while it was connected.
+    /// Missing entries are 0.
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub witnessed: Vec<Lsn>,
 }
 
 /// A run of a replica, and the record after which it began to write.
@@ -56,8 +67,8 @@ impl WalHistory {
         }
     }
 
-    /// Notes that this run has written the records up to `last`.
-    pub fn extend(&mut self, id: RunId, last: Lsn) {
+    /// Notes that this run has written the records up to `last`, while these peers were connected.
+    pub fn extend(&mut self, id: RunId, last: Lsn, witnesses: &[ReplicaId]) {
         if last <= self.position {
             return;
         }
@@ -67,22 +78,42 @@ impl WalHistory {
             self.runs
                 .drain(..self.runs.len().saturating_sub(WAL_RUNS_MAX));
         }
+        for witness in witnesses {
+            let index = usize::from(witness.0);
+            let length = self.witnessed.len().max(index + 1);
+            self.witnessed.resize(length, Lsn(0));
+            self.witnessed[index] = last;
+        }
     }
 
-    /// Returns what a peer remembers of this WAL.
-    pub fn end(&self) -> KnownWal {
+    /// Returns what `observer` remembers of this WAL.
+    pub fn end(&self, observer: ReplicaId) -> KnownWal {
         KnownWal {
             incarnation: self.incarnation,
             position: self.position,
             run: self.writer_of(self.position),
+            witnessed: self.witnessed_by(observer),
         }
     }
 
-    /// Returns whether this WAL is the one that is `known`, or continues it.
-    pub(crate) fn contains(&self, known: KnownWal) -> bool {
+    /// Returns whether this WAL may be the one that `observer` knows, or may continue it. False
+    /// proves that records are lost.
+    pub(crate) fn contains(&self, known: KnownWal, observer: ReplicaId) -> bool {
         self.incarnation == known.incarnation
             && self.position >= known.position
-            && self.writer_of(known.position) == known.run
+            && self.witnessed_by(observer) >= known.witnessed
+            && (self.has_forgotten(known) || self.writer_of(known.position) == known.run)
+    }
+
+    /// Returns whether the known record precedes all listed runs. The vector clock alone misses an
+    /// old copy that was connected to an old copy of the observer.
+    pub(crate) fn has_forgotten(&self, known: KnownWal) -> bool {
+        known.run.is_some() && self.writer_of(known.position).is_none()
+    }
+
+    fn witnessed_by(&self, peer: ReplicaId) -> Lsn {
+        let entry = self.witnessed.get(usize::from(peer.0));
+        entry.copied().unwrap_or_default()
     }
 
     fn writer_of(&self, record: Lsn) -> Option<RunId> {

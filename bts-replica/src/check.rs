@@ -24,19 +24,16 @@ pub(crate) fn check(dir: &Path, settings: Option<&Settings>) -> Result<String, S
     if let LogState::Prepared(_) = stored.log {
         return Ok("the directory is prepared, and has no write-ahead log yet".into());
     }
-    let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir, &stored);
+    let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir);
     let history = settings.map(restore).transpose()?;
     // During a change, or on standby, the newest store belongs to an older configuration.
-    let settings = history.as_ref().map(|history| &history.settings);
+    let settings = history.as_ref().map(|(history, _)| &history.settings);
     let settings = settings.filter(|settings| {
         settings.id().is_some()
             && settings.cluster.configuration().initial_generation() == stored.newest_store()
     });
     let dir = &data_dir.store(stored.newest_store());
     let (mut store, found) = DiskStore::inspect(dir)?;
-    if let Some(ours) = settings.and_then(Settings::store_identity) {
-        store.check_identity(&ours)?;
-    }
     let options = settings.map(options);
     let mut kinds = [0; NAMES.len()];
     let (mut out, mut made) = (Outputs::default(), None);

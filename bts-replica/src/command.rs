@@ -168,7 +168,11 @@ fn prepare(
             once_per_restore(&settings, &path.with_extension("restored"), || {
                 match data_dir::preparation(dir) {
                     // One replica gets the directory that `bts restore` has prepared.
-                    Ok(Some(Preparation::FirstStart)) if lacks_log(dir) => Ok(()),
+                    Ok(Some(Preparation::FirstStart | Preparation::Restored { .. }))
+                        if lacks_log(dir) =>
+                    {
+                        Ok(())
+                    }
                     _ => prepare_for(Preparation::FirstStart),
                 }
             })?;

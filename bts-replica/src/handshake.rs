@@ -33,10 +33,15 @@ pub(crate) enum HelloError {
     )]
     Configuration,
     #[error(
-        "this replica does not know how your generation has ended, so it cannot prove that the cluster has your data. If all \
-         peers say so, keep a copy of your data directory, and follow `Repairing disks` in docs/operations.md"
+        "this replica does not know how your generation has ended. If all peers say so, restart with the current cluster file, \
+         which `bts admin show` prints"
     )]
     ForgottenGeneration,
+    #[error(
+        "this replica has missed a change or a checkpoint. If it does not catch up, restart it with the current cluster file, \
+         which `bts admin show` prints"
+    )]
+    Behind,
     #[error("you connect as a client, but your public key is that of replica {0}")]
     KeyOfReplica(String),
     #[error(
@@ -55,6 +60,8 @@ pub(crate) enum HelloError {
     RefusedUs(String),
     #[error("{0}")]
     RejectedOurWal(String),
+    #[error("{CHANGING}")]
+    Changing,
     #[error("the configuration of this replica has ended")]
     Ended(Vec<u8>),
 }
@@ -101,6 +108,9 @@ impl Handshake {
         let is_peer = matches!(hello.role, HelloRole::Replica { .. });
         if is_peer && hello.configuration.generation < self.generation() {
             return Err(HelloError::ForgottenGeneration);
+        }
+        if hello.configuration.generation > self.generation() {
+            return Err(HelloError::Behind);
         }
         if hello.configuration != self.cluster.configuration().id() {
             return Err(HelloError::Configuration);
@@ -152,9 +162,7 @@ impl Handshake {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
             HelloReply::WalRejected(reason) => Err(HelloError::RejectedOurWal(reason)),
-            HelloReply::Changing | HelloReply::Paused(..) => {
-                Err(HelloError::RefusedUs(CHANGING.into()))
-            }
+            HelloReply::Changing | HelloReply::Paused(..) => Err(HelloError::Changing),
             HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),
             HelloReply::Ack { replica, .. } if replica != peer => Err(HelloError::WrongReplica(
                 self.name_of(peer),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::ReplicaId;
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use bts_core::message::{PeerRefusal, Refuser};
 use bts_core::reconfiguration::ChangeReply;
 use bts_link::cluster::ReplicaInfo;
 use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, ReplicaDialer};
@@ -33,6 +34,8 @@ const RESTART_DIAL_AFTER: Duration = Duration::from_millis(200);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Timeout for the answer to a Hello.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum length of the reason for a refusal in a status report.
+const REASON_CHARS_MAX: usize = 500;
 
 /// Keeps a connection to one of the peers in [`Shared::is_up`] until the replica stops.
 pub(crate) async fn keep_connected(
@@ -91,12 +94,41 @@ enum DialError {
     Stopping,
 }
 
+impl DialError {
+    /// Returns the refusal in this error. Returns `None` for a failure of the network, and for a
+    /// peer that only starts or pauses.
+    fn refusal(&self, peer: ReplicaId) -> Option<PeerRefusal> {
+        let by = match self {
+            Self::Hello(HelloError::Ended(_) | HelloError::Changing) => return None,
+            Self::Hello(HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_))
+            | Self::Link(LinkError::ClosedByPeer(_)) => Refuser::Peer,
+            Self::Hello(_)
+            | Self::Link(
+                LinkError::OtherKey(_)
+                | LinkError::Chain(_)
+                | LinkError::Certificate(_)
+                | LinkError::Versions { .. },
+            ) => Refuser::Reporter,
+            Self::Link(_) | Self::Answer(_) | Self::Stopping => return None,
+        };
+        // A faulty peer chooses the length of its reason.
+        let reason = self.to_string().chars().take(REASON_CHARS_MAX).collect();
+        Some(PeerRefusal { peer, by, reason })
+    }
+}
+
 impl PeerLink {
     async fn redial(&mut self) {
         let mut backoff = BACKOFF_MIN;
         loop {
             let began = Instant::now();
-            let error = match self.dial_with_restart().await {
+            let dialed = self.dial_with_restart().await;
+            let refusal = dialed
+                .as_ref()
+                .err()
+                .and_then(|error| error.refusal(self.peer));
+            self.shared.set_refusal(self.peer, refusal);
+            let error = match dialed {
                 Ok((link, stream_next)) => self.pass_to_driver(link, stream_next).await,
                 Err(error) => error,
             };
@@ -221,7 +253,10 @@ impl PeerLink {
     fn log(&self, error: &DialError) {
         let (kind, prefix) = match error {
             DialError::Hello(
-                HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_) | HelloError::Ended(_),
+                HelloError::RefusedUs(_)
+                | HelloError::RejectedOurWal(_)
+                | HelloError::Ended(_)
+                | HelloError::Changing,
             ) => (EventKind::RefusedUs, "it said: "),
             DialError::Hello(_) => (EventKind::ConnectionRefused, "it was told: "),
             DialError::Answer(_)

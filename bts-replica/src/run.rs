@@ -290,7 +290,6 @@ impl Process {
         let shared = Arc::new(shared);
         log_identity(&shared, opened.wal.history.incarnation);
         let mut options = options(&shared.settings);
-        options.wal_run = opened.wal.run;
         options.roots = shared.roots.clone();
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;

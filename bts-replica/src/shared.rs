@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
-use bts_core::message::{ClientRequest, PeerMessage};
+use bts_core::message::{ClientRequest, PeerMessage, PeerRefusal};
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 use bts_core::precheck::Prechecked;
 use bts_core::verified::VerifiedRoots;
@@ -100,6 +100,8 @@ pub(crate) struct Shared {
     pub(crate) wal_verdict: watch::Sender<WalVerdict>,
     /// Until when the replica ignores each peer that has sent a forgery.
     muted: Mutex<BTreeMap<ReplicaId, tokio::time::Instant>>,
+    /// The refusal with which the last dial of each peer has ended, if any.
+    refusals: Mutex<BTreeMap<ReplicaId, PeerRefusal>>,
     connections: AtomicU64,
 }
 
@@ -130,6 +132,7 @@ impl Shared {
             threads: Threads::default(),
             slice: Slice::default(),
             muted: Mutex::default(),
+            refusals: Mutex::default(),
             roots: VerifiedRoots::default(),
             event_log: EventLog::new(),
             registry: SessionRegistry::new(settings.connections),
@@ -142,6 +145,20 @@ impl Shared {
 
     pub(crate) fn configuration(&self) -> &Configuration {
         self.settings.cluster.configuration()
+    }
+
+    /// Notes how the last dial of a peer has ended.
+    pub(crate) fn set_refusal(&self, peer: ReplicaId, refusal: Option<PeerRefusal>) {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        match refusal {
+            Some(refusal) => refusals.insert(peer, refusal),
+            None => refusals.remove(&peer),
+        };
+    }
+
+    pub(crate) fn refusals(&self) -> Vec<PeerRefusal> {
+        let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        refusals.values().cloned().collect()
     }
 
     pub(crate) fn cluster(&self) -> Cluster {

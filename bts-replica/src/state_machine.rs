@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Instant, SystemTime};
 
-use bts_core::ids::{Lsn, ReplicaId, RunId};
+use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_core::replica::{Input, Options, Outputs, Record, Replica, Unreplayable};
 use bts_core::time::{Span, Time};
@@ -175,7 +175,6 @@ pub(crate) fn options(settings: &Settings) -> Options {
         configuration: settings.cluster.configuration().clone(),
         key: settings.identity.signing_key().clone(),
         run: rand::random(),
-        wal_run: RunId::default(),
         started_at: Span::from_millis(
             SystemTime::UNIX_EPOCH
                 .elapsed()

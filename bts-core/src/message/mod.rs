@@ -22,19 +22,22 @@ use crate::content::{Attributes, Content, Decision, NewTuple};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::{
-    AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, RunId, SpaceName,
-    TakeHash, TakeNumber, VersionId,
+    AbsenceCheckId, Ballot, ContentHash, PublicKey, ReplicaId, RequestId, SpaceName, TakeHash,
+    TakeNumber, VersionId,
 };
 use crate::limits::{CANDIDATES_MAX, RESERVED_AT_ONCE_MAX};
 use crate::template::Template;
 use crate::tuple::Tuple;
+use crate::wal_history::KnownWal;
 
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use count::{CountPage, CountRequest};
 pub use disclosed::Disclosed;
 pub use hello::{Attestation, Hello, HelloReply, HelloRole, Idle, PauseQuestion};
 pub(crate) use properties::{BuiltBy, Leaves};
-pub use report::{NearLimit, Pause, PauseCause, Problem, ReportedWaiter, StatusReport};
+pub use report::{
+    NearLimit, Pause, PauseCause, PeerRefusal, Problem, Refuser, ReportedWaiter, StatusReport,
+};
 pub use spaces::{SpaceUsage, SpacesPage};
 pub use watch::{Cursor, JournalChange, JournalEvent, JournalPage, Position, WatchRequest};
 
@@ -371,10 +374,9 @@ pub enum PeerMessage {
         /// The record number, version and take request of each decision, in the order of the
         /// sender's write-ahead log.
         items: Vec<(u64, VersionId, TakeHash)>,
-        /// The last durable record of the sender's write-ahead log. Peers remember it.
-        durable: Lsn,
-        /// The current run of the sender.
-        run: RunId,
+        /// The durable end of the sender's write-ahead log, which the receiver remembers.
+        /// The supervisor adds it.
+        durable: KnownWal,
     },
     /// Requests something that the sender lacks.
     Fetch(FetchTarget),

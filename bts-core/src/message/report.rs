@@ -40,6 +40,9 @@ pub struct StatusReport {
     pub peers: Vec<ReplicaId>,
     /// Those of the peers that the replica reaches only through TCP. The driver adds it.
     pub tcp_peers: Vec<ReplicaId>,
+    /// The peers whose last handshake has ended with a refusal. The driver adds it.
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub peer_refusals: Vec<PeerRefusal>,
     /// Refused requests.
     pub refused: u64,
     /// Messages that did not verify, by the public key of the sender. Only operators see the public
@@ -69,6 +72,21 @@ pub struct StatusReport {
     pub files: FileSummary,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,
+}
+
+/// A link between two replicas that the network allows, but one side refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerRefusal {
+    pub peer: ReplicaId,
+    pub by: Refuser,
+    pub reason: String,
+}
+
+/// The side that refuses a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refuser {
+    Reporter,
+    Peer,
 }
 
 /// A time in which a replica serves no clients.

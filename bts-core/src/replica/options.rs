@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::ids::{ReplicaId, RunId};
+use crate::ids::ReplicaId;
 use crate::limits;
 use crate::time::Span;
 use crate::verified::VerifiedRoots;
@@ -20,9 +20,6 @@ pub struct Options {
     /// A random number for each start, so that absence checks of earlier runs are not mistaken for
     /// those of this one.
     pub run: u64,
-    /// The run that has the write-ahead log open. Unlike `run`, it stays if the replica is
-    /// restored after a full disk.
-    pub wal_run: RunId,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
     pub started_at: Span,
     /// The timeout of ballot 0 (R-5.1a). The replica lengthens it for higher ballots, and while

@@ -50,6 +50,7 @@ pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> Stat
         sessions: ctx.sessions.connected().len() as u64,
         peers: ctx.connected.iter().collect(),
         tcp_peers: Vec::new(),
+        peer_refusals: Vec::new(),
         refused: ctx.rejections.refused,
         forged: of_replicas(&ctx.rejections.forged),
         equivocations: of_replicas(&ctx.rejections.equivocations),

@@ -19,7 +19,7 @@ use crate::ids::{Lsn, ReplicaId};
 use crate::message::PeerMessage;
 use crate::peer_wals::{PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict, WalView};
 use crate::quorum::ClusterSize;
-use crate::replica::{DiskState, Input, Outputs, Record};
+use crate::replica::{DiskState, Input, Outgoing, Outputs, Record};
 use crate::time::{Span, Time};
 
 /// How often the supervisor checks for free disk space while the disk is low or full.
@@ -88,6 +88,8 @@ pub struct WriteBatch {
     pub obsolete: Vec<Lsn>,
     /// The last known states of the peers' WALs, if they changed.
     pub peers: Option<Peers>,
+    /// The connected peers, for [`WalHistory::extend`](crate::peer_wals::WalHistory::extend).
+    pub witnesses: Vec<ReplicaId>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
     /// Whether the write also serves to free disk space while the disk is low. Such a batch is
@@ -99,18 +101,25 @@ pub struct WriteBatch {
 struct RunningDiskOp<H> {
     checks_disk_space: bool,
     stores_acceptance: bool,
+    witnesses: Vec<ReplicaId>,
     /// The handshakes that wait for this disk operation. `None` unless it stores the states of the
     /// peers' WALs.
     handshakes: Option<Vec<H>>,
 }
 
 impl<H> Supervisor<H> {
-    /// Starts with the content of a WAL: the states of the peers' WALs, whether it was ever
-    /// accepted, and its history.
-    pub fn new(size: ClusterSize, peers: Peers, was_accepted: bool, own: ReportedWal) -> Self {
+    /// Starts the supervisor of the replica `me` with the content of a WAL: the states of the
+    /// peers' WALs, whether the WAL was ever accepted, and its history.
+    pub fn new(
+        size: ClusterSize,
+        me: ReplicaId,
+        peers: Peers,
+        was_accepted: bool,
+        own: ReportedWal,
+    ) -> Self {
         let mut new = Self {
             acceptance: WalAcceptance::new(size, was_accepted),
-            peer_wals: PeerWals::new(peers),
+            peer_wals: PeerWals::new(me, peers),
             peers_saved_at: Time::ZERO,
             connected: BTreeMap::new(),
             own,
@@ -178,6 +187,7 @@ impl<H> Supervisor<H> {
             self.running = Some(RunningDiskOp {
                 checks_disk_space,
                 stores_acceptance: false,
+                witnesses: Vec::new(),
                 handshakes: None,
             });
             return Some(DiskOp::ProbeDisk);
@@ -191,10 +201,12 @@ impl<H> Supervisor<H> {
         {
             return None;
         }
+        next.witnesses = self.connected.keys().copied().collect();
         let handshakes = std::mem::take(&mut self.handshakes);
         self.running = Some(RunningDiskOp {
             checks_disk_space,
             stores_acceptance: next.accepted,
+            witnesses: next.witnesses.clone(),
             handshakes: next.peers.is_some().then_some(handshakes),
         });
         Some(DiskOp::Write(std::mem::take(next)))
@@ -210,8 +222,8 @@ impl<H> Supervisor<H> {
                 self.update_acceptance(|acceptance| acceptance.on_accepted(peer));
             }
             Input::PeerDisconnected(peer) => _ = self.connected.remove(&peer),
-            Input::Peer(peer, PeerMessage::Applied { durable, run, .. }) => {
-                self.peer_wals.on_position(peer, durable, run);
+            Input::Peer(peer, PeerMessage::Applied { durable, .. }) => {
+                self.peer_wals.on_position(peer, durable);
             }
             _ => {}
         }
@@ -220,11 +232,16 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Moves the replica's records into the next batch. Drops its messages if the peers have
-    /// rejected the WAL.
+    /// Moves the replica's records into the next batch. Adds the durable end of the WAL to its
+    /// messages, or drops the messages if the peers have rejected the WAL.
     pub fn append(&mut self, out: &mut Outputs) {
         if !self.wal_verdict().may_send() {
             out.send.clear();
+        }
+        for outgoing in &mut out.send {
+            if let Outgoing::Peer(to, PeerMessage::Applied { durable, .. }) = outgoing {
+                *durable = self.own.history.end(*to);
+            }
         }
         let lengths = out.records.iter().map(|(_, record)| record.payload_bytes());
         self.next_batch.bytes += lengths.sum::<usize>();
@@ -272,7 +289,9 @@ impl<H> Supervisor<H> {
     pub fn on_synced(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
         let disk_op = self.end_disk_op(now);
         if let Some(last) = last.filter(|last| *last > self.own.history.position) {
-            self.own.history.extend(self.own.run, last);
+            self.own
+                .history
+                .extend(self.own.run, last, &disk_op.witnesses);
             self.actions.push_back(Action::Deliver(Input::Synced(last)));
         }
         if disk_op.stores_acceptance {
@@ -299,7 +318,7 @@ impl<H> Supervisor<H> {
         (self.next_batch, self.running) = (WriteBatch::default(), None);
         self.handshakes.clear();
         self.peer_wals.on_store_failed();
-        self.own.history.extend(self.own.run, position);
+        self.own.history.extend(self.own.run, position, &[]);
         self.set_disk(now, DiskState::Full(why));
         if self.wal_verdict() == WalVerdict::Accepted {
             self.announce_peers();

@@ -7,13 +7,14 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::RunId;
+use crate::peer_wals::KnownWal;
 
 /// The driver stops only when no disk operation is due.
 #[test]
 fn supervisor_pauses_between_slow_checks_for_disk_space() {
     let size = ClusterSize::new(4, 1).expect("a legal size");
-    let mut supervisor = Supervisor::<()>::new(size, Peers::new(), true, wal_up_to(Lsn(0)));
+    let mut supervisor =
+        Supervisor::<()>::new(size, ReplicaId(0), Peers::new(), true, wal_up_to(Lsn(0)));
     let (headroom, mut now) = (DiskState::Low("full".into()), Time::ZERO);
     supervisor.on_restored(now, Lsn(0), "full".into());
     for _ in 0..3 {
@@ -25,6 +26,49 @@ fn supervisor_pauses_between_slow_checks_for_disk_space() {
             DiskOp::Write(_) => supervisor.on_synced(now, None, headroom.clone()),
         }
         assert!(supervisor.next_disk_op(now).is_none());
+    }
+}
+
+/// a peer learns only what is durable, and witnesses only the batches of its connection.
+#[test]
+fn peers_learn_the_durable_end() {
+    let size = ClusterSize::new(4, 1).expect("a legal size");
+    let mut supervisor =
+        Supervisor::<()>::new(size, ReplicaId(0), Peers::new(), true, wal_up_to(Lsn(0)));
+    let record = |lsn| {
+        (
+            Lsn(lsn),
+            Record::FirstVote(SignedBytes::unsigned(Vec::new())),
+        )
+    };
+    supervisor.on_input(Input::PeerConnected(ReplicaId(1), 0));
+    let mut out = Outputs::default();
+    out.records.push(record(1));
+    supervisor.append(&mut out);
+    assert!(supervisor.next_disk_op(Time::ZERO).is_some());
+    supervisor.on_input(Input::PeerConnected(ReplicaId(2), 0));
+    supervisor.on_synced(Time::ZERO, Some(Lsn(1)), DiskState::Normal);
+
+    let applied = |durable| PeerMessage::Applied {
+        after: 0,
+        items: Vec::new(),
+        durable,
+    };
+    for (peer, witnessed) in [(1, 1), (2, 0)] {
+        out.records.push(record(1 + u64::from(peer)));
+        out.send = vec![Outgoing::Peer(
+            ReplicaId(peer),
+            applied(KnownWal::default()),
+        )];
+        supervisor.append(&mut out);
+        let durable = KnownWal {
+            witnessed: Lsn(witnessed),
+            ..wal_up_to(Lsn(1)).history.end(ReplicaId(peer))
+        };
+        assert_eq!(
+            out.send,
+            [Outgoing::Peer(ReplicaId(peer), applied(durable))]
+        );
     }
 }
 
@@ -85,6 +129,7 @@ impl World {
         Self {
             supervisor: Supervisor::new(
                 size,
+                ReplicaId(0),
                 wal.peers.clone(),
                 wal.is_accepted,
                 wal_up_to(wal.position),
@@ -232,8 +277,7 @@ impl World {
             let applied = PeerMessage::Applied {
                 after: 0,
                 items: Vec::new(),
-                durable: *position,
-                run: RunId(0),
+                durable: wal_up_to(*position).history.end(ReplicaId(0)),
             };
             self.supervisor.on_input(Input::Peer(peer, applied));
         }
@@ -245,7 +289,8 @@ impl World {
                 Action::Deliver(input) => self.handle(input),
                 Action::Answer((peer, reported), own) => {
                     assert!(self.wal.peers[&peer].position >= reported);
-                    assert_eq!(own, wal_up_to(self.wal.position));
+                    assert_eq!(own.history.runs, wal_up_to(self.wal.position).history.runs);
+                    assert_eq!(own.history.position, self.wal.position);
                     self.unanswered -= 1;
                 }
                 Action::Serve => {
@@ -314,6 +359,6 @@ fn record() -> Record {
 
 fn wal_up_to(last: Lsn) -> ReportedWal {
     let mut wal = ReportedWal::default();
-    wal.history.extend(wal.run, last);
+    wal.history.extend(wal.run, last, &[]);
     wal
 }

@@ -13,13 +13,14 @@ use bts_core::ids::{
     AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, RunId,
     Session, SpaceName, TakeNumber, VersionId,
 };
-use bts_core::message::{Attestation, Idle};
+use bts_core::message::{Attestation, Idle, PeerRefusal, Refuser};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
     FetchTarget, Hello, HelloReply, HelloRole, NearLimit, Pause, PauseCause, PeerMessage, Problem,
     Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody, ReportedWaiter, Since,
     StatusReport, TakeMessage, VersionStatus,
 };
+use bts_core::peer_wals::KnownWal;
 use bts_core::replica::Record;
 use bts_core::template::{Pattern, Template};
 use bts_core::tombstones::CreatorSession;
@@ -431,6 +432,11 @@ impl Samples {
             }],
             peers: vec![ReplicaId(1), ReplicaId(2)],
             tcp_peers: vec![ReplicaId(2)],
+            peer_refusals: vec![PeerRefusal {
+                peer: ReplicaId(3),
+                by: Refuser::Peer,
+                reason: "why".into(),
+            }],
             forged: vec![(self.cluster.key(3), 9)],
             counters: vec![("syncs".to_owned(), 12)],
             anti_entropy: vec![self.anti_entropy_progress()],
@@ -455,8 +461,12 @@ impl Samples {
         let applied = PeerMessage::Applied {
             after: 70_000,
             items: vec![(70_003, id(), self.take.hash())],
-            durable: Lsn(70_010),
-            run: RunId(5),
+            durable: KnownWal {
+                incarnation: Incarnation(7),
+                position: Lsn(70_010),
+                run: Some(RunId(5)),
+                witnessed: Lsn(70_005),
+            },
         };
         let content = FetchTarget::Content(self.next_id(), ContentHash(self.take.leaf()));
         let take_key = FetchTarget::Take(id(), self.take.hash());

@@ -57,7 +57,12 @@ struct Fixture {
 impl Fixture {
     fn serving() -> Self {
         let keys = with_operator();
-        let machine = Reconfigurer::new(key(0), keys.configuration.clone(), Stored::default());
+        let machine = Reconfigurer::new(
+            key(0),
+            keys.configuration.clone(),
+            Stored::default(),
+            &MemoryFiles::default(),
+        );
         Self {
             machine: machine.expect("no transitions"),
             files: MemoryFiles::default(),

@@ -38,7 +38,7 @@ struct Rescued {
 
 fn wal_of(world: &World, replica: u16) -> WalHistory {
     let mut wal = WalHistory::new(Incarnation(replica.into()));
-    wal.extend(RunId(1), Lsn(world.records(replica).len() as u64));
+    wal.extend(RunId(1), Lsn(world.records(replica).len() as u64), &[]);
     wal
 }
 
@@ -51,7 +51,7 @@ fn disk(world: &World, replica: u16) -> MemoryDirectory {
         written_at_ms: 0,
         is_accepted: true,
         peers: ALL
-            .map(|peer| (ReplicaId(peer), wal_of(world, peer).end()))
+            .map(|peer| (ReplicaId(peer), wal_of(world, peer).end(ReplicaId(replica))))
             .into(),
     };
     MemoryDirectory {

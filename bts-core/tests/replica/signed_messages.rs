@@ -7,7 +7,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::{Expiry, Patch};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RunId, SpaceName, TakeHash, VersionId,
+    Ballot, ClientId, ContentHash, PublicKey, ReplicaId, SpaceName, TakeHash, VersionId,
 };
 use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, TakeMessage};
 use bts_core::template::{Pattern, Template};
@@ -129,8 +129,7 @@ pub(crate) fn applied(after: u64, items: Vec<(u64, VersionId, TakeHash)>) -> Pee
     PeerMessage::Applied {
         after,
         items,
-        durable: Lsn(0),
-        run: RunId(0),
+        durable: Default::default(),
     }
 }
 

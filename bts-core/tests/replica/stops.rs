@@ -290,7 +290,7 @@ impl Host {
                     .0
                     .borrow_mut()
                     .retain(|file, _| kept.contains(file)),
-                FileOp::Write(..) | FileOp::Delete(_) => {}
+                FileOp::Write(..) | FileOp::Delete(_) | FileOp::KeepCopy => {}
             }
             Ok(())
         });
@@ -299,7 +299,13 @@ impl Host {
 }
 
 fn start(keys: &Keys, number: u8, stored: Stored) -> Reconfigurer {
-    Reconfigurer::new(key(number), keys.configuration.clone(), stored).expect("no transitions")
+    Reconfigurer::new(
+        key(number),
+        keys.configuration.clone(),
+        stored,
+        &MemoryFiles::default(),
+    )
+    .expect("no transitions")
 }
 
 /// Edits the successor that replica 3 proposes, and signs its vote again.

@@ -212,6 +212,7 @@ where
                 .is_some_and(|connection| connection.closer.route() != Route::Udp)
         };
         report.tcp_peers = report.peers.iter().copied().filter(is_tunneled).collect();
+        report.peer_refusals = self.shared.refusals();
         report.clock_ms = now_ms();
         report.last_pause = self.observed.monitor.pauses.borrow().last;
         self.shared.event_log.add_to(report, may_know);

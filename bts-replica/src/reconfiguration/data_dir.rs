@@ -4,11 +4,11 @@
 //! |---|---|
 //! | (the directory itself) | the store of generation 0 |
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
-//! | `changes` | the transitions, a dissent, and the archives of the last reconfiguration and backup |
+//! | `changes` | the configuration, the transitions, a dissent, and the archives of the last reconfiguration and backup |
 //! | `files` | the large values of clients |
 //! | `prepared` | why the directory has no store yet |
-//! | `restored` | the number of the configuration for which `bts restore` has created the directory, if it has; `unfinished` until then |
 //! | `version` | the version of all this data |
+//! | `.earlier-data-N` | a copy of all this, which the cluster may not have taken over (R-9.20) |
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -20,13 +20,12 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::{Digest, FileId};
-use bts_core::ids::DiskId;
 use bts_core::reconfiguration::{
     FileName, FileOp, Files, LogState, LogSummary, Manifest, Preparation, Resumption, StartError,
     StoppedStatus, Stored, Transition, Transitions, Unreadable, read_initial_state, write_snapshot,
 };
 use bts_core::replica::Record;
-use bts_link::data_dir::{self, FIRST_FILES, PREPARED, is_of_file_system, sync_dir, write_whole};
+use bts_link::data_dir::{self, FIRST_FILES, PREPARED, is_of_file_system, sync_dir};
 
 use crate::settings::Settings;
 use crate::store::{
@@ -38,12 +37,13 @@ use crate::store::{
 const STORE_PREFIX: &str = "generation-";
 const NEXT_STORE: &str = "generation.new";
 const TRANSITION_PREFIX: &str = "transition-";
-const RESTORED: &str = "restored";
-const UNFINISHED: &str = "unfinished";
+const COPY_PREFIX: &str = ".earlier-data-";
+/// The files that belong to a running process, and not to its data.
+const NOT_COPIED: [&str; 3] = ["process.lock", "lock", "ballast"];
 /// All that a restore writes: the directories with its data, and small files. It deletes nothing
 /// else.
 const RESTORED_DATA: [&str; 2] = ["changes", "files"];
-const RESTORED_MARKS: [&str; 3] = [RESTORED, "restored.new", "process.lock"];
+const RESTORED_LOCK: &str = "process.lock";
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 
@@ -150,24 +150,6 @@ impl DataDir {
         Ok(numbers.last().copied().unwrap_or(0))
     }
 
-    /// Returns the number of the configuration for which a restore has created this directory,
-    /// or 0.
-    pub(super) fn restored_configuration(&self) -> Result<u64, StoreError> {
-        let path = self.0.join(RESTORED);
-        let text = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-            read => read.map_err(io_error(&path, "read"))?,
-        };
-        if text.trim() == UNFINISHED {
-            let why = "a restore into this directory has not finished: run `bts restore` again";
-            return Err(StoreError::Other(format!("{}: {why}", self.0.display())));
-        }
-        let what = "it holds no number".into();
-        text.trim()
-            .parse()
-            .or(Err(StoreError::Damaged { path, what }))
-    }
-
     /// Returns the limit of a store here.
     pub(crate) fn store_limit(&self, settings: &Settings) -> StoreLimit {
         let files = fs::read_dir(self.changes()).into_iter().flatten().flatten();
@@ -184,7 +166,9 @@ impl DataDir {
 
     /// Reads the state from which the reconfigurer starts.
     pub(crate) fn stored(&self) -> Result<Stored, StoreError> {
+        let configuration = self.read_if_stored(FileName::Configuration)?;
         Ok(Stored {
+            configuration: configuration.map(Arc::new),
             transitions: self.transitions()?.collect::<Result<_, _>>()?,
             status: self.read_if_stored(FileName::Status)?,
             resumption: self.read_if_stored(FileName::Resumption)?,
@@ -250,7 +234,7 @@ impl DataDir {
         pace: Pace<'_>,
     ) -> Result<(), StoreError> {
         check_version(&self.0)?;
-        self.restored_configuration()?;
+        self.read_if_stored::<Configuration>(FileName::Configuration)?;
         self.transitions()?.try_for_each(|read| read.map(drop))?;
         self.read_if_stored::<StoppedStatus>(FileName::Status)?;
         self.read_if_stored::<Resumption>(FileName::Resumption)?;
@@ -274,10 +258,6 @@ impl DataDir {
     pub(super) fn mend(&self, transitions: &Transitions) -> Result<(), StoreError> {
         if check_version(&self.0).is_err() {
             data_dir::write_version(&self.0).map_err(io_error(&self.0, "write the version"))?;
-        }
-        if self.restored_configuration().is_err() {
-            let path = self.0.join(RESTORED);
-            fs::remove_file(&path).map_err(io_error(&path, "delete"))?;
         }
         let numbers = numbers_in(&self.changes(), TRANSITION_PREFIX)?.into_iter();
         for name in numbers
@@ -329,7 +309,27 @@ impl DataDir {
                 }
                 Ok(())
             }
+            FileOp::KeepCopy => self.keep_copy(),
         }
+    }
+
+    /// Copies the directory by hard links. The replica only deletes the linked files afterwards.
+    fn keep_copy(&self) -> Result<(), StoreError> {
+        let last = numbers_in(&self.0, COPY_PREFIX)?.pop().unwrap_or(0);
+        let copy = self
+            .0
+            .join(format!("{COPY_PREFIX}{}", last.saturating_add(1)));
+        let new = self.0.join(format!("{COPY_PREFIX}new"));
+        remove_dir(&new)?;
+        let copied = link_tree(&self.0, &new).and_then(|()| fs::rename(&new, &copy));
+        copied.map_err(io_error(&copy, "create"))?;
+        sync_dir(&self.0).map_err(io_error(&copy, "create"))?;
+        tracing::warn!(
+            "no peer can prove that the cluster has taken over this replica's data, so the earlier data stays in {}. Delete \
+             that directory if the cluster is missing nothing",
+            copy.display()
+        );
+        Ok(())
     }
 
     /// Returns a part of a manifest or of a chunk, or no bytes if the file cannot be read.
@@ -500,12 +500,11 @@ impl RestoredDir {
     /// Creates the directory. Fails unless it is missing or empty, or an earlier restore has left
     /// it unfinished.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
-        let mark = fs::read_to_string(path.join(RESTORED)).unwrap_or_default();
-        let is_unfinished = mark.trim() == UNFINISHED;
+        let is_unfinished = data_dir::preparation(path).ok() == Some(Some(Preparation::Restoring));
         let may_replace = |name: &str| {
             is_of_file_system(name)
                 || FIRST_FILES.contains(&name)
-                || RESTORED_MARKS.contains(&name)
+                || name == RESTORED_LOCK
                 || (is_unfinished && RESTORED_DATA.contains(&name))
         };
         if !names_in(path)?.iter().all(|name| may_replace(name)) {
@@ -513,15 +512,14 @@ impl RestoredDir {
             return Err(StoreError::Other(format!("{}: {why}", path.display())));
         }
         if !path.join(data_dir::VERSION).exists() {
-            // No replica begins a log here, even if the process is killed before its next step.
-            let purpose = Preparation::Repair(DiskId(rand::random()));
-            data_dir::prepare(path, purpose).map_err(io_error(path, "create the directory"))?;
+            let prepared = data_dir::prepare(path, Preparation::Restoring);
+            prepared.map_err(io_error(path, "create the directory"))?;
         }
         let restored = Self {
             _lock: LockedDir::for_process(path)?,
             dir: DataDir(path.to_owned()),
         };
-        restored.mark(UNFINISHED)?;
+        restored.mark(Preparation::Restoring)?;
         restored.delete(&RESTORED_DATA)?;
         Ok(restored)
     }
@@ -534,25 +532,20 @@ impl RestoredDir {
     /// Ties the directory to a restored configuration. A replica then refuses to use it with an
     /// earlier cluster file, which may admit excluded members.
     pub fn finish(&self, configuration: &Configuration) -> Result<(), StoreError> {
-        let prepared = data_dir::set_preparation(&self.dir.0, Preparation::FirstStart);
-        prepared.map_err(io_error(&self.dir.0, "write"))?;
-        self.mark(&configuration.number().to_string())
+        let number = configuration.number();
+        self.mark(Preparation::Restored { number })
     }
 
     /// Deletes all that the restore has written. The directory itself stays, because it may be a
     /// mount point.
     pub fn discard(self) -> Result<(), StoreError> {
         self.delete(&RESTORED_DATA)?;
-        self.delete(&[PREPARED])?;
-        self.delete(&RESTORED_MARKS)?;
+        self.delete(&[RESTORED_LOCK])?;
         self.delete(&FIRST_FILES)
     }
 
-    fn mark(&self, text: &str) -> Result<(), StoreError> {
-        let path = self.dir.0.join(RESTORED);
-        let written = write_whole(&path, format!("{text}\n").as_bytes());
-        let synced = written.and_then(|()| sync_dir(&self.dir.0));
-        synced.map_err(io_error(&path, "write"))
+    fn mark(&self, purpose: Preparation) -> Result<(), StoreError> {
+        data_dir::set_preparation(&self.dir.0, purpose).map_err(io_error(&self.dir.0, "write"))
     }
 
     fn delete(&self, names: &[&str]) -> Result<(), StoreError> {
@@ -585,6 +578,26 @@ impl From<Unreadable> for StoreError {
             "{unreadable}: restart the replica, so that it fetches the file again"
         ))
     }
+}
+
+/// Copies the data in a directory durably, by hard links where the file system has them.
+fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
+    data_dir::create_private(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if is_of_file_system(&name) || NOT_COPIED.contains(&name.as_str()) {
+            continue;
+        }
+        let source = from.join(&name);
+        let target = to.join(&name);
+        if source.is_dir() {
+            link_tree(&source, &target)?;
+        } else if fs::hard_link(&source, &target).is_err() {
+            fs::copy(&source, &target)?;
+            File::open(&target)?.sync_all()?;
+        }
+    }
+    sync_dir(to)
 }
 
 fn remove_dir(dir: &Path) -> Result<(), StoreError> {

@@ -1,15 +1,14 @@
 //! The current configuration of a replica, and the transitions that have led to it.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::ids::PublicKey;
-use bts_core::reconfiguration::{StartError, Stored, Transition, Transitions};
+use bts_core::reconfiguration::{Reconfigurer, Transition, Transitions};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 
-use super::data_dir::DataDir;
+use super::data_dir::{Archives, DataDir};
 use crate::settings::{Durability, Settings};
 use crate::store::{Division, Pace, Sizes, StoreError, free_bytes, sizes};
 
@@ -37,51 +36,23 @@ impl History {
         }
     }
 
-    /// Applies the stored transitions to the settings. The current configuration is that of the
-    /// cluster file or that of the last transition, whichever is newer.
+    /// Reads the data directory, and lets the reconfigurer decide whether and how the replica
+    /// starts. Returns the reconfigurer, with the history up to its configuration.
     pub(crate) fn restore(
         settings: Settings,
         dir: &DataDir,
-        stored: &Stored,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<(Self, Reconfigurer), StoreError> {
+        let stored = dir.stored()?;
+        let key = settings.identity.signing_key().clone();
+        let given = Arc::clone(settings.cluster.configuration());
+        let transitions = stored.transitions.clone();
+        let started = Reconfigurer::new(key, given, stored, &Archives::new(dir));
+        let reconfigurer = started.map_err(|why| StoreError::unfit(&dir.0, why))?;
         let mut history = Self::new(settings);
-        let wrong = |why: &str| StoreError::Other(format!("{}: {why}", dir.0.display()));
-        for transition in &stored.transitions {
-            if transition
-                .change()
-                .is_some_and(|change| change.cluster != history.settings.cluster.id())
-            {
-                return Err(wrong(
-                    "this directory belongs to a replica of another cluster",
-                ));
-            }
+        for transition in &transitions {
             history.add(transition);
         }
-        let number = history.settings.cluster.configuration().number();
-        let restored = dir.restored_configuration()?;
-        if number < restored {
-            return Err(wrong(
-                "the cluster file is older than the restore: use the file that `bts restore` has written",
-            ));
-        }
-        let is_unused = restored > 0 && stored.newest_store() == 0 && stored.transitions.is_empty();
-        if is_unused && number != restored {
-            return Err(StoreError::unfit(&dir.0, StartError::OtherClusterFile));
-        }
-        // No peer has the restored state yet, so the cluster would wait for it forever.
-        if number == restored
-            && stored.newest_store() < history.store_number()
-            && let Err(error) = history.verify_stored(&mut |_| ControlFlow::Continue(()))
-        {
-            let damage = error.without_advice();
-            return Err(wrong(&format!(
-                "the restored data is incomplete, so copy or restore it again: {damage}"
-            )));
-        }
-        let settings = &history.settings;
-        let checked = stored.check(settings.public_key(), settings.cluster.configuration());
-        checked.map_err(|why| StoreError::unfit(&dir.0, why))?;
-        Ok(history)
+        Ok((history, reconfigurer))
     }
 
     /// Returns the number of the current generation.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bts_core::hash::FileId;
 use bts_core::peer_wals::WalView;
 use bts_core::reconfiguration::{
-    Abstention, Action, ChangeReply, Input, Outputs, Reconfigurer, StopReport, Transition,
+    Abstention, Action, ChangeReply, FileOp, Input, Outputs, Reconfigurer, StopReport, Transition,
 };
 use bts_core::time::Time;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -80,18 +80,12 @@ impl Reconfiguration {
         dir: DataDir,
         monitor: Monitored,
     ) -> Result<(Self, History), StoreError> {
-        let stored = dir.stored()?;
-        let (key, given) = (
-            settings.identity.signing_key().clone(),
-            settings.cluster.configuration().clone(),
-        );
-        let history = History::restore(settings, &dir, &stored)?;
-        let machine = Reconfigurer::new(key, given, stored);
+        let (history, machine) = History::restore(settings, &dir)?;
         let (handle, inputs) = Handle::channel();
         let ((sender, instructions), (end, ended)) =
             (mpsc::unbounded_channel(), oneshot::channel());
         let worker = ReconfigurerThread {
-            machine: machine.map_err(|why| StoreError::unfit(&dir.0, why))?,
+            machine,
             dir,
             history: history.clone(),
             pollers: Pollers::new(handle.clone()),
@@ -175,7 +169,7 @@ impl ReconfigurerThread {
                 self.write_draft()?;
             }
             self.publish();
-            for action in out.persist(|file| retry(&self.instructions, || self.dir.apply(&file)))? {
+            for action in out.persist(|file| self.apply(&file))? {
                 match self.execute(action, &mut inputs)? {
                     Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
                     Some(reply) => answer = Some(reply),
@@ -184,6 +178,13 @@ impl ReconfigurerThread {
             }
         }
         Ok(answer)
+    }
+
+    fn apply(&self, operation: &FileOp) -> Result<(), Shutdown> {
+        if *operation == FileOp::KeepCopy {
+            self.stop_replica()?;
+        }
+        retry(&self.instructions, || self.dir.apply(operation))
     }
 
     /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the

@@ -25,18 +25,6 @@ pub enum StoreError {
     /// The directory lacks the data of this replica, or the data does not fit the cluster file.
     #[error("{path}: {why}")]
     Unfit { path: PathBuf, why: StartError },
-    /// The store belongs to another replica, cluster or configuration.
-    #[error(
-        "{path} holds the store of {theirs}, but this is {ours}. Nothing was changed. Correct `data_dir` or \
-         `cluster` in the settings"
-    )]
-    Foreign {
-        path: PathBuf,
-        /// The replica to which the store belongs.
-        theirs: String,
-        /// The replica that tried to open it.
-        ours: String,
-    },
     /// The directory has files, but no replica has used it.
     #[error(
         "{path} is not the data directory of a replica, and is not empty: it contains `{name}`. Nothing was changed. Is \

@@ -83,6 +83,8 @@ pub(super) struct State {
     pub(super) last: Lsn,
     /// The latest runs that have written records.
     pub(super) runs: Vec<WalRun>,
+    /// See [`WalHistory::witnessed`].
+    pub(super) witnessed: Vec<Lsn>,
     /// When the last batch was written, in milliseconds since 1970.
     pub(super) written_at_ms: u64,
     /// Whether enough peers have accepted this store.
@@ -109,6 +111,7 @@ impl State {
             incarnation: self.incarnation,
             position: self.last,
             runs: self.runs.clone(),
+            witnessed: self.witnessed.clone(),
         }
     }
 
@@ -120,6 +123,9 @@ impl State {
         self.written_at_ms = changes.written_at_ms;
         if let Some(runs) = changes.runs {
             self.runs = runs;
+        }
+        if let Some(witnessed) = changes.witnessed {
+            self.witnessed = witnessed;
         }
         if let Some(peers) = changes.peers {
             self.peers = peers;
@@ -154,6 +160,7 @@ pub(super) struct MetadataUpdate {
     pub(super) complete_files: Option<Vec<CompleteFile>>,
     pub(super) peers: Option<Peers>,
     pub(super) runs: Option<Vec<WalRun>>,
+    pub(super) witnessed: Option<Vec<Lsn>>,
     /// The file of the next batch, if this is the last batch in its file.
     pub(super) next_file: Option<SegmentId>,
 }
@@ -183,15 +190,6 @@ impl fmt::Display for SegmentId {
             Kind::Compacted => "kept",
         };
         write!(f, "{kind}-{:016x}", self.number)
-    }
-}
-
-impl StoreIdentity {
-    /// Returns whether a store with this identity belongs to the replica `ours`.
-    pub(super) fn belongs_to(&self, ours: &Self) -> bool {
-        let terms = self.terms;
-        let has_terms = terms == ours.terms || terms.0 < ours.terms.0;
-        has_terms && *self == Self { terms, ..*ours }
     }
 }
 

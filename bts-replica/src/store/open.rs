@@ -234,6 +234,7 @@ fn first_state(changes: MetadataUpdate, first: &Frame, file: SegmentId) -> Optio
         accepted: changes.accepted,
         peers: changes.peers?,
         runs: changes.runs?,
+        witnessed: changes.witnessed?,
         complete_files: changes.complete_files?,
         tail: Tail {
             file,
@@ -322,6 +323,7 @@ pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
         complete_files: Some(Vec::new()),
         peers: Some(Peers::new()),
         runs: Some(Vec::new()),
+        witnessed: Some(Vec::new()),
         ..MetadataUpdate::default()
     };
     let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));

@@ -279,8 +279,7 @@ async fn hostile_peer_is_disconnected_and_may_reconnect() {
     let message = codec::encode(&PeerMessage::Applied {
         after: 0,
         items: Vec::new(),
-        durable: bts_core::ids::Lsn(0),
-        run: bts_core::ids::RunId(0),
+        durable: Default::default(),
     });
     new.writer.try_send(message).expect("it is sent");
     running.seen.wait("peer s1").await;

@@ -20,6 +20,8 @@ pub const FIRST_FILES: [&str; 4] = [VERSION, "version.new", PREPARED, "prepared.
 
 const FIRST_START: &str = "first start";
 const REPAIR: &str = "repair ";
+const RESTORING: &str = "restoring";
+const RESTORED: &str = "restored ";
 
 /// Turns a missing or empty directory into a data directory, durably. Fails with
 /// [`io::ErrorKind::DirectoryNotEmpty`] if it has other files than those of an earlier call. A
@@ -43,10 +45,24 @@ pub fn preparation(dir: &Path) -> io::Result<Option<Preparation>> {
         read => read?,
     };
     let text = String::from_utf8_lossy(&bytes);
-    Ok(match text.trim().strip_prefix(REPAIR) {
-        Some(id) => id.parse().ok().map(DiskId).map(Preparation::Repair),
-        None => (text.trim() == FIRST_START).then_some(Preparation::FirstStart),
-    })
+    Ok(parse_preparation(text.trim()))
+}
+
+fn parse_preparation(text: &str) -> Option<Preparation> {
+    if let Some(id) = text.strip_prefix(REPAIR) {
+        return id.parse().ok().map(DiskId).map(Preparation::Repair);
+    }
+    if let Some(number) = text.strip_prefix(RESTORED) {
+        return number
+            .parse()
+            .ok()
+            .map(|number| Preparation::Restored { number });
+    }
+    match text {
+        FIRST_START => Some(Preparation::FirstStart),
+        RESTORING => Some(Preparation::Restoring),
+        _ => None,
+    }
 }
 
 /// Stores the purpose of a directory without a log.
@@ -54,6 +70,8 @@ pub fn set_preparation(dir: &Path, purpose: Preparation) -> io::Result<()> {
     let text = match purpose {
         Preparation::FirstStart => format!("{FIRST_START}\n"),
         Preparation::Repair(DiskId(id)) => format!("{REPAIR}{id}\n"),
+        Preparation::Restoring => format!("{RESTORING}\n"),
+        Preparation::Restored { number } => format!("{RESTORED}{number}\n"),
     };
     write_whole(&dir.join(PREPARED), text.as_bytes())?;
     sync_dir(dir)

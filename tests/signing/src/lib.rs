@@ -201,7 +201,6 @@ impl Keys {
             configuration: Arc::clone(&self.configuration),
             key: key(self.first_seed + number as u8),
             run: 0,
-            wal_run: RunId(0),
             ballot_timeout,
             reservation,
             limits: replica::Limits::default(),
@@ -274,6 +273,6 @@ pub fn statement(id: &VersionId, ballot: u32, hash: TakeHash) -> Statement {
 pub fn reported_wal(incarnation: Incarnation, last: Lsn) -> ReportedWal {
     let run = RunId(5);
     let mut history = WalHistory::new(incarnation);
-    history.extend(run, last);
+    history.extend(run, last, &[]);
     ReportedWal { history, run }
 }

@@ -5,9 +5,7 @@ use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
-use bts_core::ids::{
-    AbsenceCheckId, Ballot, ClientId, ContentHash, Lsn, ReplicaId, RunId, VersionId,
-};
+use bts_core::ids::{AbsenceCheckId, Ballot, ClientId, ContentHash, ReplicaId, VersionId};
 use bts_core::message::{
     ClientBody, ClientRequest, Disclosed, PeerMessage, Proposal, ReplyBody, Since,
 };
@@ -127,12 +125,10 @@ fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if context.rng.chance(200) {
         items.iter_mut().for_each(|(_, id, _)| *id = id.next());
     }
-    let durable = Lsn(number);
     let message = PeerMessage::Applied {
         after,
         items,
-        durable,
-        run: RunId(0),
+        durable: Default::default(),
     };
     vec![Outgoing::Peer(to, message)]
 }

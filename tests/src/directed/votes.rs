@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use bts_core::client::Outcome;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Lsn, RunId};
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 use bts_core::replica::Input;
 
@@ -150,8 +149,7 @@ fn discarded_too_early() {
     let applied = PeerMessage::Applied {
         after: 0,
         items: vec![(1, id, statement.hash)],
-        durable: Lsn(1),
-        run: RunId(0),
+        durable: Default::default(),
     };
     send_as_faulty(&mut c, &[0], &applied);
     // With its next request, the client tells the replicas that it knows the outcome.

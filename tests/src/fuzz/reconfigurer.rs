@@ -124,7 +124,13 @@ impl Fixture {
 
     fn serving(&self, number: u8) -> Reconfigurer {
         let first = self.keys.configuration.clone();
-        Reconfigurer::new(key(number), first, Stored::default()).expect("no transition is stored")
+        Reconfigurer::new(
+            key(number),
+            first,
+            Stored::default(),
+            &MemoryFiles::default(),
+        )
+        .expect("no transition is stored")
     }
 
     fn stopped(&self, number: u8) -> Reconfigurer {

@@ -2,7 +2,7 @@
 //! clients of bts-core.
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ReplicaId, RunId, Session, SpaceName, VersionId};
+use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
 use bts_core::replica::Options;
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
@@ -54,7 +54,6 @@ impl Cluster {
         let reservation = Span::from_millis(100);
         Options {
             run: 1,
-            wal_run: RunId(0),
             roots: self.roots.clone(),
             ..self
                 .keys

@@ -24,7 +24,7 @@ const FILE_RULES: [&str; 9] = [
     "R-8.13", "R-8.14", "R-8.15", "R-8.16", "R-8.17", "R-8.18", "R-8.19", "R-8.21", "R-8.22",
 ];
 
-const ACCIDENT_RULES: [&str; 3] = ["R-9.17", "R-9.18", "R-9.19"];
+const ACCIDENT_RULES: [&str; 4] = ["R-9.17", "R-9.18", "R-9.19", "R-9.20"];
 
 /// How long the checks search for a violation.
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Policy};
-use bts_core::ids::{ClientId, ClusterId, Incarnation, ReplicaId, RunId, Session};
+use bts_core::ids::{ClientId, ClusterId, Incarnation, ReplicaId, Session};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_core::{client, replica};
@@ -133,7 +133,6 @@ impl Setup {
             configuration: Arc::clone(configuration),
             key,
             run: 0,
-            wal_run: RunId(0),
             ballot_timeout: self.ballot_timeout,
             reservation: self.reservation,
             limits: self.limits.clone(),

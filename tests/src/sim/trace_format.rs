@@ -83,6 +83,7 @@ fn peer(message: &PeerMessage) -> String {
             durable,
             ..
         } => {
+            let durable = durable.position;
             let items = items
                 .iter()
                 .map(|(l, id, hash)| format!("l{l} {id} {hash}"));

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientId, ReplicaId, Session};
 use bts_core::message::ReplyBody;
 use bts_core::peer_wals::WalVerdict;
-use bts_core::reconfiguration::Preparation;
+use bts_core::reconfiguration::{FileName, Preparation};
 use bts_core::replica::Replica;
 use bts_core::supervisor::{Supervisor, WriteBatch};
 use bts_core::{client, replica};
@@ -201,7 +202,7 @@ impl World {
         let host = Host::start(
             key,
             &self.first,
-            BTreeMap::new(),
+            [(FileName::Configuration, codec::encode(&*self.first))].into(),
             Default::default(),
             origin,
             log,
@@ -218,7 +219,8 @@ impl World {
             machine,
             correct,
             alive: true,
-            supervisor: correct.then(|| disk.settled_supervisor(self.configuration.size())),
+            supervisor: correct
+                .then(|| disk.settled_supervisor(self.configuration.size(), ReplicaId(number))),
             batch: None,
             lost: false,
             disk,

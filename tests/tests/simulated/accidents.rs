@@ -5,7 +5,7 @@ use bts_tests::kit::runs::{Detail, run_all};
 use bts_tests::kit::short_or_long;
 use bts_tests::sim::accidents;
 
-const SEEDS: u64 = short_or_long(30, 1000);
+const SEEDS: u64 = short_or_long(45, 1000);
 
 #[test]
 fn accidents_seeds_hold() {
@@ -13,7 +13,11 @@ fn accidents_seeds_hold() {
     let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
     let batch = run_all(1..SEEDS + 1, 1, run, tell);
     for situation in [
+        "absent replica gets the current cluster file",
+        "absent replica keeps a copy",
         "all replicas repaired",
+        "peers forget their runs",
+        "replica stops while it catches up",
         "disk prepared for a repair",
         "old copies outgrow the lost logs",
         "replica dissents",

@@ -151,6 +151,7 @@ pub(super) fn witness_of(
 pub(super) fn judge(
     directory: &dyn DataDirectory,
     witness: ReplicaId,
+    configuration: &Configuration,
     all: &[LogWriter],
 ) -> Finding {
     let writer = directory.log().and_then(|log| log.writer);
@@ -162,12 +163,15 @@ pub(super) fn judge(
     }
     let mut finding = Finding::Whole;
     for other in all.iter().filter(|other| other.context == writer.context) {
+        let Some(observer) = configuration.replica_of(&other.key) else {
+            continue;
+        };
         let known = if other.key == writer.key {
-            other.is_accepted.then(|| other.wal.end())
+            other.is_accepted.then(|| other.wal.end(observer))
         } else {
             other.peers.get(&witness).copied()
         };
-        let Some(known) = known.filter(|known| !writer.wal.contains(*known)) else {
+        let Some(known) = known.filter(|known| !writer.wal.contains(*known, observer)) else {
             continue;
         };
         if known.incarnation != writer.wal.incarnation || other.written_at_ms < writer.written_at_ms

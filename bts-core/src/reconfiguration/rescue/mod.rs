@@ -204,12 +204,14 @@ impl<'a> Logs<'a> {
             let directory = given.directory;
             let finding =
                 match directory::witness_of(directory, lineage.key_of(given), configuration) {
-                    Ok(witness) => match directory::judge(directory, witness, &writers) {
-                        finding if finding.is_gapless() => {
-                            logs.add_gapless(finding, witness, directory)
+                    Ok(witness) => {
+                        match directory::judge(directory, witness, configuration, &writers) {
+                            finding if finding.is_gapless() => {
+                                logs.add_gapless(finding, witness, directory)
+                            }
+                            finding => logs.add_partial(finding, Some(witness), directory),
                         }
-                        finding => logs.add_partial(finding, Some(witness), directory),
-                    },
+                    }
                     Err(finding) if finding.is_used() => logs.add_partial(finding, None, directory),
                     Err(finding) => finding,
                 };

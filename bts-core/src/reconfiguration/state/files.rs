@@ -27,6 +27,9 @@ pub enum FileName {
     Resumption,
     /// The replica's own [`Dissent`](crate::reconfiguration::Dissent).
     Dissent,
+    /// The [`Configuration`](crate::configuration::Configuration) from which the later transitions
+    /// lead on.
+    Configuration,
     /// A manifest or a chunk with this hash.
     Records(Digest),
 }
@@ -38,6 +41,9 @@ pub enum FileOp {
     Delete(FileName),
     /// Deletes all manifests and chunks except those with these hashes.
     KeepOnly(BTreeSet<Digest>),
+    /// Stops the replica, and copies the whole data directory. Only operators delete the copy
+    ///
+    KeepCopy,
 }
 
 /// The stored manifests and chunks. Archives are too large for memory, so the state machine reads
@@ -135,6 +141,7 @@ impl fmt::Display for FileName {
             Self::Transition(number) => write!(f, "transition-{number}"),
             Self::Status => f.write_str("status"),
             Self::Dissent => f.write_str("dissent"),
+            Self::Configuration => f.write_str("configuration"),
             Self::Resumption => f.write_str("resumption"),
             Self::Records(hash) => {
                 f.write_str("records-")?;

@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::configuration::Configuration;
-use crate::crypto::sign::SignedBytes;
 use crate::ids::{DiskId, PublicKey, ReplicaId};
 use crate::limits::REPLICAS_MAX;
-use crate::peer_wals::WalView;
+use crate::peer_wals::{KnownWal, WalHistory, WalView};
 use crate::reconfiguration::change::Transition;
 use crate::reconfiguration::state::snapshot::SnapshotHeader;
 
@@ -49,19 +48,16 @@ impl Dissent {
         current: &Configuration,
     ) -> Option<Self> {
         if transition.ended == current.genesis() {
-            let has_lost = |signed: &SignedBytes| {
-                let peer = current.replica_of(&signed.signer)?;
-                let header: SnapshotHeader = codec::decode_payload(&signed.payload).ok()?;
-                let known = if signed.signer == me {
-                    view.own.end()
-                } else {
-                    *view.peers.get(&peer)?
-                };
-                let is_behind = !header.wal?.contains(known);
-                (is_behind || view.lost.contains(&peer)).then_some(peer)
+            let observer = current.replica_of(&me)?;
+            let has_lost = |log: &MergedLog| {
+                let is_behind = !log.history.contains(log.known, observer);
+                is_behind || view.lost.contains(&log.owner)
             };
-            let merged = transition.successor.snapshots.iter();
-            return Self::against(merged.filter_map(has_lost).collect(), current);
+            let merged = merged_logs(transition, observer, view, current);
+            return Self::against(
+                merged.filter(has_lost).map(|log| log.owner).collect(),
+                current,
+            );
         }
         // The replica may have missed checkpoints, but none that began a generation through which
         // it has lived.
@@ -76,4 +72,57 @@ impl Dissent {
         let accused: Vec<_> = keys.collect();
         (accused.len() > current.size().faults()).then_some(Self { accused })
     }
+}
+
+/// Returns whether the replica `me` can neither prove nor rule out that more than `f` of the logs
+/// in this transition have lost records. The replica then accuses nobody, but keeps a copy of its
+/// data.
+pub(super) fn is_inconclusive(
+    transition: &Transition,
+    me: PublicKey,
+    view: &WalView,
+    current: &Configuration,
+) -> bool {
+    let Some(observer) = current.replica_of(&me) else {
+        return false;
+    };
+    let may_have_lost = |log: &MergedLog| {
+        log.history.has_forgotten(log.known) || !log.history.contains(log.known, observer)
+    };
+    let merged = merged_logs(transition, observer, view, current);
+    merged.filter(may_have_lost).count() > current.size().faults()
+}
+
+/// A log whose snapshot a transition merges, and what the observer knows about this log.
+struct MergedLog {
+    owner: ReplicaId,
+    history: WalHistory,
+    known: KnownWal,
+}
+
+fn merged_logs(
+    transition: &Transition,
+    observer: ReplicaId,
+    view: &WalView,
+    current: &Configuration,
+) -> impl Iterator<Item = MergedLog> {
+    transition
+        .successor
+        .snapshots
+        .iter()
+        .filter_map(move |signed| {
+            let owner = current.replica_of(&signed.signer)?;
+            let header: SnapshotHeader = codec::decode_payload(&signed.payload).ok()?;
+            let known = if owner == observer {
+                view.own.end(observer)
+            } else {
+                *view.peers.get(&owner)?
+            };
+            let history = header.wal?;
+            Some(MergedLog {
+                owner,
+                history,
+                known,
+            })
+        })
 }

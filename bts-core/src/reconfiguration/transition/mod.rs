@@ -2,6 +2,7 @@
 //! the other modules are its parts.
 
 pub(super) mod agreement;
+mod ancestry;
 pub(super) mod approvals;
 pub(super) mod attempt;
 pub(super) mod bounded_merge;

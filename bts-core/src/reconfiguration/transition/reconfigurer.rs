@@ -5,6 +5,8 @@
 //!
 //! any phase --full transition--> Fetching --initial state--> Serving     if the replica is in the next configuration
 //!                                Standby                                 otherwise
+//!
+//! start with a cluster file that skips transitions --> Verifying --> Fetching or Standby
 //! ```
 //!
 //! A replica joins the agreement when it has stopped. After light wishes it joins earlier, and
@@ -16,16 +18,17 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use super::agreement::Agreement;
+use super::ancestry::{Ancestry, Verdict};
 use super::approvals::{Approvals, Count};
 use super::attempt::{MergeAttempt, Outcomes};
-use super::dissent::{Abstention, Dissent};
+use super::dissent::{Abstention, Dissent, is_inconclusive};
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
     StoppedStatus, Wish, Wishes,
 };
 use super::light::LightValues;
 use super::source::{REPEAT_AFTER, Source};
-use super::start::{LogState, Preparation, StartError, Stored};
+use super::start::{LogState, Preparation, Start, StartError, Stored};
 use super::wishes::NextStop;
 use crate::codec;
 use crate::configuration::{Configuration, ConfigurationId};
@@ -81,6 +84,8 @@ pub struct Reconfigurer {
     prepared_disk: Option<DiskId>,
     wals: Option<WalView>,
     dissent: Option<Dissent>,
+    /// The configuration at the start, until it is stored. It is `None` if the stored one implies it.
+    unstored: Option<Arc<Configuration>>,
 }
 
 #[derive(Debug)]
@@ -91,6 +96,8 @@ enum Phase {
     Stopping,
     /// The replica computes the next initial state, and agrees on it.
     Stopped(Box<MergeAttempt>),
+    /// The replica fetches the transitions between its data and its cluster file.
+    Verifying(Ancestry),
     /// The replica fetches the initial state.
     Fetching(Fetch),
     /// The replica abstains, or does not belong to the configuration. In that case it passes on
@@ -113,7 +120,14 @@ impl Reconfigurer {
         key: SigningKey,
         given: Arc<Configuration>,
         stored: Stored,
+        files: &dyn Files,
     ) -> Result<Self, StartError> {
+        let me = PublicKey(key.verifying_key().to_bytes());
+        let Start {
+            current,
+            previous,
+            behind,
+        } = stored.check(me, &given, files)?;
         let mut machine = Self {
             key,
             verifier: Verifier::new(Arc::clone(&given)),
@@ -131,26 +145,27 @@ impl Reconfigurer {
             prepared_disk: None,
             wals: None,
             dissent: None,
+            unstored: None,
         };
         match &stored.log {
             LogState::Prepared(Preparation::Repair(disk)) => machine.prepared_disk = Some(*disk),
             LogState::Begun(log) => machine.wals = log.view(),
-            LogState::Prepared(Preparation::FirstStart) | LogState::Missing => {}
+            LogState::Prepared(_) | LogState::Missing => {}
         }
         for transition in &stored.transitions {
             machine.transitions.add(transition.clone());
         }
-        machine.enter(given);
-        for transition in &stored.transitions {
-            if transition.generation > machine.configuration().generation().number {
-                machine.enter(Arc::new(transition.configuration(machine.configuration())?));
-            }
-        }
-        stored.check(machine.public_key(), machine.configuration())?;
+        machine.enter(Arc::clone(&current), &previous);
         if let Some(dissent) = stored.dissent {
             machine.abstain(dissent);
             return Ok(machine);
         }
+        if let Some(reached) = behind {
+            machine.phase = Phase::Verifying(Ancestry::new(reached));
+            machine.poll_only(current.keys().iter().filter(|key| **key != me));
+            return Ok(machine);
+        }
+        machine.unstored = Some(current).filter(|current| !stored.implies(current));
         // The log of generation 0 begins empty.
         let has_log = stored.newest_store() == machine.configuration().initial_generation();
         // The stored resumption and status may belong to an earlier generation or stop.
@@ -195,7 +210,7 @@ impl Reconfigurer {
     /// Returns why the replica does not serve, if it belongs to the configuration.
     pub fn pause_cause(&self) -> Option<PauseCause> {
         let is_change = match self.phase {
-            Phase::Serving | Phase::Standby => return None,
+            Phase::Serving | Phase::Verifying(_) | Phase::Standby => return None,
             Phase::Stopping | Phase::Stopped(_) => self.approvals.approved.is_some(),
             Phase::Fetching(_) => {
                 let ended = self.configuration().generation().number.saturating_sub(1);
@@ -221,13 +236,16 @@ impl Reconfigurer {
             StopOutcome::Successor(successor) => !successor.is_light(),
             StopOutcome::Resume => false,
         });
-        let takes_part = !matches!(self.phase, Phase::Standby);
+        let takes_part = !matches!(self.phase, Phase::Verifying(_) | Phase::Standby);
         (takes_part && !may_have_ended).then(|| self.configuration().initial_generation())
     }
 
     /// Returns whether the replica has a write-ahead log of the current initial state.
     pub(in crate::reconfiguration) fn has_log(&self) -> bool {
-        !matches!(self.phase, Phase::Fetching(_) | Phase::Standby)
+        matches!(
+            self.phase,
+            Phase::Serving | Phase::Stopping | Phase::Stopped(_)
+        )
     }
 
     pub fn transitions(&self) -> &Transitions {
@@ -257,6 +275,7 @@ impl Reconfigurer {
 
     /// Handles an input, and adds its effects to `out`.
     pub fn handle(&mut self, now: Time, input: Input, files: &dyn Files, out: &mut Outputs) {
+        out.files.extend(self.unstored.take().as_deref().map(store));
         self.check_peers(out);
         match input {
             Input::Request(from, request) => {
@@ -265,6 +284,9 @@ impl Reconfigurer {
                 return out.actions.push(answer);
             }
             _ if self.dissent.is_some() => return,
+            Input::Reply(from, reply) if matches!(self.phase, Phase::Verifying(_)) => {
+                self.verify_ancestry(now, from, reply, out)
+            }
             Input::Reply(from, reply) => self.on_reply(now, from, reply, files, out),
             Input::Stopped {
                 snapshot,
@@ -422,7 +444,7 @@ impl Reconfigurer {
         match &self.phase {
             Phase::Serving => self.serving(0),
             Phase::Stopping | Phase::Stopped(_) => ChangeReply::Stopped(None),
-            Phase::Fetching(_) | Phase::Standby => ChangeReply::Waiting,
+            Phase::Verifying(_) | Phase::Fetching(_) | Phase::Standby => ChangeReply::Waiting,
         }
     }
 
@@ -645,6 +667,31 @@ impl Reconfigurer {
         out.files.push(stored);
     }
 
+    /// Enters the configuration of the cluster file once its ancestry is settled (R-9.20).
+    fn verify_ancestry(
+        &mut self,
+        now: Time,
+        from: PublicKey,
+        reply: ChangeReply,
+        out: &mut Outputs,
+    ) {
+        let own = (self.public_key(), self.wals.as_ref());
+        let target = Arc::clone(self.configuration());
+        let Phase::Verifying(ancestry) = &mut self.phase else {
+            return;
+        };
+        let generation = ancestry.generation();
+        match ancestry.on_reply(now, (from, reply), own, &target) {
+            None if ancestry.generation() == generation => return,
+            None => return self.ask_next(now, from, None),
+            Some(Verdict::Dissent(dissent)) => return self.begin_dissent(dissent, out),
+            Some(Verdict::Proven) => {}
+            Some(Verdict::Unproven) => out.files.push(FileOp::KeepCopy),
+        }
+        out.files.push(store(&target));
+        self.enter(target, &[]);
+    }
+
     fn on_reply(
         &mut self,
         now: Time,
@@ -724,7 +771,7 @@ impl Reconfigurer {
                 let proposed = self.part.as_ref()?.agreement.proposed_by(sender?);
                 attempt.file_to_fetch(sender?, proposed, files, &underway)
             }
-            Phase::Serving | Phase::Stopping | Phase::Standby => None,
+            Phase::Serving | Phase::Stopping | Phase::Verifying(_) | Phase::Standby => None,
         }
     }
 
@@ -754,7 +801,7 @@ impl Reconfigurer {
                 let kept = state.manifest.as_ref().map(|_| state.archive);
                 out.files.extend(keep_only(kept, files));
             }
-            Phase::Serving | Phase::Stopping | Phase::Standby => {}
+            Phase::Serving | Phase::Stopping | Phase::Verifying(_) | Phase::Standby => {}
         }
     }
 
@@ -764,6 +811,7 @@ impl Reconfigurer {
             state.update(files);
             if state.is_complete() {
                 out.files.extend(keep_only([state.archive], files));
+                out.files.push(store(self.configuration()));
                 out.actions.push(Action::Start);
                 self.serve();
             }
@@ -797,6 +845,11 @@ impl Reconfigurer {
         if self.has_log() && transition.ended != self.configuration().genesis() {
             return false;
         }
+        let is_doubtful =
+            |wals| is_inconclusive(&transition, self.public_key(), wals, self.configuration());
+        if self.current_wals().is_some_and(is_doubtful) {
+            out.files.push(FileOp::KeepCopy);
+        }
         let name = FileName::Transition(transition.generation);
         out.files
             .push(FileOp::Write(name, codec::encode(&transition)));
@@ -826,7 +879,8 @@ impl Reconfigurer {
                 let state = next.genesis().map(|genesis| genesis.state);
                 out.files.extend(keep_only(state, files));
                 out.actions.push(Action::Enter(transition));
-                self.enter(next);
+                let ended = Arc::clone(self.configuration());
+                self.enter(next, ended.keys());
             }
         }
         true
@@ -917,18 +971,19 @@ impl Reconfigurer {
                 self.report.discarded.extend(keys);
                 decided
             }
-            Phase::Stopping | Phase::Fetching(_) | Phase::Standby => None,
+            Phase::Stopping | Phase::Verifying(_) | Phase::Fetching(_) | Phase::Standby => None,
         }
     }
 
     /// Sends the requests that are due.
     fn poll(&mut self, now: Time, out: &mut Outputs) {
         let current = self.configuration().id();
-        let for_status = || match self.phase {
+        let for_status = || match &self.phase {
             Phase::Serving | Phase::Stopping | Phase::Stopped(_) => {
                 let wishes = self.stop.shown(self.approvals.approved.clone());
                 ChangeRequest::Wish(current, Box::new(wishes))
             }
+            Phase::Verifying(ancestry) => ancestry.request(),
             Phase::Fetching(_) | Phase::Standby => ChangeRequest::Status(current),
         };
         for (key, source) in self
@@ -943,8 +998,8 @@ impl Reconfigurer {
 
     /// Enters a configuration. The phase becomes `Fetching` if the configuration has an initial
     /// state and contains this replica, and otherwise `Standby`.
-    fn enter(&mut self, next: Arc<Configuration>) {
-        let previous = Arc::clone(self.configuration());
+    /// At first, only the replicas of the `previous` configuration have the initial state.
+    fn enter(&mut self, next: Arc<Configuration>, previous: &[PublicKey]) {
         self.begin_generation(&next);
         self.report.given_up = None;
         self.report
@@ -953,8 +1008,7 @@ impl Reconfigurer {
         let genesis = next.genesis().filter(|_| self.me().is_some());
         let fetching = genesis.map(|genesis| Phase::Fetching(Fetch::new(genesis.state)));
         self.phase = fetching.unwrap_or(Phase::Standby);
-        // At first, only replicas of the previous configuration have the initial state.
-        let holders = genesis.map(|_| previous.keys());
+        let holders = genesis.map(|_| previous);
         self.poll_only(next.keys().iter().chain(holders.unwrap_or_default()));
     }
 
@@ -1017,4 +1071,8 @@ impl Reconfigurer {
     fn public_key(&self) -> PublicKey {
         PublicKey(self.key.verifying_key().to_bytes())
     }
+}
+
+fn store(configuration: &Configuration) -> FileOp {
+    FileOp::Write(FileName::Configuration, codec::encode(configuration))
 }

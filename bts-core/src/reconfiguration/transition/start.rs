@@ -1,7 +1,10 @@
-//! What a data directory holds, and whether a replica may start with it (R-9.18).
+//! What a data directory holds, and whether and how a replica starts with it (R-9.18). Drivers
+//! only read the directory, and decide nothing.
 //!
 //! A replica that has lost its write-ahead log cannot tell so from an empty disk. So only an
 //! operator's command lets it begin a log, and only the votes of its peers let it replace one.
+
+use std::sync::Arc;
 
 use thiserror::Error;
 
@@ -13,10 +16,14 @@ use crate::hash::Digest;
 use crate::ids::{DiskId, PublicKey};
 use crate::peer_wals::{Peers, WalHistory, WalView};
 use crate::reconfiguration::change::{Resumption, Transition};
+use crate::reconfiguration::state::archive::Manifest;
+use crate::reconfiguration::state::files::{Files, Unreadable};
 
 /// The stored data from which a reconfigurer starts.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
+    /// The configuration in which the replica has last started, or has begun its log.
+    pub configuration: Option<Arc<Configuration>>,
     /// The transitions, in the order of their generations.
     pub transitions: Vec<Transition>,
     pub status: Option<StoppedStatus>,
@@ -44,6 +51,22 @@ pub enum Preparation {
     /// The replica has lost its log. It begins another one only after a change that names this
     /// disk.
     Repair(DiskId),
+    /// `bts restore` is filling the directory, or was interrupted.
+    Restoring,
+    /// `bts restore` has stored the initial state of the configuration with this number.
+    Restored { number: u64 },
+}
+
+/// How a replica starts.
+#[derive(Debug)]
+pub(super) struct Start {
+    /// The configuration of the cluster file, after the later stored transitions.
+    pub(super) current: Arc<Configuration>,
+    /// The replicas before the last known change, which may have the initial state.
+    pub(super) previous: Vec<PublicKey>,
+    /// The last configuration that the data has reached, if the cluster file skips a full change or
+    /// a checkpoint after it.
+    pub(super) behind: Option<Arc<Configuration>>,
 }
 
 /// A write-ahead log, without its records.
@@ -89,11 +112,18 @@ pub enum StartError {
     #[error("the data is newer than the cluster file: use the newest cluster file")]
     NewerData,
     #[error(
-        "the data was written with another cluster file, and may be the only copy. Nothing was changed. Start with the earlier file: \
-         the replica learns of changes from its peers. If you have restored the cluster, move the data aside instead, and run \
-         `bts replica prepare restore`"
+        "the cluster file does not continue this data, which may be the only copy. Nothing was changed. Start with the earlier \
+         file. If you have restored the cluster, move the data aside instead, and run `bts replica prepare restore`"
     )]
     OtherClusterFile,
+    #[error("a restore into this directory has not finished: run `bts restore` again")]
+    UnfinishedRestore,
+    #[error(
+        "the restored data belongs to another cluster file: use the file that `bts restore` has written"
+    )]
+    OtherRestore,
+    #[error("the restored data is incomplete, so copy or restore it again: {0}")]
+    IncompleteRestore(Unreadable),
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
 }
@@ -125,41 +155,126 @@ impl Stored {
         }
     }
 
-    /// Checks that the replica with the key `me` may start. `current` follows from its cluster file
-    /// and the stored transitions.
-    pub fn check(&self, me: PublicKey, current: &Configuration) -> Result<(), StartError> {
-        let log = match &self.log {
+    /// Decides whether and how the replica with the key `me` starts. `given` is the configuration
+    /// of its cluster file.
+    pub(super) fn check(
+        &self,
+        me: PublicKey,
+        given: &Arc<Configuration>,
+        files: &dyn Files,
+    ) -> Result<Start, StartError> {
+        let cluster = given.signing_context().cluster;
+        let mut changes = self.transitions.iter().filter_map(Transition::change);
+        if changes.any(|change| change.cluster != cluster) {
+            return Err(StartError::OtherClusterFile);
+        }
+        let current = self.follow(given)?;
+        let mut behind = None;
+        match &self.log {
             LogState::Missing => return Err(StartError::NoData),
-            LogState::Prepared(_) => return Ok(()),
-            LogState::Begun(log) => log,
-        };
+            LogState::Prepared(Preparation::FirstStart | Preparation::Repair(_)) => {}
+            LogState::Prepared(Preparation::Restoring) => {
+                return Err(StartError::UnfinishedRestore);
+            }
+            LogState::Prepared(Preparation::Restored { number }) => {
+                if given.number() != *number {
+                    return Err(StartError::OtherRestore);
+                }
+                // No peer has the restored state yet, so the cluster would wait for it forever.
+                if current.generation().is_restored() {
+                    verify_initial_state(&current, files).map_err(StartError::IncompleteRestore)?;
+                }
+            }
+            LogState::Begun(log) => behind = self.check_log(log, me, &current)?,
+        }
+        let previous = self.previous_replicas(given);
+        Ok(Start {
+            current,
+            previous,
+            behind,
+        })
+    }
+
+    /// Returns whether the stored configuration and transitions lead to this configuration.
+    pub(super) fn implies(&self, current: &Configuration) -> bool {
+        let stored = self.configuration.as_ref();
+        stored.is_some_and(|stored| {
+            self.follow(stored)
+                .is_ok_and(|reached| *reached == *current)
+        })
+    }
+
+    fn previous_replicas(&self, given: &Configuration) -> Vec<PublicKey> {
+        let mut changes = self.transitions.iter().rev().filter_map(Transition::change);
+        match changes.nth(1) {
+            Some(change) if change.number > given.number() => {
+                change.replicas.iter().map(|replica| replica.key).collect()
+            }
+            _ => given.keys().to_vec(),
+        }
+    }
+
+    /// Returns [`Start::behind`].
+    fn check_log(
+        &self,
+        log: &LogSummary,
+        me: PublicKey,
+        current: &Configuration,
+    ) -> Result<Option<Arc<Configuration>>, StartError> {
         if let Some(writer) = log.writer.as_ref().filter(|writer| writer.key != me) {
             return Err(StartError::OtherReplica(writer.key));
         }
         if log.generation > current.initial_generation() {
             return Err(StartError::NewerData);
         }
-        let fits = match &log.writer {
-            _ if log.generation < current.initial_generation() => self.leads_to(current),
-            Some(writer) => writer.context == *current.signing_context(),
-            // A member opens the log, and reports the damage.
-            None => current.replica_of(&me).is_some(),
-        };
-        fits.then_some(()).ok_or(StartError::OtherClusterFile)
+        if log.generation == current.initial_generation() {
+            let fits = match &log.writer {
+                Some(writer) => writer.may_serve(current),
+                // A member opens the log, and reports the damage.
+                None => current.replica_of(&me).is_some(),
+            };
+            return fits.then_some(None).ok_or(StartError::OtherClusterFile);
+        }
+        // The replica has verified each stored transition. A cluster file proves nothing.
+        let stored = self.configuration.as_ref();
+        let reached = self.follow(stored.ok_or(StartError::OtherClusterFile)?)?;
+        if reached.signing_context() == current.signing_context() {
+            Ok(None)
+        } else if reached.initial_generation() > current.initial_generation() {
+            Err(StartError::NewerData)
+        } else if current.may_follow(&reached) {
+            Ok(Some(reached))
+        } else {
+            Err(StartError::OtherClusterFile)
+        }
     }
 
-    /// Returns whether the last stored transition begins this configuration. The replica has
-    /// verified each transition that it has stored, so these prove that the generation of its log
-    /// has ended. A cluster file proves nothing.
-    fn leads_to(&self, current: &Configuration) -> bool {
-        let Some(last) = self.transitions.last() else {
-            return false;
-        };
-        let ended = current.at(last.generation.saturating_sub(1), last.ended);
-        let next = match last.change() {
-            Some(_) => last.configuration(current).ok(),
-            None => last.verify(&ended).ok(),
-        };
-        next.as_ref() == Some(current)
+    /// Applies the stored transitions that are later than this configuration.
+    fn follow(&self, from: &Arc<Configuration>) -> Result<Arc<Configuration>, ConfigurationError> {
+        let mut reached = Arc::clone(from);
+        for transition in &self.transitions {
+            if transition.generation > reached.generation().number {
+                reached = Arc::new(transition.configuration(&reached)?);
+            }
+        }
+        Ok(reached)
     }
+}
+
+impl LogWriter {
+    /// Returns whether this is the configuration of the log, or follows it by light changes.
+    fn may_serve(&self, current: &Configuration) -> bool {
+        let (number, terms) = self.terms;
+        self.context == *current.signing_context()
+            && (terms == current.terms() || number < current.number())
+    }
+}
+
+fn verify_initial_state(of: &Configuration, files: &dyn Files) -> Result<(), Unreadable> {
+    let Some(genesis) = of.genesis() else {
+        return Ok(());
+    };
+    let manifest = Manifest::read(genesis.state, files)?;
+    let mut chunks = manifest.all();
+    chunks.try_for_each(|chunk| files.read(chunk).map(drop))
 }

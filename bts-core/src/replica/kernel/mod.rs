@@ -43,7 +43,7 @@ use super::options::Options;
 use crate::configuration::Configuration;
 use crate::content::HeldContent;
 use crate::crypto::sign::Signer;
-use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, RunId, TakeNumber};
+use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, TakeNumber};
 use crate::verified::Verifier;
 
 pub(crate) use collect::WaitsFor;
@@ -66,7 +66,6 @@ pub(crate) use voting::{FirstVotableTake, FirstVoteOutcome, VotableTake};
 #[derive(Debug)]
 pub(crate) struct Kernel {
     me: ReplicaId,
-    wal_run: RunId,
     signer: Signer,
     verifier: Verifier,
     state: DurableState,
@@ -94,7 +93,6 @@ impl Kernel {
         state.enter(configuration.generation());
         Self {
             me: options.id,
-            wal_run: options.wal_run,
             signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             state,

@@ -10,6 +10,7 @@ use super::voting::FirstVotableTake;
 use crate::content::{Content, HeldContent};
 use crate::ids::{ContentHash, Lsn, ReplicaId, ReplicaSet, TakeHash, VersionId};
 use crate::message::{Disclosed, PeerMessage, ReplyBody};
+use crate::wal_history::KnownWal;
 
 impl Kernel {
     /// Acknowledges an `out`.
@@ -139,14 +140,14 @@ impl Kernel {
         let items: Vec<_> = items.collect();
         let sent = (items.len(), Lsn(items.last()?.0));
         self.outbox
-            .send(Outgoing::Peer(to, self.applied(after, items)));
+            .send(Outgoing::Peer(to, Self::applied(after, items)));
         Some(sent)
     }
 
     /// Tells peers that this replica's stream ends at the record `last`, and how long its
     /// write-ahead log is.
     pub(crate) fn send_position(&mut self, to: ReplicaSet, last: Lsn) {
-        self.send_to(to, &self.applied(last, Vec::new()));
+        self.send_to(to, &Self::applied(last, Vec::new()));
     }
 
     /// Tells all peers that a content has expired. Logs this first, because peers count the
@@ -158,12 +159,11 @@ impl Kernel {
         self.send_to(self.peers(), &PeerMessage::Expired(id.clone(), hash));
     }
 
-    fn applied(&self, after: Lsn, items: Vec<(u64, VersionId, TakeHash)>) -> PeerMessage {
+    fn applied(after: Lsn, items: Vec<(u64, VersionId, TakeHash)>) -> PeerMessage {
         PeerMessage::Applied {
             after: after.0,
             items,
-            durable: self.last_lsn(),
-            run: self.wal_run,
+            durable: KnownWal::default(),
         }
     }
 

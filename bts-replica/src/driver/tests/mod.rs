@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_certs::deployment::settings_path;
 use bts_core::crypto::sign::{BatchSignature, SignedBytes};
-use bts_core::ids::{Incarnation, Lsn, RunId};
+use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::{KnownWal, Peers, ReportedWal};
 use bts_core::replica::{DiskState, Record};
 use bts_core::supervisor::WriteBatch;
@@ -159,6 +159,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
         incarnation: Incarnation(2),
         position: Lsn(3),
         run: None,
+        witnessed: Lsn(0),
     };
     let peers = [(PEER, known)].into();
     let (mut driver, trace) = driver_knowing(peers, 4, StoreFault::Never);
@@ -382,8 +383,7 @@ fn message() -> PeerMessage {
     PeerMessage::Applied {
         after: 0,
         items: Vec::new(),
-        durable: Lsn(9),
-        run: RunId(0),
+        durable: Default::default(),
     }
 }
 

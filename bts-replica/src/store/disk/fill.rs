@@ -17,14 +17,19 @@ impl DiskStore {
         let (mut batch, mut last) = (Vec::new(), 0);
         read(&mut |record| {
             if self.buffer.len() + record.len() > BUFFER_BYTES_MAX && !batch.is_empty() {
-                self.write_buffer(&std::mem::take(&mut batch), &[], MetadataUpdate::default())?;
+                self.write_buffer(
+                    &std::mem::take(&mut batch),
+                    &[],
+                    &[],
+                    MetadataUpdate::default(),
+                )?;
             }
             last += 1;
             format::push_record(&mut self.buffer, last, record);
             batch.push((last, record.len()));
             Ok(())
         })?;
-        self.write_buffer(&batch, &[], MetadataUpdate::default())?;
+        self.write_buffer(&batch, &[], &[], MetadataUpdate::default())?;
         self.close()
     }
 }

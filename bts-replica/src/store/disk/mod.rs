@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bts_core::codec;
-use bts_core::ids::{Incarnation, Lsn, RunId};
+use bts_core::ids::{Incarnation, Lsn, ReplicaId, RunId};
 use bts_core::peer_wals::{Peers, ReportedWal};
 use bts_core::replica::{DiskState, Unreplayable};
 
@@ -86,7 +86,8 @@ pub(crate) enum StateAtOpen {
 }
 
 impl DiskStore {
-    /// Opens the store of this replica, or creates a new one.
+    /// Opens a store, or creates a new one with this identity. The reconfigurer has checked whose
+    /// store it is.
     pub(crate) fn open(
         path: &Path,
         identity: &StoreIdentity,
@@ -112,7 +113,6 @@ impl DiskStore {
             None => (Self::create(&wal_dir, identity)?, true),
         };
         let mut store = Self::of_log(dir, wal_dir, &examined)?;
-        store.check_identity(identity)?;
         Closed::check(closed.as_ref(), &store.state, store.dir.path())?;
         if let Err(error) = store.ballast.create() {
             let path = store.dir.path().display();
@@ -210,18 +210,6 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Fails if the store belongs to another replica, cluster or configuration.
-    pub(crate) fn check_identity(&self, ours: &StoreIdentity) -> Result<(), StoreError> {
-        if self.identity().belongs_to(ours) {
-            return Ok(());
-        }
-        Err(StoreError::Foreign {
-            path: self.wal_dir.path.clone(),
-            theirs: self.identity().to_string(),
-            ours: ours.to_string(),
-        })
-    }
-
     /// Closes the store after its last batch.
     pub(crate) fn close(mut self) -> Result<(), StoreError> {
         match std::mem::replace(&mut self.log, Writing::ReadOnly) {
@@ -307,6 +295,7 @@ impl DiskStore {
                 self.write_buffer(
                     &std::mem::take(&mut written),
                     &[],
+                    &batch.witnesses,
                     MetadataUpdate::default(),
                 )?;
             }
@@ -316,7 +305,7 @@ impl DiskStore {
             peers,
             ..MetadataUpdate::default()
         };
-        self.write_buffer(&written, &obsolete, changes)
+        self.write_buffer(&written, &obsolete, &batch.witnesses, changes)
     }
 
     /// Writes the records in the buffer, which have these numbers and lengths, together with other
@@ -325,6 +314,7 @@ impl DiskStore {
         &mut self,
         records: &[(u64, usize)],
         obsolete: &[Lsn],
+        witnesses: &[ReplicaId],
         mut changes: MetadataUpdate,
     ) -> Result<(), StoreError> {
         let bytes = (BODY + LENGTHS_BYTES + self.buffer.len()) as u64;
@@ -349,9 +339,12 @@ impl DiskStore {
             changes.complete_files = Some(self.files.list());
         }
         let mut history = self.state.history();
-        history.extend(self.run, changes.last);
+        history.extend(self.run, changes.last, witnesses);
         if is_first || history.runs != self.state.runs {
             changes.runs = Some(history.runs);
+        }
+        if is_first || history.witnessed != self.state.witnessed {
+            changes.witnessed = Some(history.witnessed);
         }
         if is_first {
             changes.identity = Some((self.state.identity.clone(), self.state.incarnation));

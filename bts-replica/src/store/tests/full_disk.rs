@@ -226,6 +226,7 @@ fn of_peers(count: u16) -> WriteBatch {
         incarnation: Incarnation(1),
         position: Lsn(1),
         run: None,
+        witnessed: Lsn(0),
     };
     let known = |peer| (ReplicaId(peer), known);
     WriteBatch {

@@ -24,6 +24,7 @@ fn store_opened_again_has_what_was_written() {
         incarnation: Incarnation(7),
         position: Lsn(8),
         run: None,
+        witnessed: Lsn(0),
     };
     let first = WriteBatch {
         peers: Some([(ReplicaId(1), known)].into()),
@@ -57,56 +58,34 @@ fn store_opened_again_has_what_was_written() {
 fn store_a8_remembers_which_run_wrote_each_record() {
     let dir = directory();
     let mut expected = None;
-    for records in [1..=3, 4..=1000, 1001..=1002] {
+    for (peer, records) in (1..).zip([1..=3, 4..=1000, 1001..=1002]) {
+        let witnesses = vec![ReplicaId(peer)];
         drop(open(dir.path()).expect("a run without records"));
         let mut store = open(dir.path()).expect("it is intact");
         let wal = store.wal();
         let history = expected.get_or_insert(wal.history.clone());
         assert_eq!(wal.history, *history);
-        history.extend(wal.run, Lsn(*records.end()));
+        history.extend(wal.run, Lsn(*records.end()), &witnesses);
         for record in records {
-            store.write(batch([record], 300)).expect("it fits");
+            let batch = WriteBatch {
+                witnesses: witnesses.clone(),
+                ..batch([record], 300)
+            };
+            store.write(batch).expect("it fits");
         }
         assert_eq!(store.wal().history, *history);
     }
 }
 
 #[test]
-fn store_is_for_one_process_one_replica_and_one_configuration() {
+fn store_is_for_one_process() {
     let dir = directory();
     let store = open(dir.path()).expect("a new store");
     let error = open(dir.path()).expect_err("it is in use").to_string();
     let process = format!("in use by process {}", std::process::id());
     assert!(error.contains(&process), "{error}");
     store.close().expect("closed");
-    let others = [
-        StoreIdentity {
-            cluster: ClusterId([9; 32]),
-            ..identity()
-        },
-        StoreIdentity {
-            terms: (1, Digest([6; 32])),
-            ..identity()
-        },
-        StoreIdentity {
-            configuration: Digest([9; 32]),
-            ..identity()
-        },
-        StoreIdentity {
-            replica: ReplicaId(9),
-            ..identity()
-        },
-        StoreIdentity {
-            key: PublicKey([9; 32]),
-            ..identity()
-        },
-    ];
-    for other in others {
-        let error = DiskStore::open(dir.path(), &other).expect_err("it belongs to another replica");
-        assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
-        assert!(error.to_string().contains(&other.to_string()), "{error}");
-    }
-    open(dir.path()).expect("it was not touched");
+    open(dir.path()).expect("it is free again");
 }
 
 #[test]

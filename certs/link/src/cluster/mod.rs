@@ -112,7 +112,7 @@ impl Cluster {
     pub fn restored(&self, saved: &Self, genesis: Genesis) -> Result<Self, FileError> {
         let own = &self.configuration;
         let history = History {
-            number: genesis.generation.key_floor / 1000,
+            number: genesis.generation.restored_configuration_number(),
             generation: genesis.generation.number,
             genesis: Some(genesis),
             removed: Vec::new(),

@@ -13,7 +13,7 @@ mod wide;
 
 use bts_core::content::Content;
 use bts_core::hash::Digest;
-use bts_core::ids::{AbsenceCheckId, Lsn, RequestId, RunId};
+use bts_core::ids::{AbsenceCheckId, RequestId};
 use bts_core::message::{ClientBody, Disclosed, PeerMessage, RangeDigest, ReplyBody};
 
 use super::knowledge::Adversaries;
@@ -65,8 +65,7 @@ impl<'a> RandomMessages<'a> {
                     let (number, id) = (random.number(50), random.related(&id));
                     random.take(&id).map(|(hash, _)| (number, id, hash))
                 }),
-                durable: Lsn(self.number(50)),
-                run: RunId(0),
+                durable: Default::default(),
             },
             10 => PeerMessage::Fetch(self.fetch_key(id)),
             9 | 11 => PeerMessage::FetchReply(self.fetch_reply(id)?),

@@ -7,9 +7,7 @@ use std::fmt;
 use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{
-    ClientId, ContentHash, Lsn, ReplicaId, RequestId, RunId, TakeHash, TakeNumber, VersionId,
-};
+use bts_core::ids::{ClientId, ContentHash, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId};
 use bts_core::message::{
     ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest,
 };
@@ -312,12 +310,10 @@ impl Messages {
                 };
                 let told = of.numbered().map(told);
                 let items = told.collect();
-                let (after, durable) = (0, Lsn(0));
                 let news = PeerMessage::Applied {
-                    after,
+                    after: 0,
                     items,
-                    durable,
-                    run: RunId(0),
+                    durable: Default::default(),
                 };
                 vec![peer(by, news)]
             }

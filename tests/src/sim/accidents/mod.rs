@@ -1,4 +1,4 @@
-//! Random runs with accidents, which may hit more than `f` disks. A cluster
+//! Random runs with accidents, which may hit more than `f` disks. A cluster
 //! works for some days, and somebody copies all data directories each morning. Then the power
 //! fails.
 //!
@@ -6,12 +6,14 @@
 //! |---|---|
 //! | `site` | the days before the accident, and what is true afterwards |
 //! | `operator` | an operator who mounts the wrong disks, and follows the advice of the commands |
+//! | `absence` | instead of the power failure, one replica is away while the cluster moves on |
 //! | `owner` | the owner of one replica, who forges directories and cluster files |
 //! | `rescue` | rescues from what both of them supply |
 //!
 //! No right may appear that nobody has granted, no replica may delete the last copy of a tuple, and
 //! each statement of a command must be true.
 
+mod absence;
 mod operator;
 mod owner;
 mod rescue;
@@ -30,8 +32,12 @@ const RESCUES: usize = 6;
 pub fn run(seed: u64, detail: Detail) -> Report {
     let report = catch_panic(|| {
         let mut site = Site::after_some_days(seed, detail);
-        let rescued = (0..RESCUES).try_for_each(|_| rescue::check(&mut site));
-        let recovered = rescued.and_then(|()| operator::recover(&mut site));
+        let recovered = if site.rng.chance(300) {
+            absence::run(&mut site)
+        } else {
+            let rescued = (0..RESCUES).try_for_each(|_| rescue::check(&mut site));
+            rescued.and_then(|()| operator::recover(&mut site))
+        };
         let world = &site.cluster.world;
         Report {
             violation: recovered.err(),

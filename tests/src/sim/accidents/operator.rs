@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bts_core::client::Outcome;
-use bts_core::ids::{DiskId, Incarnation, ReplicaId, VersionId};
+use bts_core::ids::{DiskId, ReplicaId};
 use bts_core::reconfiguration::{Abstention, ChangeReply, Input, Preparation, StartError};
 
 use super::rescue;
 use super::site::Site;
 use crate::sim::cluster::{out, read, template, tuple};
-use crate::sim::process::data_dirs::DataDir;
 use crate::sim::process::host::LogOrigin;
 
 /// More records than a log gets before the accident.
@@ -55,7 +54,7 @@ pub(super) fn recover(site: &mut Site) -> Result<(), String> {
         start_after(site, *id, mishap)?;
     }
     let late = intact.pop_if(|_| site.rng.chance(400));
-    intact.into_iter().try_for_each(|id| start(site, id))?;
+    intact.into_iter().try_for_each(|id| site.start(id))?;
     site.wait();
     let faults = site.configuration().size().faults();
     if rolled_back <= faults {
@@ -63,7 +62,7 @@ pub(super) fn recover(site: &mut Site) -> Result<(), String> {
     }
     check_losses_shown(site)?;
     if late.is_some() && rolled_back > faults {
-        outgrow(site);
+        outgrow(site)?;
     }
     // The operator has also lost what the client remembered, and so can talk to replicas that have
     // gone back in time.
@@ -78,9 +77,13 @@ pub(super) fn recover(site: &mut Site) -> Result<(), String> {
         repair(site);
     }
     if let Some(id) = late {
-        start(site, id)?;
+        start_late(site, id)?;
         relay_transitions(site, id);
         site.wait();
+        let has_old_file = !site.cluster.world.cluster_files.contains_key(&id);
+        if has_old_file && site.copies_of(id).next().is_some() {
+            return Err(format!("{id} does not notice the old copies of its peers"));
+        }
         repair(site);
     }
     site.wait();
@@ -111,10 +114,10 @@ fn start_after(site: &mut Site, id: ReplicaId, mishap: Mishap) -> Result<(), Str
     site.say(|| format!("{id}: {mishap:?}"));
     let index = usize::from(id.0);
     let wrong = match mishap {
-        Mishap::Unmounted => empty(site, LogOrigin::Missing),
+        Mishap::Unmounted => site.empty_dir(LogOrigin::Missing),
         Mishap::Swapped => site.copies[site.copies.len() - 1][(index + 1) % site.ids.len()].clone(),
         Mishap::OldCopy(day) => site.copies[day][index].clone(),
-        Mishap::FoundedAgain => empty(site, LogOrigin::Prepared(Preparation::FirstStart)),
+        Mishap::FoundedAgain => site.empty_dir(LogOrigin::Prepared(Preparation::FirstStart)),
     };
     let right = site.world().mount(id, wrong);
     let first = Arc::clone(&site.world().first);
@@ -132,26 +135,49 @@ fn start_after(site: &mut Site, id: ReplicaId, mishap: Mishap) -> Result<(), Str
     } else {
         site.mark("disk prepared for a repair");
         let disk = DiskId(site.rng.number());
-        empty(site, LogOrigin::Prepared(Preparation::Repair(disk)))
+        site.empty_dir(LogOrigin::Prepared(Preparation::Repair(disk)))
     };
     site.world().mount(id, next);
-    start(site, id)
+    site.start(id)
 }
 
 /// Lets a client write so much that old copies of logs become longer than the lost ones.
-fn outgrow(site: &mut Site) {
+fn outgrow(site: &mut Site) -> Result<(), String> {
     let client = site.cluster.client();
     let writes: Vec<_> = (0..OUTGROWING_WRITES)
         .map(|_| site.cluster.start(client, out(tuple("later 1"))))
         .collect();
     site.wait();
+    site.cluster.crash_client(client);
     if writes
         .iter()
-        .all(|write| site.world().outcome(*write).is_some())
+        .any(|write| site.world().outcome(*write).is_none())
     {
-        site.mark("old copies outgrow the lost logs");
+        return Ok(());
     }
-    site.cluster.crash_client(client);
+    site.mark("old copies outgrow the lost logs");
+    if site.rng.chance(500) {
+        site.mark("old copies forget their runs");
+        let mut running = site.ids.clone();
+        running.retain(|id| site.cluster.world.replicas[id].alive);
+        let client = site.cluster.client();
+        site.crash_loop(&running, client)?;
+        site.cluster.crash_client(client);
+    }
+    Ok(())
+}
+
+/// Starts an intact replica after the others have moved on, perhaps with their cluster file.
+fn start_late(site: &mut Site, id: ReplicaId) -> Result<(), String> {
+    if site.rng.chance(400) {
+        site.give_cluster_file(id);
+        if site.start(id).is_ok() {
+            site.mark("late replica gets the current cluster file");
+            return Ok(());
+        }
+        site.world().cluster_files.remove(&id);
+    }
+    site.start(id)
 }
 
 /// Repairs all replicas, and overrules each dissent.
@@ -183,9 +209,9 @@ fn remount(site: &mut Site, id: ReplicaId) -> Result<(), String> {
     let right = site.copies[site.copies.len() - 1][usize::from(id.0)].clone();
     site.world().mount(id, right);
     site.cluster.run_ms(100);
-    start(site, id)?;
+    site.start(id)?;
     site.wait();
-    let is_whole = held_by(site, id).len() == site.kept.len();
+    let is_whole = site.saved_by(id).len() == site.kept.len();
     is_whole
         .then_some(())
         .ok_or_else(|| format!("{id} erases its right disk"))
@@ -193,12 +219,15 @@ fn remount(site: &mut Site, id: ReplicaId) -> Result<(), String> {
 
 /// Restores an old backup, but leaves the newer data where it is.
 fn restore_over_data(site: &mut Site) -> Result<(), String> {
-    let dir = empty(site, LogOrigin::Prepared(Preparation::FirstStart));
+    let mut dir = site.empty_dir(LogOrigin::Prepared(Preparation::Restoring));
     let restored = rescue::restore_first_day(site, &dir.archives)?;
+    let number = restored.number();
+    dir.origin = LogOrigin::Prepared(Preparation::Restored { number });
     site.world().mount(ReplicaId(0), dir);
     for id in site.ids.clone() {
         match site.world().start_with(id, &restored) {
-            Ok(()) => {}
+            Ok(()) if id.0 == 0 => {}
+            Ok(()) => return Err(format!("{id} starts with the data from before a restore")),
             Err(StartError::OtherClusterFile) if id.0 > 0 => {
                 site.mark("restored cluster file refused")
             }
@@ -245,7 +274,7 @@ fn check_dissents(site: &mut Site, victims: &[ReplicaId]) -> Result<(), String> 
             rescue::check_alone(site, id)?;
         }
         site.world().crash_replica(id);
-        start(site, id)?;
+        site.start(id)?;
         if !abstentions(site).contains(&(id, abstention)) {
             return Err(format!("{id} forgets its dissent"));
         }
@@ -269,7 +298,7 @@ fn check_losses_shown(site: &Site) -> Result<(), String> {
 
 /// At least one replica has come through the accident with all tuples.
 fn check_copies(site: &Site) -> Result<(), String> {
-    let held: BTreeSet<_> = site.ids.iter().flat_map(|id| held_by(site, *id)).collect();
+    let held: BTreeSet<_> = site.ids.iter().flat_map(|id| site.saved_by(*id)).collect();
     let lost = site.kept.keys().find(|id| !held.contains(id));
     lost.map_or(Ok(()), |id| {
         Err(format!("the last copy of {id} is deleted"))
@@ -281,14 +310,10 @@ fn check_all_repaired(site: &mut Site) -> Result<(), String> {
     let lacking = site
         .ids
         .iter()
-        .find(|id| held_by(site, **id).len() < site.kept.len());
+        .find(|id| site.held_by(**id).len() < site.kept.len());
     lacking.map_or(Ok(()), |id| {
         Err(format!("the advice has not repaired {id}"))
     })
-}
-
-fn held_by(site: &Site, id: ReplicaId) -> BTreeSet<VersionId> {
-    site.kept_in(site.cluster.world.replicas[&id].disk.records())
 }
 
 fn abstentions(site: &Site) -> Vec<(ReplicaId, Abstention)> {
@@ -301,16 +326,4 @@ fn abstentions(site: &Site) -> Vec<(ReplicaId, Abstention)> {
     running
         .filter_map(|(id, node)| Some((*id, node.host.reconfigurer.abstention()?)))
         .collect()
-}
-
-fn start(site: &mut Site, id: ReplicaId) -> Result<(), String> {
-    site.say(|| format!("{id} starts"));
-    let first = Arc::clone(&site.world().first);
-    site.world()
-        .start_with(id, &first)
-        .map_err(|why| format!("{id} does not start: {why}"))
-}
-
-fn empty(site: &mut Site, origin: LogOrigin) -> DataDir {
-    DataDir::empty(origin, Incarnation(site.rng.number()))
 }

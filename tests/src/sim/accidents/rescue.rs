@@ -161,7 +161,15 @@ pub(super) fn restore_first_day(
     let backup = Arc::new(saved.newest.after_checkpoint(Some(saved.state.genesis)));
     let genesis =
         restore(&backup, RESTORED_AT, &[], &saved.files, target).map_err(|why| why.to_string())?;
-    Ok(Arc::new(backup.after_checkpoint(Some(genesis))))
+    let restored = Configuration::with_genesis(
+        backup.signing_context().cluster,
+        genesis.generation.restored_configuration_number(),
+        backup.keys().to_vec(),
+        backup.size().faults(),
+        backup.policy().clone(),
+        Some(genesis),
+    );
+    restored.map(Arc::new).map_err(|why| why.to_string())
 }
 
 fn draw_cluster_file(site: &mut Site, forged: Option<&Arc<Configuration>>) -> ClusterFile {

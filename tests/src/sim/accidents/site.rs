@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Policy};
-use bts_core::ids::{DiskId, ReplicaId, VersionId};
+use bts_core::ids::{DiskId, Incarnation, ReplicaId, VersionId};
+use bts_core::limits::WAL_RUNS_MAX;
 use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, Transition};
 use bts_core::replica::Record;
 use bts_test_signing::signer;
@@ -14,7 +15,9 @@ use crate::kit::rng::Rng;
 use crate::kit::runs::Detail;
 use crate::sim::checks::change_check::entry_in;
 use crate::sim::cluster::{Cluster, template, tuple};
+use crate::sim::environment::disk::Disk;
 use crate::sim::process::data_dirs::DataDir;
+use crate::sim::process::host::LogOrigin;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
 
@@ -105,9 +108,19 @@ impl Site {
     /// Lets the operators approve a change that keeps the replicas. Returns whether it was made in
     /// time.
     pub(super) fn change(&mut self, policy: Policy, repairs: Vec<DiskId>) -> bool {
+        self.change_to(&self.ids.clone(), policy, repairs)
+    }
+
+    /// Works like [`Self::change`], but makes these the replicas.
+    pub(super) fn change_to(
+        &mut self,
+        members: &[ReplicaId],
+        policy: Policy,
+        repairs: Vec<DiskId>,
+    ) -> bool {
         let ending = self.configuration();
         let world = &mut self.cluster.world;
-        let replicas = self.ids.iter().map(|id| world.info_of(*id)).collect();
+        let replicas = members.iter().map(|id| world.info_of(*id)).collect();
         let change = ConfigurationChange {
             repairs,
             ..ConfigurationChange::new(&ending, replicas, ending.size().faults(), policy)
@@ -169,6 +182,56 @@ impl Site {
         true
     }
 
+    /// Starts a replica with the cluster file that it has got last.
+    pub(super) fn start(&mut self, id: ReplicaId) -> Result<(), String> {
+        self.say(|| format!("{id} starts"));
+        let world = self.world();
+        let file = Arc::clone(world.cluster_files.get(&id).unwrap_or(&world.first));
+        let started = world.start_with(id, &file);
+        started.map_err(|why| format!("{id} does not start: {why}"))
+    }
+
+    /// Gives a replica the current cluster file, for its next start.
+    pub(super) fn give_cluster_file(&mut self, id: ReplicaId) {
+        let current = self.configuration();
+        self.world().cluster_files.insert(id, current);
+    }
+
+    /// Restarts these replicas more often than a log lists its runs, with one write in each run.
+    pub(super) fn crash_loop(&mut self, ids: &[ReplicaId], client: usize) -> Result<(), String> {
+        for _ in 0..=WAL_RUNS_MAX {
+            for id in ids {
+                self.world().crash_replica(*id);
+                self.start(*id)?;
+            }
+            self.cluster.out(client, tuple("later 1"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn empty_dir(&mut self, origin: LogOrigin) -> DataDir {
+        DataDir::empty(origin, Incarnation(self.rng.number()))
+    }
+
+    /// Returns the tuples that nobody takes, among those in the log of a replica.
+    pub(super) fn held_by(&self, id: ReplicaId) -> BTreeSet<VersionId> {
+        self.kept_in(self.cluster.world.replicas[&id].disk.records())
+    }
+
+    /// Works like [`Self::held_by`], but includes the copies that the replica has kept.
+    pub(super) fn saved_by(&self, id: ReplicaId) -> BTreeSet<VersionId> {
+        let mut saved = self.held_by(id);
+        saved.extend(self.kept_in(self.copies_of(id).flat_map(Disk::records)));
+        saved
+    }
+
+    /// Returns the copies that a replica has kept of its logs.
+    pub(super) fn copies_of(&self, id: ReplicaId) -> impl Iterator<Item = &Disk> {
+        let all = self.cluster.world.changes.kept_copies.iter();
+        all.filter(move |(owner, _)| *owner == id)
+            .map(|(_, disk)| disk)
+    }
+
     /// Returns the tuples among these records that nobody takes.
     pub(super) fn kept_in(&self, records: impl IntoIterator<Item = Record>) -> BTreeSet<VersionId> {
         let entries = records.into_iter().filter_map(|record| entry_in(&record));
@@ -218,7 +281,7 @@ impl Site {
         self.cluster.run_ms(SETTLE_MS);
     }
 
-    fn keep(&mut self, client: usize) {
+    pub(super) fn keep(&mut self, client: usize) {
         let id = self.cluster.out(client, tuple("kept 1"));
         self.kept.insert(id, self.now_ms());
     }

@@ -133,6 +133,14 @@ impl World {
             self.observer.on_records(self.moment, id, &out.records);
         }
         let crash_at_write = node.crash_at_write.take_if(|_| !out.records.is_empty());
+        // Simulated supervisors and links name replicas by key numbers.
+        out.send.retain_mut(|outgoing| match outgoing {
+            Outgoing::Client(..) => true,
+            Outgoing::Peer(to, _) => members
+                .get(usize::from(to.0))
+                .map(|member| *to = *member)
+                .is_some(),
+        });
         node.append(Time::from_micros(now_us), &mut out);
         self.start_batch(id);
         if let Some(away_us) = crash_at_write {
@@ -142,10 +150,7 @@ impl World {
         for outgoing in out.send {
             let (to, message) = match outgoing {
                 Outgoing::Client(to, reply) => (self.client_at(to), Message::Reply(reply)),
-                Outgoing::Peer(to, message) => {
-                    let to = members.get(usize::from(to.0));
-                    (to.copied().map(Node::Replica), Message::Peer(message))
-                }
+                Outgoing::Peer(to, message) => (Some(Node::Replica(to)), Message::Peer(message)),
             };
             if let Some(to) = to {
                 self.send(Envelope {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::ids::{Incarnation, Lsn, RunId};
-use bts_core::peer_wals::{Peers, ReportedWal, WalHistory};
+use bts_core::ids::{Incarnation, Lsn, ReplicaId, RunId};
+use bts_core::peer_wals::{KnownWal, Peers, ReportedWal, WalHistory};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Input, Record};
 use bts_core::supervisor::{Supervisor, WriteBatch};
@@ -66,13 +66,19 @@ impl Disk {
     }
 
     /// Returns the supervisor of a replica that starts with this disk.
-    pub(crate) fn supervisor(&self, size: ClusterSize) -> Supervisor<()> {
-        Supervisor::new(size, self.peers.clone(), self.is_accepted, self.wal.clone())
+    pub(crate) fn supervisor(&self, size: ClusterSize, me: ReplicaId) -> Supervisor<()> {
+        Supervisor::new(
+            size,
+            me,
+            self.peers.clone(),
+            self.is_accepted,
+            self.wal.clone(),
+        )
     }
 
     /// Returns the supervisor of a replica that all known peers have already accepted.
-    pub(crate) fn settled_supervisor(&self, size: ClusterSize) -> Supervisor<()> {
-        let mut supervisor = self.supervisor(size);
+    pub(crate) fn settled_supervisor(&self, size: ClusterSize, me: ReplicaId) -> Supervisor<()> {
+        let mut supervisor = self.supervisor(size, me);
         for peer in self.peers.keys() {
             supervisor.on_input(Input::PeerConnected(*peer, 0));
             supervisor.on_input(Input::PeerDisconnected(*peer));
@@ -109,6 +115,11 @@ impl Disk {
 
     /// Stores a batch, but ignores its list of obsolete records: see [`Self::mark_obsolete`].
     pub fn store(&mut self, batch: WriteBatch) {
+        if let Some((last, _)) = batch.records.last() {
+            self.wal
+                .history
+                .extend(self.wal.run, *last, &batch.witnesses);
+        }
         self.append(batch.records);
         self.store_peers(batch.peers);
         self.is_accepted |= batch.accepted;
@@ -118,7 +129,7 @@ impl Disk {
         for (lsn, record) in records {
             assert!(self.position() < lsn, "{lsn} after {}", self.position());
             self.records.push((lsn, record));
-            self.wal.history.extend(self.wal.run, lsn);
+            self.wal.history.extend(self.wal.run, lsn, &[]);
         }
     }
 
@@ -142,7 +153,10 @@ impl Disk {
     /// Clears the stored positions up to which the WALs of the peers were durable.
     pub fn clear_positions(&mut self) {
         for known in self.peers.values_mut() {
-            *known = WalHistory::new(known.incarnation).end();
+            *known = KnownWal {
+                incarnation: known.incarnation,
+                ..KnownWal::default()
+            };
         }
     }
 

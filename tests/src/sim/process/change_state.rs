@@ -16,6 +16,7 @@ use bts_test_signing::archives::MemoryFiles;
 
 use super::pause_state::Hindrances;
 use crate::check::history::Moment;
+use crate::sim::environment::disk::Disk;
 
 /// What may keep a change from finishing, although no further replica is faulty.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +60,8 @@ pub(crate) struct Changes {
     pub(crate) hindrances: Hindrances,
     /// A replica that has applied a decision in a generation before that of its votes.
     pub(crate) misled: Option<ReplicaId>,
+    /// The copies that replicas have kept of their logs.
+    pub(crate) kept_copies: Vec<(ReplicaId, Disk)>,
     /// The last backup, until it is checked.
     pub(crate) backup: Option<Backup>,
 }

@@ -89,7 +89,7 @@ impl World {
             key,
             context: *began.signing_context(),
             terms: (began.number(), began.terms()),
-            wal: disk.wal().history.clone(),
+            wal: self.history_by_place(began, disk),
             written_at_ms,
             is_accepted: disk.is_accepted(),
             peers: self.by_place(began, disk.peers()),
@@ -116,6 +116,7 @@ impl World {
         };
         let view = supervisor.wal_view(generation);
         Some(WalView {
+            own: self.history_by_place(current, &node.disk),
             peers: self.by_place(current, &view.peers),
             lost: view
                 .lost
@@ -124,6 +125,16 @@ impl World {
                 .collect(),
             ..view
         })
+    }
+
+    /// Returns the history of a log, with its witnesses named by their places.
+    pub(crate) fn history_by_place(&self, within: &Configuration, disk: &Disk) -> WalHistory {
+        let history = &disk.wal().history;
+        let members = self.members(within).into_iter();
+        WalHistory {
+            witnessed: members.map(|id| history.end(id).witnessed).collect(),
+            ..history.clone()
+        }
     }
 
     /// Simulated supervisors name their peers by key numbers.

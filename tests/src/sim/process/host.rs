@@ -53,7 +53,9 @@ impl Host {
         log: LogState,
     ) -> Result<Self, StartError> {
         let transitions = files.range(..FileName::Status);
+        let configuration = files.get(&FileName::Configuration);
         let stored = Stored {
+            configuration: configuration.map(|bytes| Arc::new(decode(bytes))),
             transitions: transitions.map(|(_, bytes)| decode(bytes)).collect(),
             status: files.get(&FileName::Status).map(|bytes| decode(bytes)),
             resumption: files.get(&FileName::Resumption).map(|bytes| decode(bytes)),
@@ -61,7 +63,7 @@ impl Host {
             log,
         };
         let newest_store = stored.newest_store();
-        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored)?;
+        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored, &archives)?;
         let configuration = Arc::clone(reconfigurer.configuration());
         if reconfigurer.is_serving() && !matches!(origin, LogOrigin::Begun(..)) {
             origin = LogOrigin::Begun(public(&key), Arc::clone(&configuration));

@@ -126,7 +126,7 @@ impl World {
             return;
         };
         let node = self.node(id);
-        node.supervisor = Some(node.disk.supervisor(own.size()));
+        node.supervisor = Some(node.disk.supervisor(own.size(), id));
         // Nobody is connected yet.
         out.send.clear();
         self.drop_notices(Node::Replica(id));
@@ -144,7 +144,6 @@ impl World {
         let records = node.disk.durable().to_vec();
         let mut options = self.setup.replica_options(&own, id.0);
         options.run = run;
-        options.wal_run = node.disk.wal().run;
         let now = node.timing.restart(now_us);
         self.trace.line(now_us, || {
             format!("{id} restarts with {} records", records.len())
@@ -231,7 +230,7 @@ impl World {
 
     /// Returns an empty disk whose log all peers have already accepted.
     pub(crate) fn settled_disk(&self, id: ReplicaId) -> Disk {
-        let known = |peer| WalHistory::new(incarnation(peer)).end();
+        let known = |peer| WalHistory::new(incarnation(peer)).end(id);
         let peers = self.configuration.replicas().filter(|peer| *peer != id);
         Disk::settled(
             incarnation(id),
@@ -250,7 +249,7 @@ impl World {
                 node.disk = empty.clone();
             } else if let Some(supervisor) = &mut node.supervisor {
                 node.disk.clear_positions();
-                *supervisor = node.disk.settled_supervisor(self.configuration.size());
+                *supervisor = node.disk.settled_supervisor(self.configuration.size(), *of);
             }
         }
     }

@@ -203,11 +203,15 @@ impl World {
                         }
                         FileName::Resumption => self.check_resumption(id, &decode(&bytes)),
                         FileName::Dissent => self.violation(format!("{id} dissents")),
-                        FileName::Status | FileName::Records(_) => {}
+                        FileName::Status | FileName::Configuration | FileName::Records(_) => {}
                     }
                     self.node(id).host.files.insert(name, bytes);
                 }
                 FileOp::Delete(name) => drop(self.node(id).host.files.remove(&name)),
+                FileOp::KeepCopy => {
+                    let copy = self.node(id).disk.copy();
+                    self.changes.kept_copies.push((id, copy));
+                }
                 FileOp::KeepOnly(kept) => {
                     let mut archives = self.node(id).host.archives.0.borrow_mut();
                     archives.retain(|hash, _| kept.contains(hash));
@@ -241,12 +245,11 @@ impl World {
             Action::Stop => {
                 let wals = self.wal_view(id);
                 self.stop_replica(id);
-                let node = self.node(id);
-                if let Some(mut wals) = wals {
-                    wals.own = node.disk.wal().history.clone();
-                    node.host.reconfigurer.observe(wals);
-                }
                 let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
+                if let Some(mut wals) = wals {
+                    wals.own = self.history_by_place(&ending, &self.replicas[&id].disk);
+                    self.node(id).host.reconfigurer.observe(wals);
+                }
                 self.check_stop(id, &ending);
                 let snapshot = self.snapshot(id);
                 let store_bytes = self.changes.store_bytes(self.setup.store_bytes);

@@ -80,7 +80,7 @@ impl World {
         let size = self.configuration.size();
         if let Some(node) = self.replicas.get_mut(&id) {
             node.disk = Disk::new(incarnation(id));
-            node.supervisor = Some(node.disk.supervisor(size));
+            node.supervisor = Some(node.disk.supervisor(size, id));
             node.alive = false;
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use bts_client::{Client, LinkState, PublicKey, ReplicaStatus};
 use bts_core::file::FileSummary;
 use bts_core::limits::CLOCK_TOLERANCE_MS;
-use bts_core::message::{Pause, Problem, StatusReport};
+use bts_core::message::{Pause, PeerRefusal, Problem, Refuser, StatusReport};
 use bts_link::hex;
 use serde_json::{Value, json};
 
@@ -84,6 +84,7 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
     let describe_pause = |pause| format!("the cluster has been pausing {pause}: clients wait");
     let mut lines: Vec<_> = client.pause().map(describe_pause).into_iter().collect();
     lines.extend(reported_problems(replicas));
+    lines.extend(refused_links(replicas));
     lines.extend(broken_links(replicas));
     if replicas.iter().filter(is_wrong).count()
         >= client.cluster().configuration().size().weak_quorum()
@@ -108,6 +109,29 @@ fn pause_as_json(pause: Pause) -> Value {
     json!({ "cause": pause.cause.name(), "duration_ms": pause.duration_ms })
 }
 
+/// Returns a line for each link between replicas that one side refuses.
+fn refused_links(replicas: &[ReplicaStatus]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (index, report) in reports(replicas) {
+        for PeerRefusal { peer, by, reason } in &report.peer_refusals {
+            let Some(peer) = replicas.iter().find(|other| other.replica == *peer) else {
+                continue;
+            };
+            let verb = match by {
+                Refuser::Reporter => "refuses",
+                Refuser::Peer => "is refused by",
+            };
+            let reporter = &replicas[index].name;
+            lines.push(format!(
+                "{reporter} {verb} {}: {}",
+                peer.name,
+                plain(reason, 500)
+            ));
+        }
+    }
+    lines
+}
+
 /// Returns a line for each replica that cannot reach others that this client reaches. Each of them
 /// may still have a quorum, but the cluster does not survive one more fault.
 fn broken_links(replicas: &[ReplicaStatus]) -> impl Iterator<Item = String> {
@@ -115,7 +139,14 @@ fn broken_links(replicas: &[ReplicaStatus]) -> impl Iterator<Item = String> {
         let others = reports(replicas)
             .filter(|(other, _)| *other != index)
             .map(|(other, _)| &replicas[other]);
-        let missing = others.filter(|other| !report.peers.contains(&other.replica));
+        let is_refused = |peer| {
+            report
+                .peer_refusals
+                .iter()
+                .any(|refusal| refusal.peer == peer)
+        };
+        let missing = others
+            .filter(|other| !report.peers.contains(&other.replica) && !is_refused(other.replica));
         let missing: Vec<_> = missing.map(|other| other.name.as_str()).collect();
         let replica = &replicas[index].name;
         (!missing.is_empty()).then(|| {
@@ -213,6 +244,7 @@ fn readiness(
         };
         let is_well = answered == replicas.len()
             && broken_links(replicas).next().is_none()
+            && refused_links(replicas).is_empty()
             && !replicas
                 .iter()
                 .any(|replica| is_faulty(replica, accusations, weak_quorum))

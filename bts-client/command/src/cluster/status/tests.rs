@@ -198,3 +198,24 @@ fn status_is_not_ready_while_two_replicas_cannot_reach_each_other() {
             .starts_with("replica-0 cannot reach replica-1:")
     );
 }
+
+#[test]
+fn refused_link_does_not_blame_the_network() {
+    let mut replicas: Vec<_> = (0..4).map(|index| replica(index, report(&[]))).collect();
+    for (index, peer, by) in [(0, 1, Refuser::Reporter), (1, 0, Refuser::Peer)] {
+        let peer = ReplicaId(peer);
+        let reason = "lost\nrecords".into();
+        let report = replicas[index].report.as_mut().expect("it has one");
+        report.peers.retain(|other| *other != peer);
+        report.peer_refusals = vec![PeerRefusal { peer, by, reason }];
+    }
+    assert_eq!(health_of(&replicas), Exit::NotFound);
+    assert_eq!(broken_links(&replicas).count(), 0);
+    assert_eq!(
+        refused_links(&replicas),
+        [
+            "replica-0 refuses replica-1: lost records",
+            "replica-1 is refused by replica-0: lost records"
+        ]
+    );
+}

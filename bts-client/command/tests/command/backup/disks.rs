@@ -173,3 +173,21 @@ fn replica_r919_keeps_the_last_copy_and_says_so() {
     site.expect(all, 2, "rescue each group alone");
     site.expect("ann rescue replica-3=replica-3.data last", 0, "1 tuple,");
 }
+
+///
+#[test]
+fn status_names_the_refusal_of_an_old_copy() {
+    let (site, mut replicas) = stopped_cluster(&[0, 1, 2, 3]);
+    site.expect("rm -r replica-3.data && mv unused/replica-3.data .", 0, "");
+    replicas.start(&site, &[0, 1, 2, 3]);
+    let shown = site.until(
+        "ann status",
+        1,
+        "replica-0 refuses replica-3: the replica has lost records",
+    );
+    assert!(
+        !shown.contains("replica-0 cannot reach replica-3"),
+        "{shown}"
+    );
+    replicas.stop();
+}
