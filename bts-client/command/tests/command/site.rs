@@ -23,6 +23,14 @@ pub(crate) struct Site {
 }
 
 impl Site {
+    pub(crate) fn empty() -> Self {
+        Self {
+            threads: None,
+            processes: None,
+            directory: tempfile::tempdir().expect("disk space"),
+        }
+    }
+
     /// Creates the files of a cluster, but starts no replica.
     pub(crate) fn create(plan: std::io::Result<bts_cluster::DeploymentPlan>) -> Self {
         Self {
@@ -34,11 +42,7 @@ impl Site {
 
     /// Unpacks the files of a cluster from a `.tar.gz` file, but starts no replica.
     pub(crate) fn unpack(archive: &Path) -> Self {
-        let site = Self {
-            threads: None,
-            processes: None,
-            directory: tempfile::tempdir().expect("disk space"),
-        };
+        let site = Self::empty();
         site.expect(&format!("tar -xzf '{}'", archive.display()), 0, "");
         site
     }
