@@ -43,12 +43,6 @@ impl ScratchDirectory {
     }
 }
 
-/// Returns the directory that contains a file.
-pub(crate) fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|parent| *parent != Path::new(""));
-    parent.unwrap_or(Path::new("."))
-}
-
 fn try_lock(directory: &Path) -> Option<File> {
     let opened = File::open(directory).ok()?;
     opened.try_lock().ok().map(|()| opened)

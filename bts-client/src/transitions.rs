@@ -4,8 +4,8 @@
 //! no effect after a restore.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::reconfiguration::Transition;
 use bts_link::cluster::Cluster;
+use bts_link::durable::{self, Existing, Visibility};
 
 /// How long a client waits until a transition is in its file.
 const SAVE_TIME: Duration = Duration::from_secs(1);
@@ -99,11 +100,12 @@ impl TransitionFile {
         }
         all.retain(|known| known.change().is_some());
         all.push(new.clone());
-        let directory = self.path.parent().unwrap_or(Path::new("."));
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(&codec::encode(&all))?;
-        file.persist(&self.path)?;
-        Ok(())
+        durable::write(
+            &self.path,
+            &codec::encode(&all),
+            Visibility::Secret,
+            Existing::Replace,
+        )
     }
 
     /// A missing or damaged file counts as empty, because the replicas show the transitions again.

@@ -210,7 +210,7 @@ fn once_per_restore(
         );
         return Err((1, why.into()));
     }
-    prepare().inspect_err(|_| drop(fs::remove_file(note)))
+    prepare().inspect_err(|_| drop(bts_link::durable::remove_file(note)))
 }
 
 fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> {

@@ -4,24 +4,18 @@
 //! and certificates are replaced only with [`Existing::Replace`], each of them atomically.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use bts_core::reconfiguration::Preparation;
+pub use bts_link::durable::Existing;
+pub(crate) use bts_link::durable::Visibility;
 use bts_link::toml_file::FileError;
-use bts_link::{LoadError, LocalIdentity, data_dir};
+use bts_link::{LoadError, LocalIdentity, data_dir, durable};
 
 use crate::code::JoinCodeError;
 use crate::key::PrivateKey;
 use crate::newcomers::AdmissionError;
-
-/// The treatment of files that already exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Existing {
-    /// Keep the file. The call fails before it writes anything.
-    Keep,
-    Replace,
-}
 
 /// Why files could not be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -86,13 +80,6 @@ pub fn replace_and_keep(path: &Path, text: &str) -> Result<PathBuf, DirectoryErr
     Ok(numbered(number))
 }
 
-/// Whether a file is readable only by its owner.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Visibility {
-    Secret,
-    Public,
-}
-
 /// The path, the text and the visibility of a file to write.
 pub(crate) type NewFile = (PathBuf, String, Visibility);
 
@@ -117,7 +104,7 @@ pub(crate) fn write_files(
     files: &[NewFile],
     existing: Existing,
 ) -> Result<(), DirectoryError> {
-    // Fails before it writes anything. `write` checks this again for each file.
+    // Fails before it writes anything. `durable::write` checks this again for each file.
     for (path, ..) in files {
         if existing == Existing::Keep && path.symlink_metadata().is_ok() {
             return Err(DirectoryError::Exists(path.clone()));
@@ -125,7 +112,7 @@ pub(crate) fn write_files(
     }
     create_dir(dir)?;
     for (path, text, kind) in files {
-        let written = write(dir, path, text, *kind, existing);
+        let written = durable::write(path, text.as_bytes(), *kind, existing);
         written.map_err(|source| match source.kind() {
             io::ErrorKind::AlreadyExists => DirectoryError::Exists(path.clone()),
             _ => DirectoryError::Write {
@@ -151,48 +138,8 @@ pub(crate) fn prepare_first_start(dir: &Path) -> Result<(), DirectoryError> {
 }
 
 fn create_dir(dir: &Path) -> Result<(), DirectoryError> {
-    data_dir::create_private(dir).map_err(|source| DirectoryError::Write {
+    durable::create_dir_all(dir, Visibility::Secret).map_err(|source| DirectoryError::Write {
         file: dir.into(),
         source,
     })
-}
-
-/// Gives the file its name only when it is complete. Follows no symbolic link.
-fn write(
-    dir: &Path,
-    path: &Path,
-    text: &str,
-    kind: Visibility,
-    existing: Existing,
-) -> io::Result<()> {
-    // Only the owner can read a temporary file, unless it gets other permissions.
-    let mut builder = tempfile::Builder::new();
-    if kind == Visibility::Public {
-        #[cfg(unix)]
-        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
-    }
-    let mut file = builder.tempfile_in(dir)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    match existing {
-        Existing::Keep => file.persist_noclobber(path)?,
-        Existing::Replace => file.persist(path)?,
-    };
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn directory_file_that_appears_after_the_check_is_not_overwritten() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let path = dir.path().join("alice.key");
-        fs::write(&path, "precious").expect("written");
-        let error = write(dir.path(), &path, "new", Visibility::Secret, Existing::Keep)
-            .expect_err("it exists");
-        assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
-        assert_eq!(fs::read(&path).expect("it is still there"), b"precious");
-    }
 }

@@ -10,8 +10,7 @@
 mod processes;
 mod threads;
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use bts_certs::deployment::{create_deployment, settings_path};
@@ -81,7 +80,7 @@ pub fn create_files(plan: &DeploymentPlan) -> Result<TempDir, ClusterError> {
 pub fn append_settings(directory: &Path, replicas: u32, lines: &str) -> io::Result<()> {
     (0..replicas).try_for_each(|index| {
         let path = settings_path(directory, &replica_name(index));
-        writeln!(File::options().append(true).open(path)?, "\n{lines}")
+        bts_link::durable::append(&path, format!("\n{lines}\n").as_bytes())
     })
 }
 

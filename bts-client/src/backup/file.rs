@@ -15,13 +15,12 @@ use bts_core::file::{Block, Chain, FileRef, LINK_BYTES};
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{Files, Manifest, Unreadable};
 use bts_link::cluster::Cluster;
+use bts_link::durable::{Existing, NewFile, Visibility};
 use bts_link::toml_file::TomlFile;
-use tempfile::NamedTempFile;
 
 use super::error::{BackupError, failed};
 use super::lost::{LostFile, describe, stored_files};
 use super::scratch::Scratch;
-use crate::scratch::directory_of;
 
 /// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names
 /// the state.
@@ -55,7 +54,7 @@ pub struct Saved {
 
 /// Writes a backup. Only its owner may read the file, which gets its name when it is complete.
 pub(super) struct Writer {
-    file: NamedTempFile,
+    new: NewFile,
     path: PathBuf,
 }
 
@@ -64,11 +63,11 @@ impl Writer {
         if path.exists() {
             return Err(BackupError::Exists(path.into()));
         }
-        let file = NamedTempFile::new_in(scratch.directory());
-        let mut file = file.map_err(failed(path))?;
-        writeln!(file, "{TITLE}{DATA_VERSION}").map_err(failed(path))?;
+        let new = NewFile::create_in(scratch.directory(), Visibility::Secret);
+        let mut new = new.map_err(failed(path))?;
+        writeln!(new.file(), "{TITLE}{DATA_VERSION}").map_err(failed(path))?;
         let path = path.into();
-        Ok(Self { file, path })
+        Ok(Self { new, path })
     }
 
     /// Writes the header for a state in `scratch`. Returns the large values that the caller must
@@ -93,27 +92,31 @@ impl Writer {
         let all = [&part.hash.0[..], &part.length.to_be_bytes(), bytes];
         let written = all
             .into_iter()
-            .try_for_each(|piece| self.file.write_all(piece));
+            .try_for_each(|piece| self.new.file().write_all(piece));
         written.map_err(failed(&self.path))
     }
 
     /// Begins the part of a large value. Returns where it begins.
     pub(super) fn begin_value(&mut self, file: &FileRef) -> Result<u64, BackupError> {
-        let start = self.file.stream_position().map_err(failed(&self.path))?;
+        let start = self
+            .new
+            .file()
+            .stream_position()
+            .map_err(failed(&self.path))?;
         self.add(part_of(file), &[]).map(|()| start)
     }
 
     pub(super) fn add_block(&mut self, block: &Block) -> Result<(), BackupError> {
         let mut all = [&block.next.0[..], &block.bytes].into_iter();
-        all.try_for_each(|piece| self.file.write_all(piece))
+        all.try_for_each(|piece| self.new.file().write_all(piece))
             .map_err(failed(&self.path))
     }
 
     /// Replaces the last part, which begins at `start`, by the note that the backup lacks this
     /// value.
     pub(super) fn omit_value(&mut self, file: &FileRef, start: u64) -> Result<(), BackupError> {
-        let cut = self.file.as_file().set_len(start);
-        let moved = cut.and_then(|()| self.file.seek(SeekFrom::Start(start)));
+        let cut = self.new.file().set_len(start);
+        let moved = cut.and_then(|()| self.new.file().seek(SeekFrom::Start(start)));
         moved.map_err(failed(&self.path))?;
         self.add(omission_of(file), &[])
     }
@@ -139,21 +142,14 @@ impl Writer {
                 self.add(chunk, &scratch.read_stored(chunk)?)?;
             }
         }
-        let bytes = self.persist()?;
+        let bytes = self
+            .new
+            .file()
+            .stream_position()
+            .map_err(failed(&self.path))?;
+        let committed = self.new.commit(&self.path, Existing::Keep);
+        committed.map_err(failed(&self.path))?;
         Ok(Saved { bytes, omitted })
-    }
-
-    /// Returns the length of the file.
-    fn persist(self) -> Result<u64, BackupError> {
-        let Self { file, path } = self;
-        let finish = || {
-            file.as_file().sync_all()?;
-            let file = file.persist_noclobber(&path)?;
-            #[cfg(unix)]
-            File::open(directory_of(&path))?.sync_all()?;
-            Ok(file.metadata()?.len())
-        };
-        finish().map_err(failed(&path))
     }
 }
 

@@ -12,7 +12,7 @@ use bts_core::file::{
 };
 use bts_core::hash::Digest;
 use bts_core::replicator::{Disk, Held, Listed, Listing};
-use bts_link::data_dir::sync_dir;
+use bts_link::durable::{self, Visibility};
 
 use crate::store::{StoreError, evict, io_error};
 
@@ -65,7 +65,7 @@ impl Directory {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        if_found(sync_dir(&self.0)).map(drop)
+        if_found(durable::sync(&self.0)).map(drop)
     }
 
     /// Makes the next reads of a file go to the disk.
@@ -143,8 +143,7 @@ impl Directory {
         }
         part.set_len(chain.root().stored_bytes())?;
         part.sync_data()?;
-        fs::rename(self.part(name), self.whole(name))?;
-        sync_dir(&self.0)?;
+        durable::rename(&self.part(name), &self.whole(name))?;
         Ok(Held::Whole)
     }
 
@@ -166,13 +165,9 @@ impl Directory {
     }
 
     fn create(&self) -> io::Result<()> {
-        let mut builder = fs::DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        match builder.create(&self.0) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-            created => created.and_then(|()| self.0.parent().map_or(Ok(()), sync_dir)),
-        }
+        // A missing data directory may be a disk that is no longer mounted.
+        fs::metadata(self.parent())?;
+        durable::create_dir_all(&self.0, Visibility::Secret)
     }
 
     fn whole(&self, name: &Digest) -> PathBuf {

@@ -25,7 +25,8 @@ use bts_core::reconfiguration::{
     StoppedStatus, Stored, Transition, Transitions, Unreadable, read_initial_state, write_snapshot,
 };
 use bts_core::replica::Record;
-use bts_link::data_dir::{self, FIRST_FILES, PREPARED, is_of_file_system, sync_dir};
+use bts_link::data_dir::{self, FIRST_FILES, PREPARED, is_of_file_system};
+use bts_link::durable::{self, Existing, NewFile, Visibility};
 
 use crate::settings::Settings;
 use crate::store::{
@@ -211,8 +212,7 @@ impl DataDir {
         }
         let opened = DiskStore::open(&self.store(number), identity)?;
         if is_prepared {
-            let removed = fs::remove_file(&mark).and_then(|()| sync_dir(&self.0));
-            removed.map_err(io_error(&mark, "delete"))?;
+            durable::remove_file(&mark).map_err(io_error(&mark, "delete"))?;
         }
         Ok(opened)
     }
@@ -295,6 +295,10 @@ impl DataDir {
             }
             FileOp::Delete(name) => match fs::remove_file(self.path(*name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                // A manifest or a chunk that reappears after a power cut only takes up space.
+                Ok(()) if !matches!(name, FileName::Records(_)) => {
+                    durable::sync(&self.changes()).map_err(io_error(&self.path(*name), "delete"))
+                }
                 deleted => deleted.map_err(io_error(&self.path(*name), "delete")),
             },
             FileOp::KeepOnly(hashes) => {
@@ -321,9 +325,8 @@ impl DataDir {
             .join(format!("{COPY_PREFIX}{}", last.saturating_add(1)));
         let new = self.0.join(format!("{COPY_PREFIX}new"));
         remove_dir(&new)?;
-        let copied = link_tree(&self.0, &new).and_then(|()| fs::rename(&new, &copy));
+        let copied = link_tree(&self.0, &new).and_then(|()| durable::rename(&new, &copy));
         copied.map_err(io_error(&copy, "create"))?;
-        sync_dir(&self.0).map_err(io_error(&copy, "create"))?;
         tracing::warn!(
             "no peer can prove that the cluster has taken over this replica's data, so the earlier data stays in {}. Delete \
              that directory if the cluster is missing nothing",
@@ -380,13 +383,13 @@ impl DataDir {
         let number = configuration.initial_generation();
         let dir = self.store(number);
         if dir.exists() {
-            return sync_dir(&self.0).map_err(io_error(&dir, "create"));
+            return durable::sync(&self.0).map_err(io_error(&dir, "create"));
         }
         // After a crash, this directory tells that the log is not lost.
         let new = self.0.join(NEXT_STORE);
-        if data_dir::create_private(&new).is_err() {
+        if durable::create_dir_all(&new, Visibility::Secret).is_err() {
             release_ballast(&self.store(self.newest_store()?));
-            data_dir::create_private(&new).map_err(io_error(&new, "create"))?;
+            durable::create_dir_all(&new, Visibility::Secret).map_err(io_error(&new, "create"))?;
         }
         for older in numbers_in(&self.0, STORE_PREFIX)? {
             if older < number {
@@ -398,8 +401,7 @@ impl DataDir {
             fs::remove_file(new.join(name)).map_err(io_error(&new, "clear"))?;
         }
         self.with_archives(|files| fill(&new, identity, configuration, files))?;
-        fs::rename(new, &dir).map_err(io_error(&dir, "create"))?;
-        sync_dir(&self.0).map_err(io_error(&dir, "create"))
+        durable::rename(&new, &dir).map_err(io_error(&dir, "create"))
     }
 
     /// Runs a function on the archives. Fails if one of its writes fails.
@@ -413,21 +415,15 @@ impl DataDir {
     }
 
     fn write(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
-        if !self.changes().exists() {
-            fs::create_dir_all(self.changes())?;
-            sync_dir(&self.0)?;
-        }
-        let new = self.changes().join("unfinished");
-        let mut file = File::create(&new)?;
-        file.write_all(bytes)?;
+        durable::create_dir_all(&self.changes(), Visibility::Public)?;
+        let mut new = NewFile::create_at(&self.changes().join("unfinished"), Visibility::Public)?;
+        new.file().write_all(bytes)?;
         // Manifests and chunks need no checksum at the end, because their file names contain their
         // hash.
         if !matches!(name, FileName::Records(_)) {
-            file.write_all(&FileId::of(bytes).hash.0)?;
+            new.file().write_all(&FileId::of(bytes).hash.0)?;
         }
-        file.sync_all()?;
-        fs::rename(new, self.path(name))?;
-        sync_dir(&self.changes())
+        new.commit(&self.path(name), Existing::Replace)
     }
 
     fn read_if_stored<T: codec::Payload>(&self, name: FileName) -> Result<Option<T>, StoreError> {
@@ -582,7 +578,7 @@ impl From<Unreadable> for StoreError {
 
 /// Copies the data in a directory durably, by hard links where the file system has them.
 fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
-    data_dir::create_private(to)?;
+    durable::create_dir_all(to, Visibility::Secret)?;
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if is_of_file_system(&name) || NOT_COPIED.contains(&name.as_str()) {
@@ -594,10 +590,10 @@ fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
             link_tree(&source, &target)?;
         } else if fs::hard_link(&source, &target).is_err() {
             fs::copy(&source, &target)?;
-            File::open(&target)?.sync_all()?;
+            durable::sync(&target)?;
         }
     }
-    sync_dir(to)
+    durable::sync(to)
 }
 
 fn remove_dir(dir: &Path) -> Result<(), StoreError> {

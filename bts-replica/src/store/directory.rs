@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bts_link::data_dir::sync_dir;
+use bts_link::durable;
 
 /// A directory of files.
 pub(super) trait Directory: Debug + Send + Sync {
@@ -81,7 +81,7 @@ impl Directory for OsDirectory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        sync_dir(&self.0)
+        durable::sync(&self.0)
     }
 
     #[cfg(unix)]

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use bts_core::codec::{self, DATA_VERSION};
 use bts_core::reconfiguration::StartError;
-use bts_link::data_dir::{VERSION, create_private, other_file, sync_dir, write_whole};
+use bts_link::data_dir::{VERSION, other_file, write_whole};
+use bts_link::durable::{self, Visibility};
 use serde::{Deserialize, Serialize};
 
 use super::StoreError;
@@ -108,7 +109,8 @@ impl Drop for LockedDir {
 impl LockedDir {
     /// Creates the directory if necessary, and locks it.
     pub(super) fn create_and_lock(path: &Path) -> Result<Self, StoreError> {
-        create_private(path).map_err(io_error(path, "create the directory"))?;
+        let created = durable::create_dir_all(path, Visibility::Secret);
+        created.map_err(io_error(path, "create the directory"))?;
         Self::lock(path)
     }
 
@@ -174,18 +176,9 @@ impl LockedDir {
         let path = self.path.join(CLOSED);
         let done = match closed {
             Some(closed) => write_whole(&path, &closed.encode()),
-            None => match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            },
+            None => durable::remove_file(&path),
         };
-        done.and_then(|()| self.sync())
-            .map_err(io_error(&path, "write the state of the write-ahead log"))
-    }
-
-    /// Makes created, renamed and removed names durable.
-    pub(super) fn sync(&self) -> io::Result<()> {
-        sync_dir(&self.path)
+        done.map_err(io_error(&path, "write the state of the write-ahead log"))
     }
 }
 

@@ -2,13 +2,15 @@
 //! directory may be the mount point of a missing disk. Its package describes the other files in the
 //! directory.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
 use bts_core::codec::DATA_VERSION;
 use bts_core::ids::DiskId;
 use bts_core::reconfiguration::Preparation;
+
+use crate::durable::{self, Existing, NewFile, Visibility};
 
 /// The file that says how to read everything else in the directory.
 pub const VERSION: &str = "version";
@@ -27,7 +29,7 @@ const RESTORED: &str = "restored ";
 /// [`io::ErrorKind::DirectoryNotEmpty`] if it has other files than those of an earlier call. A
 /// replica deletes files by their names, so it must not share a directory.
 pub fn prepare(dir: &Path, purpose: Preparation) -> io::Result<()> {
-    create_private(dir)?;
+    durable::create_dir_all(dir, Visibility::Secret)?;
     if let Some(name) = other_file(dir)? {
         let why = format!(
             "it is not empty, but contains `{name}`: move its contents aside, and keep them"
@@ -73,14 +75,12 @@ pub fn set_preparation(dir: &Path, purpose: Preparation) -> io::Result<()> {
         Preparation::Restoring => format!("{RESTORING}\n"),
         Preparation::Restored { number } => format!("{RESTORED}{number}\n"),
     };
-    write_whole(&dir.join(PREPARED), text.as_bytes())?;
-    sync_dir(dir)
+    write_whole(&dir.join(PREPARED), text.as_bytes())
 }
 
 /// Stores the version of this release.
 pub fn write_version(dir: &Path) -> io::Result<()> {
-    write_whole(&dir.join(VERSION), format!("{DATA_VERSION}\n").as_bytes())?;
-    sync_dir(dir)
+    write_whole(&dir.join(VERSION), format!("{DATA_VERSION}\n").as_bytes())
 }
 
 /// Returns the name of a file that neither [`prepare`] nor the file system has made, if there is
@@ -101,44 +101,15 @@ pub fn is_of_file_system(name: &str) -> bool {
     name.starts_with('.') || name == "lost+found"
 }
 
-/// Writes a file without secrets, which is either whole or missing after a crash.
+/// Durably replaces a small file without secrets that has only one writer.
 pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let written = File::create(&new).and_then(|mut file| {
-        // Root may prepare the directory for the user of a service. Some file systems have no
-        // permissions.
-        #[cfg(unix)]
-        let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    let done = written.and_then(|()| fs::rename(&new, path));
-    if done.is_err() {
-        // It does no harm if the file stays.
-        let _ = fs::remove_file(&new);
-    }
-    done
-}
-
-/// Creates a directory that only its owner may enter, unless it exists.
-pub fn create_private(dir: &Path) -> io::Result<()> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
+    let mut new = NewFile::create_at(&path.with_extension("new"), Visibility::Public)?;
+    // Root may prepare the directory for the user of a service. Some file systems have no
+    // permissions.
     #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(dir)?;
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    parent.map_or(Ok(()), sync_dir)
-}
-
-/// Makes created, renamed and removed names in a directory durable. Windows cannot open a
-/// directory, so BTS relies on its file system.
-pub fn sync_dir(path: &Path) -> io::Result<()> {
-    if cfg!(unix) {
-        File::open(path)?.sync_all()?;
-    }
-    Ok(())
+    let _ = new
+        .file()
+        .set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
+    new.file().write_all(bytes)?;
+    new.commit(path, Existing::Replace)
 }

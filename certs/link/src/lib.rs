@@ -14,6 +14,8 @@
 
 pub mod cluster;
 pub mod data_dir;
+pub mod diagnostics;
+pub mod durable;
 mod files;
 mod identity;
 mod local;

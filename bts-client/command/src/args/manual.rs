@@ -1,11 +1,12 @@
 //! `bts completions` and `bts man`. Both generate their output from the definition of the command
 //! line.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bts_core::hash::FileId;
+use bts_link::durable::{self, Existing, Visibility};
 use clap::Command;
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -46,7 +47,7 @@ impl Pages {
                 "`bts man` has not written this text. Move the file away, or pass --overwrite";
             return Err(Failure::cannot("replace", &path, why));
         }
-        let created = fs::create_dir_all(&self.directory);
+        let created = durable::create_dir_all(&self.directory, Visibility::Public);
         created.map_err(|error| Failure::cannot("write to", &self.directory, error))?;
         for page in &pages {
             let path = path_of(page);
@@ -86,8 +87,5 @@ fn write_page(page: &Man, path: &Path) -> io::Result<()> {
     let mut bytes = Vec::new();
     page.render(&mut bytes)?;
     let text = marked(&String::from_utf8_lossy(&bytes));
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => File::create_new(path)?.write_all(text.as_bytes()),
-    }
+    durable::write(path, text.as_bytes(), Visibility::Public, Existing::Replace)
 }

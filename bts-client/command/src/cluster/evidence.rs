@@ -1,15 +1,14 @@
 //! `bts evidence`: saves evidence against replicas that have lied, and checks it without a
 //! connection.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bts_client::evidence::VerifiedEvidence;
 use bts_client::{Client, Config};
 use bts_link::cluster::Cluster;
-use bts_link::hex;
+use bts_link::{durable, hex};
 use clap::Subcommand;
 
 use crate::exit::{Exit, Failure};
@@ -63,11 +62,7 @@ pub(crate) async fn save(
         options.output.display(),
     );
     // The file may have older evidence, which the replicas have lost.
-    let file = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(&options.output);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+    let written = durable::append(&options.output, text.as_bytes());
     written.map_err(|error| Failure::cannot("write", &options.output, error))?;
     print(&proofs, output)?;
     output.message(&format!(

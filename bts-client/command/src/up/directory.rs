@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bts_certs::deployment::{create_deployment, settings_path};
-use bts_certs::directory::Existing;
 use bts_client::Config;
+use bts_link::durable::{self, Existing, Visibility};
 
 use crate::exit::{Exit, Failure};
 
@@ -92,7 +92,7 @@ pub(super) fn contains(settings: &Path) -> bool {
 /// Creates the files of a cluster. The lock file comes last, because it marks the directory as
 /// complete.
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
-    fs::create_dir_all(path)?;
+    durable::create_dir_all(path, Visibility::Public)?;
     let clients = [&[USER, PRODUCER][..], &WORKERS].concat();
     let plan = bts_cluster::durable(REPLICAS, &clients, &[USER])?;
     create_deployment(path, &plan, Existing::Keep)?;
@@ -102,7 +102,12 @@ fn create(path: &Path) -> Result<(), Box<dyn Error>> {
         &format!("[limits]\nstore_bytes = {STORE_BYTES}"),
     )?;
     // The directory contains private keys, and is often inside a repository.
-    fs::write(path.join(".gitignore"), "*\n")?;
-    File::create_new(path.join(LOCK))?;
+    durable::write(
+        &path.join(".gitignore"),
+        b"*\n",
+        Visibility::Public,
+        Existing::Replace,
+    )?;
+    durable::write(&path.join(LOCK), b"", Visibility::Public, Existing::Keep)?;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bts_core::ids::PublicKey;
+use bts_link::durable::{self, Existing, Visibility};
 use futures_util::TryStreamExt;
 
 use super::directories::{Names, text_of_log};
@@ -87,7 +88,9 @@ async fn write(queue: &Queue, directory: &Path, name: &str, bytes: Vec<u8>) -> R
     let directory = directory.to_owned();
     let path = directory.join(name);
     let write = move |_: &Files| {
-        let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes));
+        let created = durable::create_dir_all(&directory, Visibility::Public);
+        let written = created
+            .and_then(|()| durable::write(&path, &bytes, Visibility::Public, Existing::Replace));
         written.map_err(Error::file("write", &path))
     };
     queue.on_disk(write).await
@@ -95,7 +98,8 @@ async fn write(queue: &Queue, directory: &Path, name: &str, bytes: Vec<u8>) -> R
 
 /// Older files would look like answers.
 fn create_empty(path: &Path) -> Result<(), Error> {
-    let created = fs::create_dir_all(path).and_then(|()| fs::read_dir(path));
+    let created =
+        durable::create_dir_all(path, Visibility::Public).and_then(|()| fs::read_dir(path));
     match created.map_err(Error::file("create", path))?.next() {
         None => Ok(()),
         Some(_) => Err(Error::file("use", path)(

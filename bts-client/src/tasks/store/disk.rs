@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use bts_link::durable::directory_of;
 use cap_fs_ext::{
     DirExt, FollowSymlinks, OpenOptionsFollowExt, OpenOptionsMaybeDirExt, OpenOptionsSyncExt,
 };
@@ -16,7 +17,6 @@ use sha2::{Digest, Sha256};
 
 use crate::error::Error;
 use crate::large::source::Directory;
-use crate::scratch::directory_of;
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Manifest, Packed};
 

@@ -4,10 +4,11 @@
 //! written, more files stay.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
+use bts_link::durable::{self, Visibility};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -69,17 +70,26 @@ impl Ledger {
             let _ = part.write().inspect_err(warn);
         }
     }
+
+    /// Makes the entries durable. A part is rewritten in place, because its file is also its lock.
+    pub(super) fn sync(&self) {
+        for part in self.parts.values() {
+            let _ = part.file.sync_data().inspect_err(warn);
+        }
+    }
 }
 
 impl Shard {
     fn lock(directory: &Path, number: u8) -> io::Result<Self> {
-        let mut builder = fs::DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.recursive(true).create(directory)?;
+        durable::create_dir_all(directory, Visibility::Secret)?;
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false);
-        let mut file = options.open(directory.join(bts_link::hex(&[number])))?;
+        let path = directory.join(bts_link::hex(&[number]));
+        let is_new = !path.exists();
+        let mut file = options.open(path)?;
+        if is_new {
+            durable::sync(directory)?;
+        }
         file.lock()?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;

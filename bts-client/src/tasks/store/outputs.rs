@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use bts_link::durable::{self, Visibility, directory_of};
 use bts_link::hex;
 use sha2::{Digest as _, Sha256};
 use walkdir::WalkDir;
@@ -18,7 +19,7 @@ use super::disk::{self, Confined, hash_of_file};
 use super::ledger::{Digest, Ledger};
 use crate::error::Error;
 use crate::failed::{Failed, FailureReason};
-use crate::scratch::{ScratchDirectory, directory_of, remove_abandoned};
+use crate::scratch::{ScratchDirectory, remove_abandoned};
 use crate::tasks::record::names::FileName;
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Packed};
 
@@ -185,6 +186,7 @@ impl Saver {
             let digests: Vec<_> = new.digest().into_iter().collect();
             if self.equal == Equal::Adopted && present == new && ledger.get(&path) != digests {
                 ledger.set(&path, digests);
+                ledger.sync();
             }
             drop(ledger);
             let prepared = match action {
@@ -223,10 +225,14 @@ impl Staged {
                 changes.push((path, new, place));
             }
         }
-        let mut removed = Vec::new();
-        for (index, (path, new, place)) in changes.iter().enumerate() {
+        for (path, new, _) in &changes {
             let both = ledger.get(path).iter().cloned().chain(new.digest());
             ledger.set(path, both.collect());
+        }
+        // After a power cut, the ledger must know whichever output has survived.
+        ledger.sync();
+        let mut removed = Vec::new();
+        for (index, (path, _, place)) in changes.iter().enumerate() {
             // A file can take the place of another one in one step, so that its readers never miss
             // it.
             let is_atomic = index == 0 && place.is_file() && path.is_file();
@@ -243,15 +249,16 @@ impl Staged {
             }
             removed.push((old, path));
         }
-        for (path, new, place) in changes {
+        for (path, new, place) in &changes {
             if new.digest().is_some() {
                 fs::rename(place, path).map_err(Unsaved::writing(path))?;
             }
-            ledger.set(path, new.digest().into_iter().collect());
         }
-        drop(ledger);
         for parent in self.scratches.keys() {
-            sync_directory(parent);
+            durable::sync(parent).map_err(Unsaved::writing(parent))?;
+        }
+        for (path, new, _) in changes {
+            ledger.set(path, new.digest().into_iter().collect());
         }
         Ok(())
     }
@@ -334,7 +341,11 @@ impl OutputTree {
                 disk::update_attributes(&join(&self.path, name), packed)?;
             }
         }
-        Ok(())
+        if self.files.is_empty() {
+            return Ok(());
+        }
+        // The user or a killed process may have written these bytes without a sync.
+        durable::sync_tree(&self.path, self.files.keys().map(PathBuf::as_path))
     }
 }
 
@@ -439,7 +450,7 @@ fn join(root: &Path, name: &Path) -> PathBuf {
 fn create_scratch(parent: &Path) -> io::Result<ScratchDirectory> {
     let unfinished = parent.join(UNFINISHED);
     loop {
-        fs::create_dir_all(parent)?;
+        durable::create_dir_all(parent, Visibility::Public)?;
         // Another task removes this directory when it finds it empty.
         match fs::create_dir(&unfinished) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
@@ -471,13 +482,14 @@ fn finish(new: &Path, path: &Path) -> io::Result<()> {
         } else {
             opened.set_permissions(fs::Permissions::from_mode(mode & 0o666))?;
             disk::set_executable(&opened, disk::is_executable(&metadata))?;
+            opened.sync_all()?;
         }
     }
     let _ = (path, metadata);
     for entry in WalkDir::new(new) {
         let entry = entry?;
         if entry.file_type().is_dir() {
-            sync_directory(entry.path());
+            durable::sync(entry.path())?;
         }
     }
     Ok(())
@@ -498,11 +510,6 @@ fn make_removable(tree: &Path) {
         }
     }
     let _ = tree;
-}
-
-/// Some file systems cannot do this.
-fn sync_directory(path: &Path) {
-    let _ = File::open(path).and_then(|directory| directory.sync_all());
 }
 
 #[cfg(test)]

@@ -130,7 +130,7 @@ impl Queue {
         Ok(Err(failed))
     }
 
-    /// Writes all files of a parcel into a new directory.
+    /// Writes all files of a parcel into a new directory, durably.
     pub(crate) async fn unpack_all(
         &self,
         manifest: &Manifest,
@@ -148,7 +148,13 @@ impl Queue {
             )
             .await?;
         }
-        Ok(())
+        let root = directory.to_owned();
+        let names: Vec<_> = manifest.files.keys().cloned().collect();
+        let sync = move |_: &Files| {
+            let synced = bts_link::durable::sync_tree(&root, names.iter().map(FileName::as_path));
+            synced.map_err(Error::file("write", &root))
+        };
+        Ok(self.on_disk(sync).await?)
     }
 
     /// Writes a file of a parcel into an empty local one, which has this path in error messages.

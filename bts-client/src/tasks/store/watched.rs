@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bts_link::durable::directory_of;
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
@@ -14,7 +15,6 @@ use super::disk::{hash_of_file, is_executable, modified_ns};
 use super::renames::Renames;
 use super::stamp::{Sighting, Stamp, TIME_RESOLUTION};
 use crate::mutex::lock;
-use crate::scratch::directory_of;
 use crate::tasks::record::Ancestors;
 
 /// Linux follows at most this many links in one path.
