@@ -24,7 +24,6 @@ use bts_bench::BenchError;
 use bts_client::{Client, Config, Error, Space};
 use clap::FromArgMatches;
 use futures_util::FutureExt;
-use indicatif::ProgressBar;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -34,10 +33,10 @@ use cluster::evidence::{self, Evidence};
 use cluster::{admin, join, status};
 use exit::{Exit, Failure};
 use keys::lists;
-use output::printer::Printer;
 use output::{Output, Stderr};
 use web::console;
 
+pub use bts_link::diagnostics;
 pub use process::program::set_command;
 #[cfg(unix)]
 pub use process::tree::watchdog::Descendants;
@@ -67,10 +66,13 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     };
     log_to_stderr(args.log_level());
     let output = Output::new(args.json);
-    let exit = run(args, &output).unwrap_or_else(|failure| {
+    let done = run(args, &output);
+    output::printer::clear_bar();
+    let exit = done.unwrap_or_else(|failure| {
         output.message(&failure.message);
         failure.exit
     });
+    diagnostics::flush();
     exit.into()
 }
 
@@ -125,11 +127,9 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let config = Config::load(&args.config)?;
     let config = args.apply_timeout()(config);
-    let printer = args
-        .command
-        .is_service()
-        .then(|| Printer::start(ProgressBar::hidden()));
-    let _printer = printer.transpose()?;
+    if args.command.is_service() {
+        diagnostics::start();
+    }
     let running = Box::pin(connect_and_execute(&args, config, output));
     let done = if args.command.is_one_call() {
         runtime.block_on(bts_client::as_one_call(running))

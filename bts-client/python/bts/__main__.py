@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 
-from . import _native, _pickles
+from . import _native, _output, _pickles
 from ._dispatcher import QueueAddress
 from ._tasks import worker_client
 from ._workers import Processes, Supervisor
@@ -18,7 +18,8 @@ _THREADS = "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_N
 
 def main() -> None:
     if sys.argv[1:2] == ["worker"]:
-        sys.exit(_work(sys.argv[2:]))
+        with _output.without_blocking():
+            sys.exit(_work(sys.argv[2:]))
     # The command handles Ctrl-C itself.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     sys.exit(_native.command(sys.executable, ["bts", *sys.argv[1:]]))

@@ -1,4 +1,4 @@
-"""Brings what a task prints into its log.
+"""Brings what a task prints into its log, and keeps a full pipe from blocking a worker.
 
 The worker reads the standard output and the standard error of a child process from pipes. That covers C code and other programs
 too. Threads share these descriptors, and a notebook's streams bypass them. There, a `_Tee` sees what Python code prints.
@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Iterator
 from multiprocessing.connection import Connection
 from typing import Any
 
+from . import _native
+
 log: contextvars.ContextVar[Callable[[str], None]] = contextvars.ContextVar("log")
 """Appends to the log of the task that runs in this thread or coroutine."""
 
@@ -21,6 +23,8 @@ _NAMES = "stdout", "stderr"
 # The descriptors that the worker reads.
 _captured: list[int] = []
 _flush_c_streams: Callable[[None], object] | None = None
+# The id of the process, once for each worker that runs. A forked child finds only the id of its parent here.
+_workers: list[int] = []
 _lock, _users = threading.Lock(), 0
 os.register_at_fork(after_in_child=lambda: globals().update(_lock=threading.Lock()))
 
@@ -61,6 +65,20 @@ def teeing() -> Iterator[None]:
                     _replace(name, tee.original)
 
 
+@contextlib.contextmanager
+def without_blocking() -> Iterator[None]:
+    """Queue the standard error of this process and the standard output of its tasks. Lines are dropped if nobody reads them."""
+    flush()
+    _native.start_diagnostics()
+    with teeing():
+        _workers.append(process := os.getpid())
+        try:
+            yield
+        finally:
+            _workers.remove(process)
+            _native.flush_diagnostics()
+
+
 def flush() -> None:
     """Empty the buffers, whose contents SIGKILL would lose."""
     for stream in sys.stdout, sys.stderr:
@@ -77,7 +95,11 @@ class _Tee:
         self.original = original
 
     def write(self, text: str) -> Any:
-        written = self.original.write(text)
+        if self._is_queued():
+            _native.print_diagnostic(self.original.fileno(), str.encode(text, self.original.encoding, self.original.errors))
+            written = len(text)
+        else:
+            written = self.original.write(text)
         if (append := log.get(None)) and not _is_captured(self.original):
             append(text)
         return written
@@ -86,8 +108,16 @@ class _Tee:
         for line in lines:
             self.write(line)
 
+    def flush(self) -> None:
+        if not self._is_queued():
+            self.original.flush()
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self.original, name)
+
+    def _is_queued(self) -> bool:
+        is_diagnostic = self.original is sys.__stderr__ or (self.original is sys.__stdout__ and log.get(None) is not None)
+        return is_diagnostic and os.getpid() in _workers
 
 
 def _is_captured(stream: Any) -> bool:

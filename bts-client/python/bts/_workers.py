@@ -16,7 +16,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from . import _child, _native
+from . import _child, _native, _output
 from ._calls import wait, wait_async
 from ._values import Worked
 from .errors import Error
@@ -52,6 +52,8 @@ class Stopper:
 class Threads:
     """Children that are threads. Rust cannot end them, so a stopped function runs on unless it is a coroutine."""
 
+    captures = True
+
     def __init__(self, function: _child.Function, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._function, self._loop = function, loop
 
@@ -71,7 +73,7 @@ class Processes:
     """Children that are processes. With `captures`, the worker reads what they print. Otherwise they share its output."""
 
     def __init__(self, function: _child.Function, context: Any = None, initializer: Callable[[], object] | None = None, *, captures: bool = True) -> None:
-        self._captures = captures
+        self.captures = captures
         # Other start methods cannot find the functions of a notebook.
         is_interactive = not hasattr(sys.modules["__main__"], "__file__")
         self._context = context or multiprocessing.get_context("fork" if is_interactive else None)
@@ -81,7 +83,7 @@ class Processes:
     def start(self, connection: socket.socket, vacancy: _native.Vacancy) -> int | None:
         with contextlib.ExitStack() as stack:
             outcomes = stack.enter_context(Connection(vacancy.open_outcomes(), readable=False))
-            pipes = [stack.enter_context(Connection(descriptor, readable=False)) for descriptor in (vacancy.capture() if self._captures else ())]
+            pipes = [stack.enter_context(Connection(descriptor, readable=False)) for descriptor in (vacancy.capture() if self.captures else ())]
             arguments = connection, outcomes, pipes, time.time(), *self._arguments
             process: BaseProcess = self._context.Process(target=_child.run_process, args=arguments, name="bts-worker")
             process.start()
@@ -121,7 +123,7 @@ class Supervisor:
 
     def run(self) -> Worked:
         """Return when the worker has ended. In the main thread, SIGTERM and Ctrl-C stop the worker."""
-        with self._stopping_on_signals():
+        with self._without_blocking(), self._stopping_on_signals():
             try:
                 while self._handle(wait(self._worker.next())):
                     pass
@@ -131,14 +133,15 @@ class Supervisor:
 
     async def run_async(self) -> Worked:
         """Return when the worker has ended. Cancelling returns the running tasks to the queue."""
-        try:
-            while self._handle(await wait_async(self._worker.next())):
-                pass
-        finally:
-            self.abort()
-            with contextlib.suppress(Error):
-                while await wait_async(self._worker.next()):
+        with self._without_blocking():
+            try:
+                while self._handle(await wait_async(self._worker.next())):
                     pass
+            finally:
+                self.abort()
+                with contextlib.suppress(Error):
+                    while await wait_async(self._worker.next()):
+                        pass
         return self._worked
 
     def abort(self) -> None:
@@ -179,6 +182,10 @@ class Supervisor:
                     pass
         finally:
             self._children.kill()
+
+    def _without_blocking(self) -> contextlib.AbstractContextManager[None]:
+        """The processes of an executor share the streams of their program, as those of the standard library do."""
+        return _output.without_blocking() if self._children.captures else contextlib.nullcontext()
 
     @contextlib.contextmanager
     def _stopping_on_signals(self) -> Iterator[None]:

@@ -4,14 +4,14 @@
 //! The worker reads the pipe, because a child that crashes could not pass on its last words.
 
 use std::io::{self, ErrorKind, PipeReader};
-use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bts_client::tasks::Attempt;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use bts_command::diagnostics::{self, Stream};
 use tokio::net::unix::pipe::Receiver;
-use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::mutex::lock;
 
 const CHUNK_BYTES: usize = 16 << 10;
 
@@ -28,19 +28,17 @@ struct Pipe {
 }
 
 struct Sink {
-    output: Pin<Box<dyn AsyncWrite + Send>>,
+    output: Stream,
     attempt: Option<Attempt>,
 }
 
 impl Capture {
-    pub(crate) fn start(
-        reader: PipeReader,
-        output: impl AsyncWrite + Send + 'static,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(reader: PipeReader, output: Stream) -> io::Result<Self> {
+        diagnostics::start();
         let pipe = Arc::new(Pipe {
             reader: Receiver::from_owned_fd(reader.into())?,
             sink: Mutex::new(Sink {
-                output: Box::pin(output),
+                output,
                 attempt: None,
             }),
         });
@@ -53,15 +51,15 @@ impl Capture {
 
     /// Passes on what the child has printed so far. What it prints afterwards belongs to this
     /// attempt.
-    pub(crate) async fn log_to(&self, attempt: Option<&Attempt>) {
+    pub(crate) fn log_to(&self, attempt: Option<&Attempt>) {
         let reader = &self.pipe.reader;
-        let mut sink = self.pipe.sink.lock().await;
+        let mut sink = lock(&self.pipe.sink);
         let unread = rustix::io::ioctl_fionread(reader).unwrap_or(0);
         if unread > 0 {
             let mut bytes = vec![0; unread as usize];
             // `try_read` would return nothing until the runtime has noticed the bytes.
             let length = rustix::io::read(reader, &mut bytes[..]).unwrap_or(0);
-            sink.write(&bytes[..length]).await;
+            sink.write(&bytes[..length]);
         }
         sink.attempt = attempt.cloned();
     }
@@ -72,10 +70,10 @@ impl Pipe {
         let mut bytes = vec![0; CHUNK_BYTES];
         loop {
             self.reader.readable().await?;
-            let mut sink = self.sink.lock().await;
+            let sink = lock(&self.sink);
             match self.reader.try_read(&mut bytes) {
                 Ok(0) => return Ok(()),
-                Ok(length) => sink.write(&bytes[..length]).await,
+                Ok(length) => sink.write(&bytes[..length]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
@@ -84,12 +82,10 @@ impl Pipe {
 }
 
 impl Sink {
-    async fn write(&mut self, bytes: &[u8]) {
+    fn write(&self, bytes: &[u8]) {
         if let Some(attempt) = &self.attempt {
             attempt.log(bytes);
         }
-        // A task does not fail because nobody reads the worker's output.
-        let _ = self.output.write_all(bytes).await;
-        let _ = self.output.flush().await;
+        diagnostics::print(self.output, bytes.into());
     }
 }

@@ -21,6 +21,7 @@ use bincode::serde::{decode_from_slice, encode_into_std_write};
 use bts_client::Field;
 use bts_client::tasks::{Attempt, Outcome};
 use bts_command::Descendants;
+use bts_command::diagnostics::Stream;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use rustix::io::Errno;
@@ -36,8 +37,6 @@ use crate::convert::Value;
 /// The time between SIGTERM and SIGKILL. It is shorter than the time that a worker gives a stopped
 /// attempt.
 const CLEAN_UP: Duration = Duration::from_secs(3);
-/// How long the output of a dead child may wait for the reader of the worker's own.
-const LAST_WORDS: Duration = Duration::from_secs(1);
 /// How often a child checks that its worker exists.
 const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 /// A child that dies while it reads a longer message may have run out of memory because of this
@@ -130,8 +129,8 @@ impl Child {
         birth.socket.set_nonblocking(true)?;
         let mut captures = Vec::new();
         if let Some((output, errors)) = birth.pipes {
-            captures.push(Capture::start(output, tokio::io::stdout())?);
-            captures.push(Capture::start(errors, tokio::io::stderr())?);
+            captures.push(Capture::start(output, Stream::Stdout)?);
+            captures.push(Capture::start(errors, Stream::Stderr)?);
         }
         Ok(Self {
             socket: BufReader::new(UnixStream::from_std(birth.socket)?),
@@ -169,7 +168,7 @@ impl Child {
             // The deadline must not count from the end of a wait, during which the worker may hand
             // back the later inputs.
             request = request_for(input, attempt, later)?;
-            self.log_to(Some(attempt)).await;
+            self.log_to(Some(attempt));
         }
         let is_unread = |kind| matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
         let answer = match self.exchange(&request, attempt).await {
@@ -179,7 +178,7 @@ impl Child {
             answer => answer?,
         };
         if !self.is_ahead {
-            self.log_to(None).await;
+            self.log_to(None);
         }
         Ok(answer)
     }
@@ -239,9 +238,9 @@ impl Child {
         Ok(())
     }
 
-    async fn log_to(&self, attempt: Option<&Attempt>) {
+    fn log_to(&self, attempt: Option<&Attempt>) {
         for capture in &self.captures {
-            capture.log_to(attempt).await;
+            capture.log_to(attempt);
         }
     }
 
@@ -266,7 +265,7 @@ impl Child {
         .await;
         descendants.kill();
         // The last words of a process often say why it has died.
-        let _ = timeout(LAST_WORDS, self.log_to(None)).await;
+        self.log_to(None);
         Some(pid)
     }
 }

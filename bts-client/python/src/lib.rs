@@ -21,6 +21,7 @@ mod tasks;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use bts_command::diagnostics;
 use pyo3::prelude::*;
 
 #[pymodule]
@@ -35,12 +36,14 @@ mod _native {
         client::Client,
         command, default_settings,
         feed::{Feed, Part},
+        flush_diagnostics,
         keys::{Keys, Lease, Log},
         map::{Job, Map},
         pool::{Death, Vacancy, Worker},
-        processors,
+        print_diagnostic, processors,
         set::TaskSet,
         space::{SealingKey, Space, connect},
+        start_diagnostics,
         tasks::{Handle, Queue, verify},
     };
 }
@@ -55,6 +58,28 @@ fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
     (0..=u8::MAX)
         .find(|code| ExitCode::from(*code) == exit)
         .unwrap_or(1)
+}
+
+/// Makes [`print_diagnostic`] and the events of `RUST_LOG` non-blocking.
+#[pyfunction]
+fn start_diagnostics() {
+    diagnostics::start();
+}
+
+/// Queues output for the descriptor 1 or 2. Drops it if the reader is too slow.
+#[pyfunction]
+fn print_diagnostic(descriptor: i32, bytes: &[u8]) {
+    let stream = match descriptor {
+        1 => diagnostics::Stream::Stdout,
+        _ => diagnostics::Stream::Stderr,
+    };
+    diagnostics::print(stream, bytes.into());
+}
+
+/// Waits a few seconds at most until the queued output is written.
+#[pyfunction]
+fn flush_diagnostics(py: Python<'_>) {
+    py.detach(diagnostics::flush);
 }
 
 /// Returns the path of the settings that a client uses unless it is given another.

@@ -173,6 +173,38 @@ def test_children_are_replaced_after_a_number_of_calls(client, name, start):
     assert [pids.count(it) for it in set(pids)] == [3] * 4
 
 
+UNREAD = """
+    import bts, contextlib, os, sys
+
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(writer, b"x")
+    os.set_blocking(writer, True)
+    tasks = bts.Tasks("q", space=sys.argv[1])
+
+    @tasks.register
+    def act(what):
+        print(what * 100_000)
+        print(what * 100_000, file=sys.stderr)
+        return what
+
+    if __name__ == "__main__":
+        os.dup2(writer, 1)
+        os.dup2(writer, 2)
+        tasks.work(processes=int(sys.argv[2]))
+"""
+
+
+@pytest.mark.parametrize("processes", ["0", "1"])
+def test_full_pipe_changes_no_outcome(processes, name, push, script):
+    worker = script(UNREAD, name, processes)
+    assert [push(what).result() for what in "ab"] == ["a", "b"]
+    worker.terminate()
+    assert worker.wait() == 0
+
+
 def test_first_signal_lets_the_task_finish(push, start, tmp_path):
     running, worker = push("wait for file"), start()
     assert worker.stdout.readline() == "started\n"

@@ -18,7 +18,6 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::Monitor;
 use super::status::{Phase, Sample, State, Status};
 use super::warnings::Warning;
-use crate::log;
 use crate::pauses::Pauses;
 
 impl Collector for Monitor {
@@ -65,7 +64,7 @@ impl Metrics<'_> {
         self.one(
             "bts_dropped_log_lines",
             help,
-            &ConstCounter::new(log::dropped_lines()),
+            &ConstCounter::new(bts_link::diagnostics::dropped_lines()),
         )?;
         let help = "Time to write and sync a batch of the write-ahead log";
         self.one(

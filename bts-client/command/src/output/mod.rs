@@ -13,7 +13,6 @@ use bts_client::{Error, Field, ResultStream, Tuple};
 use tokio::task::spawn_blocking;
 
 use crate::exit::{Exit, Failure};
-use crate::output::printer::Printer;
 use crate::value;
 
 #[derive(Clone, Copy)]
@@ -194,13 +193,11 @@ impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
         let lines: Vec<_> = text.split('\n').map(escape).collect();
-        let escaped = lines.join("\n");
-        let print = move || io::stderr().write_all(escaped.as_bytes());
-        Printer::submit(print)?;
+        printer::print(lines.join("\n").into());
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }

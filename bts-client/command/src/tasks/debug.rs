@@ -3,7 +3,6 @@
 use bts_client::tasks::TaskState;
 use bts_client::{Client, Error, Space};
 use futures_util::future::OptionFuture;
-use indicatif::ProgressBar;
 
 use super::Queue;
 use super::args::DebugOptions;
@@ -18,15 +17,8 @@ pub(super) async fn run(
     options: &DebugOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let program = (!options.program.is_empty()).then(|| {
-        Program::new(
-            &options.program,
-            &options.wrapping,
-            client,
-            space,
-            ProgressBar::hidden(),
-        )
-    });
+    let program = (!options.program.is_empty())
+        .then(|| Program::new(&options.program, &options.wrapping, client, space));
     let program = OptionFuture::from(program).await.transpose()?;
     let queue: Queue = space.tasks(&options.queue);
     let queue = queue.trust(authors::resolve_all(client, &options.trust)?);

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use bts_client::tasks::{Failed, Files, Job, Map, MapProgress, Stance, Vote};
 use bts_client::{Client, Field, Space};
+use bts_link::diagnostics;
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::BoxStream;
-use indicatif::ProgressBar;
 use serde_json::json;
 
 use super::args::{MapOptions, WaitOptions};
@@ -26,7 +26,7 @@ use super::{Queue, Suggester, results};
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::pipe;
-use crate::output::printer::above;
+use crate::output::printer::{above_bar, clear_bar, set_bar, set_bar_message, update_bar};
 use crate::output::{Output, interruptible};
 use crate::process::signals::Signals;
 use crate::value;
@@ -46,13 +46,14 @@ struct Printer {
     /// The inputs whose outputs are not printed yet.
     inputs: mpsc::Receiver<Field>,
     reading: Arc<Reading>,
-    bar: ProgressBar,
     output: Output,
     failed: u64,
     /// The id of the first task of a job whose program has failed.
     first_failed: Option<String>,
     /// The outcomes that the reader has got.
     printed: u64,
+    /// The tasks that had finished at the last update.
+    finished: u64,
     /// For each attester, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     explainer: Explainer,
@@ -71,16 +72,9 @@ pub(super) async fn run(
     let is_submitted = Cell::new(false);
     let interrupted = || interruption(options, suggester, is_submitted.get());
     let (lines, reading) = lines::read(options.null, output);
-    let bar = terminal::progress_bar(&options.queue, TEMPLATE);
-    let program = (!options.program.is_empty()).then(|| {
-        Program::new(
-            &options.program,
-            &options.wrapping,
-            client,
-            space,
-            bar.clone(),
-        )
-    });
+    set_bar(terminal::progress_bar(&options.queue, TEMPLATE));
+    let program = (!options.program.is_empty())
+        .then(|| Program::new(&options.program, &options.wrapping, client, space));
     let program = tokio::select! {
         program = OptionFuture::from(program) => program.transpose()?,
         () = signals.next() => return Err(interrupted()),
@@ -89,7 +83,7 @@ pub(super) async fn run(
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
-        map = start(&queue, options, lines.boxed(), &reading, &bar, output) => map?,
+        map = start(&queue, options, lines.boxed(), &reading, output) => map?,
         () = signals.next() => return Err(interrupted()),
     };
     let Some(map) = map else {
@@ -97,7 +91,7 @@ pub(super) async fn run(
     };
     is_submitted.set(true);
     if let Some(message) = submission(options, suggester, client, &map) {
-        above(&bar, || output.message(&message));
+        output.message(&message);
     }
     let mut worker = queue.worker_for(&map);
     if let Some(slots) = options.slots {
@@ -106,9 +100,12 @@ pub(super) async fn run(
     let stopper = worker.stopper();
     let program = program.filter(|_| options.slots != Some(0));
     let has_own_worker = program.is_some();
+    if has_own_worker {
+        diagnostics::start();
+    }
     let serve = |program: Program| worker.run_with(move |_| program.clone());
     let mut serving = pin!(OptionFuture::from(program.map(serve)));
-    let mut printer = Printer::new(map, inputs, reading, bar.clone(), output);
+    let mut printer = Printer::new(map, inputs, reading, output);
     let mut is_serving = has_own_worker;
     let ended = tokio::select! {
         ended = printer.run() => ended,
@@ -116,7 +113,7 @@ pub(super) async fn run(
             is_serving = false;
             Err(error.into())
         }
-        never = note_absent_attesters(client, space, options, |note| above(&bar, || output.message(note))) => match never {},
+        never = note_absent_attesters(client, space, options, |note| output.message(note)) => match never {},
         () = signals.next() => Err(interrupted()),
     };
     // Nobody waits for the running tasks, so they get no grace period.
@@ -128,7 +125,7 @@ pub(super) async fn run(
         printer.map.close(),
         OptionFuture::from(is_serving.then_some(serving))
     );
-    bar.finish_and_clear();
+    clear_bar();
     ended?;
     summary.iter().for_each(|line| output.message(line));
     if exit == Exit::ClosedPipe && options.has_effects() {
@@ -155,10 +152,10 @@ pub(super) async fn collect(
         let _ = sender.send(input);
     }
     let reading = Arc::new(Reading::ended_after(count as u64));
-    let bar = terminal::progress_bar(queue.name(), TEMPLATE);
-    let mut printer = Printer::new(job.start().await?, inputs, reading, bar.clone(), output);
+    set_bar(terminal::progress_bar(queue.name(), TEMPLATE));
+    let mut printer = Printer::new(job.start().await?, inputs, reading, output);
     let ended = printer.run().await;
-    bar.finish_and_clear();
+    clear_bar();
     ended?;
     let directory = options.saving.results.as_deref();
     if let Some(id) = printer.map.task_id()
@@ -185,7 +182,6 @@ async fn start(
     options: &MapOptions,
     lines: BoxStream<'static, Field>,
     reading: &Reading,
-    bar: &ProgressBar,
     output: &Output,
 ) -> Result<Option<Map<Field>>, Failure> {
     let Some(name) = &options.job else {
@@ -198,8 +194,8 @@ async fn start(
             "a job needs its inputs, but the standard input has none; `wait --job` only collects";
         return Err(Failure::new(Exit::Usage, message));
     }
-    let say = |message: &str| above(bar, || output.message(message));
-    bar.set_message("comparing with earlier runs");
+    let say = |message: &str| output.message(message);
+    set_bar_message("comparing with earlier runs");
     let mut job: Job<Field> = queue.plan_job(name, inputs, options.reuse()).await?;
     if options.prune {
         job = job.prune();
@@ -207,10 +203,10 @@ async fn start(
     if !options.dry_run {
         say(&summary_of(name, &job));
     } else if output.json {
-        bar.finish_and_clear();
+        clear_bar();
         output.line(&json!(job.plan()).to_string())?;
     } else {
-        bar.finish_and_clear();
+        clear_bar();
         output.line(&summary_of(name, &job))?;
     }
     job.notes().iter().for_each(|note| say(note));
@@ -218,7 +214,7 @@ async fn start(
         return Ok(None);
     }
     let inputs = counted(job.plan().pushed(), "input");
-    bar.set_message(format!("submitting {inputs}"));
+    set_bar_message(format!("submitting {inputs}"));
     Ok(Some(job.start().await?))
 }
 
@@ -341,7 +337,6 @@ impl Printer {
         map: Map<Field>,
         inputs: mpsc::Receiver<Field>,
         reading: Arc<Reading>,
-        bar: ProgressBar,
         output: &Output,
     ) -> Self {
         let mut explainer = Explainer::new();
@@ -352,11 +347,11 @@ impl Printer {
             map,
             inputs,
             reading,
-            bar,
             output: *output,
             failed: 0,
             first_failed: None,
             printed: 0,
+            finished: 0,
             silent: BTreeMap::new(),
             explainer,
             has_warned_of_command: false,
@@ -433,10 +428,10 @@ impl Printer {
                     .then(|| self.map.arrived_outcome())
                     .flatten();
             }
-            let (output, bar) = (self.output, self.bar.clone());
+            let output = self.output;
             let write = move || {
                 if stdout().is_terminal() {
-                    above(&bar, || output.write(&bytes))
+                    above_bar(|| output.write(&bytes))
                 } else {
                     output.write(&bytes)
                 }
@@ -459,12 +454,8 @@ impl Printer {
                 self.first_failed = self.map.task_id().map(String::from);
             }
             let (input, error) = (value::show(&input), terminal::failure(failed));
-            above(&self.bar, || {
-                self.output.message(&format!(
-                    "{input}{} failed: {error}",
-                    id.unwrap_or_default()
-                ))
-            });
+            let id = id.unwrap_or_default();
+            self.output.message(&format!("{input}{id} failed: {error}"));
         }
         let verdict = self.map.verdict();
         let votes = verdict
@@ -479,7 +470,7 @@ impl Printer {
             verdict.filter(|verdict| result.is_ok() && verdict.votes.iter().any(dissents))
         {
             let message = format!("{}: {verdict}", value::show(&input));
-            above(&self.bar, || self.output.message(&message));
+            self.output.message(&message);
         }
         results::printed(&self.output, ("task", &input), result, verdict)
     }
@@ -491,7 +482,7 @@ impl Printer {
             let warning = format!(
                 "warning: some results come from worker {worker:?}, which runs another command; give each program a queue of its own"
             );
-            above(&self.bar, || self.output.message(&warning));
+            self.output.message(&warning);
             self.has_warned_of_command = true;
         }
     }
@@ -499,17 +490,19 @@ impl Printer {
     async fn update(&mut self) {
         let (progress, (total, is_all)) = (self.map.progress(), self.reading.count());
         let finished = progress.done + progress.failed;
-        self.bar.set_length(total.max(1));
-        if finished > self.bar.position() || finished == total {
+        if finished > self.finished || finished == total {
             self.explainer.note_progress();
         }
-        self.bar.set_position(finished);
-        self.bar
-            .set_message(describe(progress, total, is_all, self.bar.elapsed()));
+        self.finished = finished;
+        update_bar(move |bar| {
+            bar.set_length(total.max(1));
+            bar.set_position(finished);
+            bar.set_message(describe(progress, total, is_all, bar.elapsed()));
+        });
         if self.explainer.pause().is_zero() {
             let holdups = self.map.holdups().await;
             for message in self.explainer.news(holdups) {
-                above(&self.bar, || self.output.message(&message));
+                self.output.message(&message);
             }
         }
         self.updated = Instant::now();

@@ -1,7 +1,7 @@
 //! Runs the program of a worker for each input of a task.
 
 use std::ffi::OsString;
-use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -9,11 +9,8 @@ use std::time::{Duration, Instant};
 
 use bts_client::tasks::{Attempt, Fetched, Outcome, Runner, TaskDirectory, TextTemplate};
 use bts_client::{Client, Field, PublicKey, Space};
-use futures_util::future::OptionFuture;
-use indicatif::ProgressBar;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Take};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -24,7 +21,7 @@ use super::wrapper::{Wrapper, Wrapping};
 use crate::exit::{Exit, Failure};
 use crate::output::for_terminal;
 use crate::output::pipe::{self, Readable};
-use crate::output::printer::above;
+use crate::output::printer;
 use crate::process::tree::{Placement, ProcessTree};
 use crate::value;
 
@@ -59,7 +56,6 @@ pub(super) struct Program {
     size_limit: u64,
     /// The worker's client key.
     me: PublicKey,
-    pub(super) bar: ProgressBar,
 }
 
 /// What a program learns from its environment.
@@ -88,7 +84,6 @@ impl Program {
         wrapping: &Wrapping,
         client: &Client,
         space: &Space,
-        bar: ProgressBar,
     ) -> Result<Self, Failure> {
         let name = words[0].clone();
         let arguments = words[1..].to_vec();
@@ -111,7 +106,6 @@ impl Program {
             arguments,
             size_limit: space.size_limit(),
             me: client.public_key(),
-            bar,
         })
     }
 
@@ -371,14 +365,13 @@ impl Program {
     }
 
     /// Copies whole lines to the worker's standard error, so that the lines of two programs do not
-    /// mix. Returns the last ones.
+    /// mix. Never waits for the reader. Returns the last lines.
     async fn pass_errors_on(
         &self,
         mut pipe: Reader<ChildStderr>,
         attempt: &Attempt,
     ) -> io::Result<String> {
         let (mut unprinted, mut tail) = (Vec::new(), Vec::new());
-        let mut printing = None;
         loop {
             let known = unprinted.len();
             let has_more = pipe.read(&mut unprinted).await?;
@@ -392,18 +385,9 @@ impl Program {
             }
             let lines = take_lines(&mut unprinted, has_more);
             if !lines.is_empty() {
-                let print = print_after(printing.take(), lines, self.bar.clone());
-                printing = Some(tokio::spawn(print));
-            }
-            // A slow reader delays a program that writes, but not its outcome.
-            if let Some(print) = &mut printing {
-                tokio::select! {
-                    _ = print => printing = None,
-                    () = pipe.exited() => {}
-                }
+                print_errors(lines);
             }
             if !has_more {
-                let _ = tokio::time::timeout(DRAIN_TIME, OptionFuture::from(printing)).await;
                 return Ok(whole_lines(&tail));
             }
         }
@@ -451,11 +435,6 @@ impl<P: AsyncRead + Readable + Unpin> Reader<P> {
             exited: pipes.exited.clone(),
             open: Some(pipes.open.token()),
         }
-    }
-
-    /// Waits until the program has exited.
-    async fn exited(&self) {
-        self.exited.cancelled().await;
     }
 
     /// Appends some bytes. Returns false at the end.
@@ -529,17 +508,11 @@ fn take_lines(bytes: &mut Vec<u8>, has_more: bool) -> Vec<u8> {
     bytes.drain(..length).collect()
 }
 
-async fn print_after(earlier: Option<JoinHandle<()>>, lines: Vec<u8>, bar: ProgressBar) {
-    OptionFuture::from(earlier).await;
-    let _ = tokio::task::spawn_blocking(move || print_errors(lines, &bar)).await;
-}
-
-fn print_errors(mut lines: Vec<u8>, bar: &ProgressBar) {
+fn print_errors(mut lines: Vec<u8>) {
     if io::stderr().is_terminal() {
         lines = for_terminal(&with_line_feeds(&lines)).into_bytes();
     }
-    // Nothing can be done if stderr is closed.
-    let _ = above(bar, || io::stderr().write_all(&lines));
+    printer::print(lines);
 }
 
 /// Returns the end of a standard error as text. A mark replaces a first line that may have lost its

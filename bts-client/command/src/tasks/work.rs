@@ -8,6 +8,7 @@ use std::time::Duration;
 use bts_client::Error;
 use bts_client::tasks::{Attempt, Outcome, Runner, Worked, Worker};
 use bts_client::{Client, Field, Space};
+use bts_link::diagnostics::{self, FLUSH_TIMEOUT};
 use serde_json::json;
 
 use super::Queue;
@@ -17,7 +18,7 @@ use super::terminal::{self, counted};
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::output::printer::{FLUSH_TIME, Printer};
+use crate::output::printer;
 use crate::process::signals::Signals;
 
 /// How long the worker waits for the cluster before it says so.
@@ -47,14 +48,11 @@ pub(super) async fn run(
     let mut signals = Signals::listen_as_worker();
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     queue = super::with_command(queue, &options.program);
-    let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
-    let program = Program::new(
-        &options.program,
-        &options.wrapping,
-        client,
-        space,
-        bar.clone(),
-    );
+    printer::set_bar(terminal::progress_bar(
+        queue.name(),
+        "{spinner} {prefix}: {wide_msg}",
+    ));
+    let program = Program::new(&options.program, &options.wrapping, client, space);
     let program = tokio::select! {
         program = program => program?,
         () = signals.next() => return Ok(Exit::Done),
@@ -64,9 +62,8 @@ pub(super) async fn run(
         output: *output,
         counts: Arc::default(),
     };
-    let printer = Printer::start(bar.clone())?;
     let say = |message: &str| output.message(message);
-    bar.set_message("connecting");
+    printer::set_bar_message("connecting");
     let ready = async {
         wait_for_cluster(client, say).await?;
         if let Some(hint) = super::hint(&queue).await {
@@ -82,7 +79,7 @@ pub(super) async fn run(
     if !options.trust.is_empty() {
         queue = queue.trust(authors::resolve_all(client, &options.trust)?);
     }
-    bar.set_message("waiting for tasks");
+    printer::set_bar_message("waiting for tasks");
     let worker = worker(&queue, options);
     let stopper = worker.stopper();
     let mut serving = pin!(worker.run_with(move |_| runner.clone()));
@@ -104,13 +101,13 @@ pub(super) async fn run(
             "stopping now: running tasks return to the queue".into()
         });
     };
-    drop(printer);
-    bar.finish_and_clear();
+    printer::clear_bar();
+    diagnostics::flush();
     // A worker ends even if nobody reads its output.
     let summary = summary(queue.name(), worked?, output.json);
     let output = *output;
     let printing = tokio::task::spawn_blocking(move || output.line(&summary));
-    if let Ok(Ok(printed)) = tokio::time::timeout(FLUSH_TIME, printing).await {
+    if let Ok(Ok(printed)) = tokio::time::timeout(FLUSH_TIMEOUT, printing).await {
         printed?;
     }
     Ok(Exit::Done)
@@ -224,6 +221,6 @@ impl Reporting {
             failed,
         } = *counts;
         let message = format!("{running} running, {done} done, {failed} failed");
-        self.program.bar.set_message(message);
+        printer::set_bar_message(message);
     }
 }

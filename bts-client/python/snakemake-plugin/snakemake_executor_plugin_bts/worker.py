@@ -24,7 +24,6 @@ def main() -> None:
     if options.sandbox:
         arguments += ["--sandbox", *(f"--sandbox-read={it}" for it in _installation())]
     program = [sys.executable, "-I", "-S", str(Path(__file__).with_name("job.py"))]
-    print(f"bts: serving the queue {options.queue!r} for {options.trust}", file=sys.stderr, flush=True)
     os.execv(sys.executable, [sys.executable, "-P", "-m", "bts", *arguments, "--", *program])
 
 
