@@ -39,8 +39,7 @@ pub(crate) fn root() -> PathBuf {
 /// Returns all files with this extension, sorted by path.
 pub(crate) fn files(extension: &str) -> Vec<Source> {
     let root = root();
-    let mut paths = Vec::new();
-    collect(&root, &mut paths);
+    let mut paths = paths_in(&root);
     paths.retain(|path| path.extension().is_some_and(|found| found == extension));
     paths.sort();
     paths.iter().map(|path| read_from(&root, path)).collect()
@@ -61,25 +60,29 @@ fn read_from(root: &Path, path: &Path) -> Source {
     }
 }
 
-/// Adds the files of a directory. Skips hidden directories, and those that cargo fills, which
-/// contain a CACHEDIR.TAG. `target` lacks this file if a script has created it before cargo.
-fn collect(directory: &Path, paths: &mut Vec<PathBuf>) {
-    if directory.join("CACHEDIR.TAG").exists() || directory == root().join("target") {
-        return;
-    }
-    let entries =
-        fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
-    for entry in entries {
-        let path = entry.expect("the directory is readable").path();
-        let is_hidden = path
-            .file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with('.'));
-        if path.is_dir() && !is_hidden && !path.is_symlink() {
-            collect(&path, paths);
-        } else if path.is_file() {
-            paths.push(path);
-        }
-    }
+/// Returns the files below a directory. Skips hidden files, those that git ignores or would ignore,
+/// and the directories that cargo fills, which contain a CACHEDIR.TAG.
+fn paths_in(root: &Path) -> Vec<PathBuf> {
+    let mut walk = ignore::WalkBuilder::new(root);
+    walk.require_git(false).parents(false);
+    walk.filter_entry(|entry| !entry.path().join("CACHEDIR.TAG").exists());
+    let entries = walk
+        .build()
+        .map(|entry| entry.expect("the tree is readable"));
+    let paths = entries.map(ignore::DirEntry::into_path);
+    paths.filter(|path| path.is_file()).collect()
+}
+
+#[test]
+fn tree_skips_ignored_files_without_a_repository() -> std::io::Result<()> {
+    let root = tempfile::tempdir()?;
+    let python = root.path().join("python");
+    fs::create_dir_all(python.join("target"))?;
+    fs::write(python.join(".gitignore"), "target/\n")?;
+    fs::write(python.join("target/generated.rs"), "")?;
+    fs::write(python.join("lib.rs"), "")?;
+    assert_eq!(paths_in(root.path()), [python.join("lib.rs")]);
+    Ok(())
 }
 
 #[test]
