@@ -184,6 +184,14 @@ impl Config {
         self
     }
 
+    /// Starts from a later configuration of the same cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cluster(mut self, cluster: Cluster) -> Self {
+        self.cluster = cluster;
+        self
+    }
+
     /// Returns the contents of the cluster file, or a newer configuration that the client has
     /// remembered.
     #[doc(hidden)]

@@ -116,8 +116,9 @@ pub struct Pending {
 pub enum ApprovalOutcome {
     /// Further operators must approve the same change.
     Pending { given: usize, needed: usize },
-    /// The cluster runs in the new configuration. After a repair or with other replicas, [wait for
-    /// the files](Operator::wait_for_files).
+    /// The cluster runs in the new configuration. Clients may still wait while its replicas replay
+    /// their logs. After a repair or with other replicas, [wait for the
+    /// files](Operator::wait_for_files).
     Done,
 }
 
@@ -917,10 +918,10 @@ impl Unanswered {
                 ..
             }) => "it lacks disk space".into(),
             Ok(ChangeReply::Approved(Some(obstacle))) => {
-                format!("it serves clients, and will try the change later, because {obstacle}")
+                format!("it will try the change later, because {obstacle}")
             }
             Ok(ChangeReply::Serving { .. } | ChangeReply::Approved(None)) => {
-                "it still serves clients".into()
+                "it has not stopped for a change".into()
             }
             Ok(_) => "unexpected reply".into(),
             Err(why) => why,

@@ -34,7 +34,7 @@ pub use message::{
 };
 pub(crate) use routing::DIRECT_BLOCKS_MAX;
 pub use uploader::{FileAnswer, PlannedPut, Uploader};
-pub use verdict::{Lacking, lost_files};
+pub use verdict::{LOST_FILES_ADVICE, Lacking, lost_files};
 
 /// Maximum length of a file, in bytes.
 pub const FILE_BYTES_MAX: u64 = 1 << 40;

@@ -8,6 +8,10 @@ use crate::configuration::Configuration;
 use crate::hash::Digest;
 use crate::ids::PublicKey;
 
+/// What an operator does first about files that replicas report as lost. `bts status` and
+/// `--drop-lost-files` both print this.
+pub const LOST_FILES_ADVICE: &str = "start all replicas, also removed ones. If only a removed replica has a file, copy the file from its directory `files` into that of a current replica";
+
 /// The replicas that have said that they lack a block of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lacking(pub BTreeMap<PublicKey, Lack>);

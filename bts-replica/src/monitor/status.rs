@@ -246,10 +246,7 @@ impl State {
                 "catching_up",
                 "this replica is fetching what it has missed: wait before you stop another one",
             ),
-            Self::FilesLost => (
-                "files_lost",
-                "some stored files are at no replica that answers: start all replicas, also removed ones, or see `When files are lost` in docs/operations.md",
-            ),
+            Self::FilesLost => return ("files_lost", files_lost()),
             Self::FetchingFiles => (
                 "fetching_files",
                 "this replica lacks stored files: wait before you stop or erase another one",
@@ -257,6 +254,13 @@ impl State {
         };
         (label, text.into())
     }
+}
+
+fn files_lost() -> String {
+    let advice = bts_core::file::LOST_FILES_ADVICE;
+    format!(
+        "some stored files are at no replica that answers: {advice}. If no copy is left, see `When files are lost` in docs/operations.md"
+    )
 }
 
 #[cfg(test)]

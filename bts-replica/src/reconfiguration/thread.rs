@@ -246,7 +246,7 @@ impl ReconfigurerThread {
             }
             Action::Resume => {
                 tracing::warn!(
-                    "the replica serves again: if the replicas have given up a change or a checkpoint, they will try again later"
+                    "the replica resumes: if the replicas have given up a change or a checkpoint, they will try again later"
                 );
                 self.pollers.clear();
                 self.instruct(Instruction::Serve)?;

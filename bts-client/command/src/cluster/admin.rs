@@ -11,6 +11,7 @@ use bts_client::admin::{ApprovalOutcome, Operator, Unanswered};
 use bts_client::backup::{self, LostFile};
 use bts_client::{Client, Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
+use bts_core::file::LOST_FILES_ADVICE;
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{ConfigurationChange, Selection};
 use bts_link::cluster::{Cluster, ReplicaInfo};
@@ -110,6 +111,14 @@ pub(crate) struct ChangeArgs {
     dry_run: bool,
 }
 
+/// Whether the cluster serves clients after a change.
+enum Service {
+    /// A quorum has answered a read.
+    Verified,
+    /// The cluster does not admit the operator's key as a client.
+    Unknown,
+}
+
 pub(crate) async fn run(
     config: &Config,
     space: &str,
@@ -134,7 +143,7 @@ pub(crate) async fn run(
                 output.line(&describe_pause(&operator, &operator.cluster().unchanged()).await?)?;
                 return Ok(Exit::Done);
             }
-            repair(&mut operator, &names, output).await
+            repair(&mut operator, config, &names, output).await
         }
         Admin::Pending => list_pending(&mut operator, output).await,
         Admin::Show => {
@@ -194,15 +203,25 @@ async fn change(
     if let ApprovalOutcome::Pending { given, needed } = operator.approve(change).await? {
         return ask_for_approvals(given, needed, output);
     }
+    let service = verify_service(&operator, config).await?;
     wait_for_files(&operator, output).await?;
-    output.line("done: the change is made, and the cluster serves")?;
+    output.line(match service {
+        Service::Verified => "done: the change is made, and the cluster serves",
+        Service::Unknown => "done: the change is made. Your key may not read, so let another client run `bts status --ready`",
+    })?;
     Ok(Exit::Done)
 }
 
-async fn repair(operator: &mut Operator, names: &[&str], output: &Output) -> Result<Exit, Failure> {
+async fn repair(
+    operator: &mut Operator,
+    config: &Config,
+    names: &[&str],
+    output: &Output,
+) -> Result<Exit, Failure> {
     if let ApprovalOutcome::Pending { given, needed } = operator.repair(names).await? {
         return ask_for_approvals(given, needed, output);
     }
+    verify_service(operator, config).await?;
     let names = names.join(", ");
     if !wait_for_files(operator, output).await?.0.is_empty() {
         output.line(&format!(
@@ -214,6 +233,29 @@ async fn repair(operator: &mut Operator, names: &[&str], output: &Output) -> Res
         "done: repaired {names}, and all replicas have all data"
     ))?;
     Ok(Exit::Done)
+}
+
+/// Waits until the new configuration answers a read. Its replicas confirm a change earlier, before
+/// they have replayed their new logs.
+async fn verify_service(operator: &Operator, config: &Config) -> Result<Service, Failure> {
+    let cluster = operator.cluster();
+    if !cluster
+        .configuration()
+        .policy()
+        .admits(&PublicKey(config.identity().key))
+    {
+        return Ok(Service::Unknown);
+    }
+    let client = Client::start(config.clone().with_cluster(cluster.clone()))?;
+    // This read needs no right in any space.
+    let read = client.spaces().await;
+    client.close().await;
+    read.map_err(|error| {
+        let Failure { exit, message } = error.into();
+        let why = format!("the change is made, but a test read failed: {message}\nkeep all replicas running, also removed ones, until `bts status --ready` succeeds");
+        Failure::new(exit, why)
+    })?;
+    Ok(Service::Verified)
 }
 
 fn ask_for_approvals(given: usize, needed: usize, output: &Output) -> Result<Exit, Failure> {
@@ -233,7 +275,9 @@ async fn find_lost_files(
     let found = backup::lost_files(operator).await;
     let found = found.map_err(crate::cluster::backup::failure)?;
     if found.files.is_empty() {
-        let why = "no file is lost, so nothing was changed: see `bts status`";
+        let why = format!(
+            "no file is lost, so nothing was changed. If replicas report `files lost`: {LOST_FILES_ADVICE}"
+        );
         return Err(Failure::new(Exit::NotFound, why));
     }
     let mut lacking = String::new();
@@ -268,7 +312,7 @@ async fn wait_for_files(operator: &Operator, output: &Output) -> Result<Unanswer
         shown_at = Instant::now();
         let describe = |(name, bytes): (&String, &u64)| format!("{name} {}", HumanBytes(*bytes));
         output.message(&format!(
-            "the cluster serves, but keep all replicas running, also removed ones. Files left to copy: {}",
+            "the change is made, but keep all replicas running, also removed ones. Files left to copy: {}",
             left.iter().map(describe).collect::<Vec<_>>().join(", ")
         ));
     };

@@ -252,3 +252,19 @@ async fn write_until(space: Space, is_done: Arc<AtomicBool>) -> Result<u64, Erro
     }
     Ok(rows)
 }
+
+/// A replica confirms a change before it has replayed its new log.
+#[test]
+fn admin_claims_service_only_after_a_read() {
+    let site = Site::with_processes(1, "", "");
+    site.expect("seq -f '(%g)' 20000 | bts load -", 0, "20000 tuples loaded");
+    let change = "ann admin change --remove bob && date -u +%FT%T.%6NZ > ended";
+    site.expect(change, 0, "the cluster serves");
+    site.until("grep 'replayed 20000' replica-0.log > replayed", 0, "");
+    site.expect("cat replayed ended | LC_ALL=C sort -c", 0, "");
+
+    let ben = site.add_member("ben", JoinRole::Client);
+    let resign = format!("ann admin change --add-operator {ben} --remove ann");
+    let printed = site.expect(&resign, 0, "Your key may not read");
+    assert!(!printed.contains("serves"), "{printed}");
+}

@@ -165,3 +165,21 @@ fn lost_files_are_dropped_only_after_all_replicas_were_asked() {
     assert!(printed.contains("replica-3 has not answered"), "{printed}");
     site.expect(&format!("{change} --without-replica replica-4"), 0, "done");
 }
+
+#[test]
+fn advice_about_files_of_a_removed_replica_agrees() {
+    let mut site = Site::create(durable(5, &["ann"], &["ann"]));
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 5, 0).expect("settings"));
+    let write = "head -c 100000 /dev/urandom > in; ann out '(1)' --file in";
+    site.expect(write, 0, "");
+    site.until("ann status", 0, "replica-3, replica-4: holds 1 file");
+    site.expect("ann admin change --remove replica-4", 0, "done");
+    site.expect("ann admin repair replica-0", 0, "done");
+    site.expect("rm replica-[0-3].data/files/*", 0, "");
+    let advice = "If only a removed replica has a file, copy the file";
+    site.until("! ann status", 0, advice);
+    let printed = site.expect("ann admin change --drop-lost-files", 1, advice);
+    assert!(!printed.contains("bts status"), "{printed}");
+    site.expect("cp replica-4.data/files/* replica-0.data/files", 0, "");
+    site.until("ann rdp --field 1 '(1, bytes)' | cmp - in", 0, "");
+}
