@@ -18,6 +18,7 @@ use tempfile::TempDir;
 
 use super::TIMEOUT;
 use super::disk::SmallDisk;
+use super::loop_disk::{FileSystem, LoopDisk};
 
 /// A temporary deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator.
 /// By default, replicas store nothing, and the files are removed when the deployment is dropped.
@@ -25,6 +26,7 @@ use super::disk::SmallDisk;
 pub struct Deployment {
     /// These are unmounted before the directory is removed.
     disks: Vec<SmallDisk>,
+    loop_disks: Vec<LoopDisk>,
     directory: TempDir,
     cluster: Cluster,
     /// The program `bts-replica`. Without it, the program of the tests acts as the correct
@@ -62,6 +64,7 @@ impl Deployment {
         let cluster = Cluster::load(&file).expect("the cluster file was just written");
         Self {
             disks: Vec::new(),
+            loop_disks: Vec::new(),
             directory,
             cluster,
             replica_program: None,
@@ -90,6 +93,18 @@ impl Deployment {
         self.disks.push(disk);
         self.prepare(ReplicaId(replica), Preparation::FirstStart);
         true
+    }
+
+    /// Gives a replica a disk whose power can be cut.
+    pub(crate) fn mount_loop_disk(&mut self, replica: u16, file_system: FileSystem) {
+        let disk = LoopDisk::mount(&self.data_of(ReplicaId(replica)), file_system);
+        self.loop_disks
+            .push(disk.expect("root, loop devices, mkfs.ext4 and xfsprogs"));
+        self.prepare(ReplicaId(replica), Preparation::FirstStart);
+    }
+
+    pub(crate) fn loop_disks(&self) -> &[LoopDisk] {
+        &self.loop_disks
     }
 
     /// Keeps the files when the deployment is dropped.

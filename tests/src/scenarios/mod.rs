@@ -34,6 +34,7 @@ pub enum LongRun {
     Farm(farm::Farm),
     Live(live::Live),
     Mixed(mixed::Mixed),
+    PowerCuts(crash::power_cuts::PowerCuts),
     Soak(soak::Soak),
     Unread(unread::Unread),
 }
@@ -49,6 +50,7 @@ impl LongRun {
             Self::Farm(options) => run(options, program).await,
             Self::Live(options) => run(options, program).await,
             Self::Mixed(options) => run(options, program).await,
+            Self::PowerCuts(options) => run(options, program).await,
             Self::Soak(options) => run(options, program).await,
             Self::Unread(options) => run(options, program).await,
         }

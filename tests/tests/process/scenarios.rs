@@ -56,6 +56,20 @@ fn mixed_work_goes_on_while_replicas_and_workers_fail() {
 }
 
 #[test]
+#[cfg_attr(
+    not(has_loop_devices),
+    ignore = "needs root, loop devices and xfsprogs"
+)]
+fn power_cuts_lose_nothing() {
+    let cuts = short_or_long(3, 10);
+    let shown = run(&format!("power-cuts --cuts {cuts}"));
+    assert!(
+        shown.contains(&format!("{cuts} cycles, nothing lost")),
+        "{shown}"
+    );
+}
+
+#[test]
 fn soak_leaves_nothing_behind() {
     run("soak --seconds 1");
 }

@@ -11,6 +11,7 @@ mod frozen;
 mod job_edits;
 mod join;
 mod operations;
+mod power_cuts;
 mod procedures;
 mod sandbox;
 mod shell;

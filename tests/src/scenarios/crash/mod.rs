@@ -14,6 +14,7 @@
 mod accounts;
 mod clients;
 mod kill_schedule;
+pub(super) mod power_cuts;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
