@@ -62,6 +62,10 @@ class Server:
         assert status == 200, answer
         return answer
 
+    def times_out(self, kind, path, **body):
+        """On a busy machine, a short timeout may expire before a quorum has answered."""
+        return any(self.error(path, timeout=seconds, **body) == (504, kind) for seconds in (0.1, 1, 5, 30))
+
     def error(self, *arguments, **body):
         status, answer = self.call(*arguments, **body)
         assert answer["message"]
@@ -176,8 +180,8 @@ def test_no_part_of_a_request_is_ignored(server):
 
 def test_errors(server):
     space = "spaces/serve-errors"
-    assert server.error(f"{space}/in", template=[1], timeout=1) == (504, "timeout")
-    assert server.error(f"{space}/queues/q/claim", timeout=0.1) == (504, "timeout")
+    assert server.times_out("timeout", f"{space}/in", template=[1])
+    assert server.times_out("timeout", f"{space}/queues/q/claim")
     assert server.error(f"{space}/out", tuple=[None]) == (400, "invalid")
     assert server.error(f"{space}/in", template=[1], timeuot=1) == (400, "invalid")
     assert server.error(f"{space}/swap", template=[1], tuple=[{"taken": 1}]) == (400, "invalid")
@@ -230,7 +234,7 @@ def test_results_by_id(server):
     pushed = [server.ok(f"{queue}/push", task=task, id="a") for task in [1, 2]]
     assert pushed == [{"id": "a", "is_new": True}, {"id": "a", "is_new": False}]
     assert server.error(f"{queue}/push", task=1, id="../a") == (400, "invalid")
-    assert server.error(f"{queue}/tasks/a/wait", timeout=0.1) == (504, "unfinished")
+    assert server.times_out("unfinished", f"{queue}/tasks/a/wait")
     assert server.ok(f"{queue}/tasks/a", "DELETE") == {"changed": False}
     server.end(server.ok(f"{queue}/claim"), "deliver", result=7)
     assert [server.ok(f"{queue}/tasks/a/wait") for _ in range(2)] == [{"result": 7}] * 2
@@ -363,7 +367,7 @@ def test_map_reports_each_input_and_ends_with_its_connection(server):
         eventually(lambda: waiting() == 2)
         mapping.kill()
     eventually(lambda: waiting() == 0)
-    assert server.error(f"{queue}/map", tasks=[1], timeout=0.1) == (504, "timeout")
+    assert server.times_out("timeout", f"{queue}/map", tasks=[1])
     assert server.ok(f"{queue}/map", tasks=[]) == {"results": []}
 
 

@@ -30,7 +30,7 @@ enum Behavior {
 
 /// A connect timeout that no test should reach.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A connect timeout for the test that expects a timeout.
+/// The first connect timeout of the test that expects a timeout. A busy machine needs more.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tokio::test]
@@ -67,9 +67,17 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
         Behavior::Silent,
         Behavior::Accepts,
     ];
-    let config = cluster(behaviors).with_connect_timeout(SHORT_TIMEOUT);
-    let Err(Error::NoQuorum { answers, .. }) = Client::connect(config).await else {
-        panic!("two of four are no quorum");
+    let config = cluster(behaviors);
+    let mut timeout = SHORT_TIMEOUT;
+    let answers = loop {
+        let connecting = Client::connect(config.clone().with_connect_timeout(timeout));
+        let Err(Error::NoQuorum { answers, .. }) = connecting.await else {
+            panic!("two of four are no quorum");
+        };
+        if answers.answered.len() >= 2 || timeout > TIMEOUT {
+            break answers;
+        }
+        timeout *= 2;
     };
     assert_eq!((answers.needed, answers.answered.len()), (3, 2));
     let message = answers.to_string();

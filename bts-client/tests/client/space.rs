@@ -161,15 +161,20 @@ async fn space_blocked_take_gets_a_later_tuple() {
 #[tokio::test]
 async fn space_timeout_error_lists_the_replicas_that_answered() {
     let (client, jobs) = open(&CLUSTER, "alice", "timeout-error-lists").await;
-    let jobs = jobs.with_timeout(Duration::from_secs(2));
-    let began = Instant::now();
-    let Err(Error::Timeout {
-        answers, effect, ..
-    }) = jobs.take(template!["task", _]).await
-    else {
-        panic!("nothing was there to take");
+    let mut timeout = Duration::from_secs(1);
+    let (answers, effect) = loop {
+        let began = Instant::now();
+        let taken = jobs.with_timeout(timeout).take(template!["task", _]).await;
+        assert!(began.elapsed() >= timeout);
+        match taken {
+            Err(Error::Timeout {
+                answers, effect, ..
+            }) => break (answers, effect),
+            // The machine is busy.
+            Err(Error::NoQuorum { .. }) if timeout < TIMEOUT => timeout *= 2,
+            other => panic!("nothing was there to take: {other:?}"),
+        }
     };
-    assert!(began.elapsed() >= Duration::from_secs(2));
     assert!(answers.answered.len() >= 3, "{answers}");
     assert_eq!(effect, Effect::None);
     client.close().await;
@@ -195,7 +200,10 @@ async fn space_blocked_take_times_out_only_without_quorum() {
     let mut take = Box::pin(jobs.take(template!["task", ?u64]));
     let waited = tokio::time::timeout(timeout + Duration::from_secs(1), &mut take).await;
     assert!(waited.is_err(), "it still waits: {waited:?}");
-    jobs.out(("task", 1)).await.expect("a quorum");
+    jobs.with_timeout(TIMEOUT)
+        .out(("task", 1))
+        .await
+        .expect("a quorum");
     let taken = within(take).await.expect("it came");
     assert_eq!(taken, ("task".into(), 1));
 
@@ -230,9 +238,17 @@ async fn space_survives_one_crash_and_reports_two() {
     );
 
     cluster.stop(3);
-    let jobs = jobs.with_timeout(Duration::from_secs(2));
-    let Err(Error::NoQuorum { answers, .. }) = jobs.out(("task", 3u64)).await else {
-        panic!("two of four are no quorum");
+    let mut timeout = Duration::from_secs(2);
+    let answers = loop {
+        let written = jobs.with_timeout(timeout).out(("task", 3u64)).await;
+        let Err(Error::NoQuorum { answers, .. }) = written else {
+            panic!("two of four are no quorum");
+        };
+        // A busy machine needs more time.
+        if answers.silent.len() <= 2 || timeout > TIMEOUT {
+            break answers;
+        }
+        timeout *= 2;
     };
     // The effect depends on whether the client has noticed the crash before it signs.
     assert_eq!(answers.needed, 3);

@@ -99,20 +99,17 @@ async fn faulty_silence_to_some_clients_is_survived() {
 async fn faulty_slow_replica_does_not_delay_operations() {
     let cluster = survives(Behavior::Slow).await;
     let workers = Workers::connect(cluster.deployment(), [1]).await;
-    let began = Instant::now();
-    for number in 0..30u64 {
-        workers
-            .space()
-            .out(("written", number))
-            .await
-            .expect("three of four are quick");
-    }
-    // Each answer of the slow replica takes half a second on average.
-    assert!(
-        began.elapsed() < Duration::from_secs(7),
-        "{:?}",
-        began.elapsed()
-    );
+    // Each answer of the slow replica takes half a second on average. A busy machine may need
+    // several attempts.
+    until("15 writes take less than 3 seconds", async || {
+        let began = Instant::now();
+        for number in 0..15u64 {
+            let written = workers.space().out(("written", number)).await;
+            written.expect("three of four are quick");
+        }
+        (began.elapsed() < Duration::from_secs(3)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

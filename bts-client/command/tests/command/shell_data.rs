@@ -59,7 +59,9 @@ fn shell_large_values_batches_and_authors() {
             "1\n1\n",
         ),
         (
-            "bts --space t out --ttl 8 '(\"x\")'; bts --space t in --field 0 '(_)' > /dev/full; bts --space t count '(_)'",
+            // On a busy machine, the tuple may expire too early.
+            "for ttl in 4 16 64; do bts --space t out --ttl $ttl '(\"x\")'; bts --space t inp --field 0 '(_)' > /dev/full
+                [ $? != 1 ] && bts --space t count '(_)' | grep -x 1 && break; done",
             0,
             "1\n",
         ),

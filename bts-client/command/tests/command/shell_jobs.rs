@@ -221,6 +221,19 @@ fn shell_worker_goes_on_while_nobody_reads_its_errors() {
     step(&site, script, "q 0 0 1 0 0 1 0 0\n");
 }
 
+/// `dd` fills the pipe. The worker's stdout and stderr are both this pipe, as in a container.
+#[test]
+fn shell_full_pipe_changes_no_outcome() {
+    let site = Site::start();
+    let script = r#"mkfifo pipe; exec 3<> pipe; touch log; dd if=/dev/zero of=pipe bs=1 oflag=nonblock 2> /dev/null || :
+        loud='echo note >&2; yes | head -c $0 >&2; echo $0'
+        bts tasks work q -j 2 -- sh -c "$loud" {} > pipe 2>&1 & w=$!
+        printf '0\n10000000\n' | timeout 100 bts tasks map q --attempts 1
+        kill $w; echo $w > pid; eventually 'dead pid'; wait $w
+        printf '0\n100000\nbad\n' | code timeout 100 bts tasks map own --attempts 1 -- sh -ec "$loud" {} 2> pipe"#;
+    step(&site, script, "0\n10000000\n0\n100000\ncode 1\n");
+}
+
 #[test]
 fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
     let site = Site::with_processes(
@@ -244,7 +257,7 @@ fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
 fn shell_drops_go_on_with_a_full_quota_and_are_reported_later() {
     let site = Site::with_processes(1, "", SMALL_QUOTA);
     let script = r#"seq 20 | push q
-        bts --timeout 3 out $(printf '("filler","%015000d") ' $(seq 70)) 2> refused || :
+        fill() { bts --timeout 3 out $(printf '("filler","%015000d") ' $(seq 70)) 2>&1; }; eventually 'fill | grep "bts spaces"'
         start work q -j 1 --results-max 5 -- printf %015000d {}
         eventually 'counts q | grep "^q 0 0 0 0 [1-9] "'
         for n in $(seq 20); do bts inp '("filler", _)' > taken || break; done

@@ -313,7 +313,7 @@ fn shell_tasks_run_by_priority_and_age() {
     step(&site, script, "4\n5 tasks removed\n");
     let script = "echo x | push later --id a --delay 1000; has later a 'due *in .* min'
         start wait later a; eventually 'grep \"task a is due in\" log'
-        code bts --timeout 3 tasks wait later a; echo x | push soon --delay 0.2; work soon -- cat";
+        code connected bts --timeout 3 tasks wait later a; echo x | push soon --delay 0.2; work soon -- cat";
     let printed = "code 3\nsoon: 1 task finished, 0 attempts failed\n";
     step(&site, script, printed);
 }

@@ -116,11 +116,16 @@ impl Site {
     }
 
     /// Runs a script, in which the name of a client runs `bts` as this client. `bts` itself runs as
-    /// `alice`.
+    /// `alice`. `connected COMMAND` repeats a command whose timeout has expired before it had a
+    /// quorum.
     pub(crate) fn shell(&self, script: &str) -> Output {
         let define = r#"for it in alice bob eve ann ben; do eval "$it() { bts --config '$PWD/$it.toml' \"\$@\"; }"; done"#;
+        let connected = r#"connected() { for _ in $(seq 20); do "$@" && return; status=$?; [ $status = 5 ] || break; done; return $status; }"#;
         Command::new("sh")
-            .args(["-c", &format!("PATH=$0:$PATH; {define}; {script}")])
+            .args([
+                "-c",
+                &format!("PATH=$0:$PATH; {define}; {connected}; {script}"),
+            ])
             .args(Path::new(BTS).parent())
             .env("BTS_CONFIG", self.file("alice.toml"))
             .env("XDG_STATE_HOME", self.file("state"))
@@ -136,7 +141,8 @@ impl Site {
         self.expect_within(Duration::ZERO, script, code, text)
     }
 
-    /// Repeats a script until it meets the expectation.
+    /// Repeats a script until it meets the expectation. A script that expects a timeout passes
+    /// `$LIMIT` as its seconds. This number grows, so that a busy machine also gets far enough.
     #[track_caller]
     pub(crate) fn until(&self, script: &str, code: i32, text: &str) -> String {
         self.expect_within(Duration::from_secs(90), script, code, text)
@@ -146,7 +152,8 @@ impl Site {
     fn expect_within(&self, time: Duration, script: &str, code: i32, text: &str) -> String {
         let began = Instant::now();
         loop {
-            let output = self.shell(&format!("exec 2>&1; {script}"));
+            let limit = 1 + began.elapsed().as_secs() / 2;
+            let output = self.shell(&format!("exec 2>&1; LIMIT={limit}; {script}"));
             let (found, output) = (output.status.code(), stdout(&output));
             if found == Some(code) && output.contains(text) {
                 return output;

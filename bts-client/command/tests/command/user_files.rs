@@ -35,7 +35,7 @@ fn user_files_survive_manual_pages() {
 #[test]
 fn user_files_survive_a_replica() {
     let site = Site::create(durable(1, &[], &["ann"]));
-    let replica = "timeout 20 bts replica --config replica-0.toml --data-dir mine";
+    let replica = "timeout 120 bts replica --config replica-0.toml --data-dir mine";
     site.expect(
         "mkdir mine; echo door | tee mine/lock > mine/ballast",
         0,
@@ -47,7 +47,7 @@ fn user_files_survive_a_replica() {
     refuses(&site, "bts replica check mine", 1, "it is empty");
     refuses(&site, replica, 1, "Is its disk mounted?");
     site.expect("mv replica-0.data/* mine", 0, "");
-    let script = format!("{replica} & ann --timeout 20 out '(1)'; kill $!; wait; ls mine");
+    let script = format!("{replica} & ann --timeout 120 out '(1)'; kill $!; wait; ls mine");
     site.expect(&script, 0, "process.lock");
 }
 

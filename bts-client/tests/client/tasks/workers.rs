@@ -15,7 +15,7 @@ const TTL: Duration = Duration::from_secs(1);
 /// Claims this many tasks, and dies.
 async fn crash_with(space: &str, tasks: usize) {
     let (client, space) = connect(space).await;
-    let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(TTL);
+    let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(2 * TTL);
     let mut claims = Vec::new();
     for _ in 0..tasks {
         claims.push(worker.claim().await.expect("a claim"));
@@ -220,7 +220,7 @@ async fn dropped_claims_and_claim_futures_strand_nothing() {
 async fn death_of_a_stopped_worker_does_not_count_against_its_task() -> Tested {
     let task = queue::<u64, u64>("allocation").await.push(0).await?;
     let (client, space) = connect("allocation").await;
-    let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(TTL);
+    let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(5 * TTL);
     let stopper = worker.stopper();
     tokio::spawn(worker.grace(LONG).run(move |_, attempt| {
         stopper.stop();
@@ -252,7 +252,7 @@ async fn task_that_kills_workers_fails_without_its_neighbour() {
     while !state(&poison).await.is_finished() {
         // Like a real worker, this one dies when it runs the poison, with whatever else it holds.
         let (client, space) = connect("poison").await;
-        let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(TTL);
+        let worker = space.tasks::<u64, u64>("q").worker().claim_ttl(2 * TTL);
         let is_shared = neighbour.info().await.expect("the task exists").lost_claims < 3;
         if is_shared {
             client.close().await;

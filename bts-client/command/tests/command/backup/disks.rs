@@ -7,7 +7,7 @@ use bts_replica::Settings;
 
 use crate::site::Site;
 
-const START: &str = "timeout 20 bts replica --config replica-0.toml";
+const START: &str = "timeout 120 bts replica --config replica-0.toml";
 
 /// The replicas that run, by their indexes.
 #[derive(Default)]
@@ -106,7 +106,7 @@ fn replica_r918_starts_only_with_its_data() {
     site.expect(&prepare("rm -r replica-0.data"), 2, "Is that disk mounted?");
     site.expect("bts backup --verify saved", 0, "not checked");
     site.expect(
-        "mkdir trap; mkfifo trap/version; timeout 20 bts rescue trap x",
+        "mkdir trap; mkfifo trap/version; timeout 120 bts rescue trap x",
         2,
         "no replica has written",
     );
@@ -119,13 +119,13 @@ fn replica_r918_with_a_prepared_disk_waits_for_its_repair() {
     site.expect(prepare, 0, "run `bts admin repair replica-2`");
     replicas.start(&site, &[0, 1, 2, 3]);
     site.until(
-        "ann --timeout 1 status || true",
+        "ann --timeout $LIMIT status || true",
         0,
         "waits for `bts admin repair replica-0`",
     );
     site.expect("! alice --timeout 1 count '(_)'", 0, "");
     site.until(
-        "! ann --timeout 1 admin repair replica-3",
+        "! ann --timeout $LIMIT admin repair replica-3",
         0,
         "use `bts rescue`",
     );

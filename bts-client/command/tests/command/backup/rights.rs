@@ -104,7 +104,7 @@ fn restored_data_is_not_served_with_the_earlier_cluster_file() -> Outcome {
     site.threads = None;
     let script = format!(
         "rm -r replica-0.data; cp cluster.toml stale; {RESTORE}; mv stale cluster.toml
-        timeout 20 bts replica --config replica-0.toml"
+        timeout 120 bts replica --config replica-0.toml"
     );
     site.expect(&script, 1, "use the file that `bts restore` has written");
     Ok(())

@@ -30,7 +30,11 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
         0,
         "silent bob waits for a worker",
     );
-    site.expect("alice --timeout 0.2 tasks wait q a", 3, "has not finished");
+    site.until(
+        "alice --timeout $LIMIT tasks wait q a",
+        3,
+        "has not finished",
+    );
     site.expect("bob tasks work q --until-empty -- factor", 0, "");
     site.expect(
         "alice tasks wait q a --receipt a.json 2>&1 > a.txt",

@@ -22,7 +22,7 @@ async fn break_keys(site: &Site) -> Outcome {
         ("lock/deploy", true, "alice")
     })
     .await?;
-    site.expect("alice --timeout 1 lock deploy -- true", 3, "");
+    site.until("alice --timeout $LIMIT lock deploy -- true", 3, "");
     site.expect("alice counter add builds", 2, "must be an integer");
     site.expect("alice key set owner alice", 4, "permanent");
     Ok(())

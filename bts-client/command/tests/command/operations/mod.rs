@@ -27,7 +27,8 @@ fn operations_full_quota_stays_in_its_space_is_reported_and_can_be_freed() {
     let work = "bob --space public tasks work q --until-empty -- sh -c 'head -c 55000 /dev/zero'";
     site.expect(work, 0, "");
     for bytes in [60_000, 4_000] {
-        let out = format!(r#"bob --space public --timeout 1 out "(\"$(printf %0{bytes}d 0)\")""#);
+        let out =
+            format!(r#"bob --space public --timeout $LIMIT out "(\"$(printf %0{bytes}d 0)\")""#);
         site.until(&out, 3, "bts spaces");
     }
     site.expect(
@@ -254,7 +255,7 @@ fn operations_takes_skip_unreadable_tuples_and_keep_waiting() {
     );
     site.expect(&references, 0, "");
     site.expect(r#"alice inp '("job", string)'"#, 1, "Operations skip it");
-    site.expect(r#"alice --timeout 1 in '("job", string)'"#, 3, "");
+    site.until(r#"alice --timeout $LIMIT in '("job", string)'"#, 3, "");
     let later = r#"(sleep 1; bob out '("job", "real")') & alice in '("job", string)'"#;
     site.expect(later, 0, r#"("job", "real")"#);
     site.expect(r#"alice purge '("job", string)' 2>/dev/null"#, 0, "3");

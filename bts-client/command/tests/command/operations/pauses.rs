@@ -65,8 +65,8 @@ async fn operations_pause_costs_no_lock_and_fails_no_call() -> Outcome {
 fn operations_replica_serves_and_ends_although_nobody_reads_its_log() {
     let site = Site::create(durable(1, &["alice"], &["alice"]));
     let script = format!(
-        "{FULL_PIPE}; RUST_LOG=trace timeout -s KILL 80 bts replica --config replica-0.toml > full 2>&1 & replica=$!
-        for i in 1 2 3; do bts --timeout 20 key set k $i > /dev/null || break; done; bts key get k
+        "{FULL_PIPE}; RUST_LOG=trace timeout -s KILL 240 bts replica --config replica-0.toml > full 2>&1 & replica=$!
+        for i in 1 2 3; do bts --timeout 60 key set k $i > /dev/null || break; done; bts key get k
         kill $replica; wait $replica; echo code $?"
     );
     site.expect(&script, 0, "3\ncode 0");
@@ -86,7 +86,7 @@ fn operations_worker_and_lock_begin_and_end_although_nobody_reads_their_output()
 fn operations_idle_replica_leaves_its_disk_alone() {
     let site = Site::with_processes(1, "", "");
     let script = "sleep 1; touch mark; sleep 5; echo changed: $(find replica-0.data -newer mark).";
-    site.expect(script, 0, "changed: .");
+    site.until(script, 0, "changed: .");
 }
 
 #[tokio::test]
