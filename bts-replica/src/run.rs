@@ -509,12 +509,21 @@ fn log_state_at_open(dir: &Path, store: &DiskStore, found: &StateAtOpen) {
     }
 }
 
-/// Returns a future that completes at the first SIGTERM or SIGINT.
+/// Returns a future that completes at the first SIGTERM or SIGINT. SIGHUP is only logged, because it
+/// comes from a closed terminal or from a tool that expects a reload, and neither wants a stop.
 #[cfg(unix)]
 fn signal() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            tracing::warn!(
+                "ignored SIGHUP: the replica reads its settings only at its start. SIGTERM stops it"
+            );
+        }
+    });
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}
