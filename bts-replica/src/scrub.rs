@@ -4,6 +4,9 @@
 //! A replica needs these only after a restart. So without the scrub, more than `f` disks could rot
 //! unnoticed, until one power failure takes the cluster down. While the replicas run, their memory
 //! is still right, and a repair writes it to the disks again.
+//!
+//! A pass can take hours. So the thread also checks every second whether another program has
+//! deleted or changed a file of the log.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,11 +16,12 @@ use std::{io, thread};
 
 use crate::reconfiguration::History;
 use crate::settings::Settings;
-use crate::store::{DurableLog, StoreError};
+use crate::store::{CheckedFiles, DurableLog, StoreError};
 
 /// A scrub reads this many bytes, and then pauses for this time. That makes at most 16 MiB a
 /// second.
 pub(crate) const STEP: (u64, Duration) = (1 << 20, Duration::from_millis(63));
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The reconfigurer changes its files a moment before the history. So damage in them counts only if
@@ -35,6 +39,10 @@ struct Scrubber<H> {
     /// Returns the current configuration.
     history: H,
     running: mpsc::Receiver<()>,
+    checked: CheckedFiles,
+    check_at: Instant,
+    /// The damage that the last check of the log's files found.
+    changed: Option<StoreError>,
 }
 
 /// Returns the pause after a pass that took this long.
@@ -48,10 +56,13 @@ impl Scrub {
         history: impl Fn() -> Arc<History> + Send + 'static,
     ) -> io::Result<Self> {
         let (_running, running) = mpsc::channel();
-        let scrubber = Scrubber {
+        let mut scrubber = Scrubber {
             log,
             history,
             running,
+            checked: CheckedFiles::default(),
+            check_at: Instant::now(),
+            changed: None,
         };
         let thread = thread::Builder::new().name("bts-scrub".into());
         thread.spawn(move || scrubber.run())?;
@@ -60,10 +71,10 @@ impl Scrub {
 }
 
 impl<H: Fn() -> Arc<History>> Scrubber<H> {
-    fn run(&self) -> ControlFlow<()> {
+    fn run(&mut self) -> ControlFlow<()> {
         let mut pause = FIRST_PAUSE;
         loop {
-            self.wait(pause)?;
+            self.pause(pause)?;
             let began = Instant::now();
             let verified = self.verify();
             pause = pause_after(began.elapsed(), &(self.history)().settings);
@@ -73,29 +84,72 @@ impl<H: Fn() -> Arc<History>> Scrubber<H> {
                 Err(error) if !error.is_damage() => {
                     tracing::warn!("cannot check the data directory: {error}")
                 }
-                _ => self.log.set_damage(verified.err().as_ref()),
+                _ => {
+                    let damage = self.changed.as_ref().or(verified.as_ref().err());
+                    self.log.set_damage(damage);
+                }
             }
         }
     }
 
-    fn verify(&self) -> Result<(), StoreError> {
+    fn verify(&mut self) -> Result<(), StoreError> {
+        Arc::clone(&self.log).verify(&mut self.pace())?;
+        if self.verify_stored().is_ok() || self.wait(CONFIRM_AFTER).is_break() {
+            return Ok(());
+        }
+        self.verify_stored()
+    }
+
+    fn verify_stored(&mut self) -> Result<(), StoreError> {
+        (self.history)().verify_stored(&mut self.pace())
+    }
+
+    fn pace(&mut self) -> impl FnMut(u64) -> ControlFlow<()> {
         let mut unpaused = 0;
-        let mut pace = |bytes: u64| {
+        move |bytes| {
             unpaused += bytes;
             let steps = unpaused / STEP.0;
             unpaused %= STEP.0;
             self.wait(STEP.1.saturating_mul(steps as u32))
-        };
-        self.log.verify(&mut pace)?;
-        if (self.history)().verify_stored(&mut pace).is_ok() || self.wait(CONFIRM_AFTER).is_break()
-        {
-            return Ok(());
         }
-        (self.history)().verify_stored(&mut pace)
     }
 
-    /// Waits, unless the replica stops.
-    fn wait(&self, time: Duration) -> ControlFlow<()> {
+    /// Waits for the next pass. Ends early if a missing file is back, because only a whole pass
+    /// ends the state `damaged`.
+    fn pause(&mut self, time: Duration) -> ControlFlow<()> {
+        let began = Instant::now();
+        while let Some(left) = time.checked_sub(began.elapsed()) {
+            let was_changed = self.changed.is_some();
+            self.wait(left.min(CHECK_INTERVAL))?;
+            if was_changed && self.changed.is_none() {
+                break;
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Waits, unless the replica stops. Then checks the files of the log if that is due.
+    fn wait(&mut self, time: Duration) -> ControlFlow<()> {
+        self.sleep(time)?;
+        if Instant::now() < self.check_at {
+            return ControlFlow::Continue(());
+        }
+        self.check_at = Instant::now() + CHECK_INTERVAL;
+        let checked = self.log.check_changes(&mut self.checked);
+        // After the replica has stopped, its files may be deleted.
+        self.sleep(Duration::ZERO)?;
+        match checked {
+            Ok(()) => self.changed = None,
+            Err(error) if error.is_damage() && self.changed.is_none() => {
+                self.log.set_damage(Some(&error));
+                self.changed = Some(error);
+            }
+            Err(_) => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn sleep(&self, time: Duration) -> ControlFlow<()> {
         match self.running.recv_timeout(time) {
             Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
             Ok(()) | Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),

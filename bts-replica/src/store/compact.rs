@@ -133,7 +133,8 @@ impl Compaction {
             let (lsn, record, after) =
                 split_record(rest).ok_or_else(|| broken(wal_dir, file, at))?;
             rest = after;
-            if files.is_live(lsn) {
+            // The last record stays, so that the numbers of records also increase after a restart.
+            if files.is_live(lsn) || Lsn(lsn) == state.last {
                 self.copy_record(wal_dir, state, lsn, record)?;
             }
         }

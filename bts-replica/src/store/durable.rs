@@ -1,12 +1,15 @@
 //! The durable part of a running replica's write-ahead log, which another thread reads again to
 //! find damage.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+use std::{fs, io};
 
 use super::StoreError;
 use super::format::{FrameHash, SegmentId, State};
-use super::frame::{FILE_HEADER_BYTES, Salt, header};
+use super::frame::{FILE_HEADER_BYTES, FrameReader, Salt, header};
 use super::segments::WalDir;
 
 /// What the store shares with the scrub and the monitor.
@@ -25,6 +28,27 @@ struct Extent {
     end: u64,
     /// The hash of the last frame.
     hash: FrameHash,
+}
+
+/// The files that have passed [`DurableLog::check_changes`].
+#[derive(Debug, Default)]
+pub(crate) struct CheckedFiles(BTreeMap<SegmentId, CheckedFile>);
+
+#[derive(Clone, Copy, Debug)]
+struct CheckedFile {
+    stamp: Stamp,
+    /// Where the last verified frame begins. The next verification begins there, so that it notices
+    /// a file that was truncated and has grown again.
+    last_frame: u64,
+}
+
+/// What changes when the store or another program writes to a file, or replaces the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamp {
+    /// The end of the durable frames.
+    end: u64,
+    length: u64,
+    modified: Option<SystemTime>,
 }
 
 /// Is called after each part that was read, with its length in bytes. It may wait, or end the
@@ -65,15 +89,31 @@ impl DurableLog {
     /// if `pace` says so.
     pub(crate) fn verify(&self, pace: Pace<'_>) -> Result<(), StoreError> {
         let extents = lock(&self.extents).clone();
-        let is_listed = |file| lock(&self.extents).iter().any(|extent| extent.file == file);
         for extent in extents {
             match self.verify_file(extent, pace) {
                 Ok(ControlFlow::Break(())) => break,
-                // A compaction may have replaced the file meanwhile.
-                Err(error) if is_listed(extent.file) => return Err(error),
+                Err(error) if self.is_listed(extent.file) => return Err(error),
                 Ok(ControlFlow::Continue(())) | Err(_) => {}
             }
         }
+        Ok(())
+    }
+
+    /// Finds files that were deleted, renamed, truncated or replaced. Reads only the new frames,
+    /// and the files whose metadata has changed since the last call, so it can run every second.
+    pub(crate) fn check_changes(&self, checked: &mut CheckedFiles) -> Result<(), StoreError> {
+        let extents = lock(&self.extents).clone();
+        let newest = extents.last().map(|extent| extent.file);
+        let mut passed = BTreeMap::new();
+        for extent in extents {
+            let before = checked.0.get(&extent.file).copied();
+            match self.check_file(extent, before, newest) {
+                Ok(file) => drop(passed.insert(extent.file, file)),
+                Err(error) if self.is_listed(extent.file) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        checked.0 = passed;
         Ok(())
     }
 
@@ -94,27 +134,87 @@ impl DurableLog {
         }
     }
 
-    fn verify_file(&self, extent: Extent, pace: Pace<'_>) -> Result<ControlFlow<()>, StoreError> {
-        let Extent { file, end, hash } = extent;
-        let unreadable = self.wal_dir.error(file, "read");
-        let mut reader = self.wal_dir.reader(file, self.salt)?;
-        reader.evict();
-        if reader.header().map_err(unreadable.clone())? != Some(header(&self.salt)) {
-            return Err(self.wal_dir.damaged(file, "its header is damaged"));
+    /// Returns whether the log still needs a file. A compaction may have replaced the file while it
+    /// was read.
+    fn is_listed(&self, file: SegmentId) -> bool {
+        lock(&self.extents).iter().any(|extent| extent.file == file)
+    }
+
+    fn check_file(
+        &self,
+        extent: Extent,
+        before: Option<CheckedFile>,
+        newest: Option<SegmentId>,
+    ) -> Result<CheckedFile, StoreError> {
+        let stamp = self.stamp_of(extent)?;
+        let mut last_frame = before.map_or(FILE_HEADER_BYTES as u64, |before| before.last_frame);
+        let has_changed = match before {
+            Some(before) => before.stamp != stamp,
+            None => Some(extent.file) == newest,
+        };
+        if has_changed {
+            let mut reader = self.wal_dir.reader(extent.file, self.salt)?;
+            self.verify_header(&mut reader)?;
+            reader.seek(last_frame);
+            while reader.at() < extent.end {
+                last_frame = reader.at();
+                self.verify_frame(&mut reader, extent)?;
+            }
         }
-        while reader.at() < end {
+        Ok(CheckedFile { stamp, last_frame })
+    }
+
+    /// Fails if the file is missing or too short.
+    fn stamp_of(&self, Extent { file, end, .. }: Extent) -> Result<Stamp, StoreError> {
+        let metadata = fs::metadata(self.wal_dir.path.join(file.to_string()));
+        let metadata = metadata.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => self.wal_dir.damaged(file, "it was deleted or renamed"),
+            _ => self.wal_dir.error(file, "read")(error),
+        })?;
+        let (length, modified) = (metadata.len(), metadata.modified().ok());
+        if length < end {
+            let what = format!("it was truncated to {length} of {end} bytes");
+            return Err(self.wal_dir.damaged(file, what));
+        }
+        Ok(Stamp {
+            end,
+            length,
+            modified,
+        })
+    }
+
+    fn verify_file(&self, extent: Extent, pace: Pace<'_>) -> Result<ControlFlow<()>, StoreError> {
+        let mut reader = self.wal_dir.reader(extent.file, self.salt)?;
+        reader.evict();
+        self.verify_header(&mut reader)?;
+        while reader.at() < extent.end {
             let at = reader.at();
-            let frame = reader.read().map_err(unreadable.clone())?;
-            let Some(frame) = frame.filter(|frame| frame.end < end || frame.hash == hash) else {
-                return Err(self
-                    .wal_dir
-                    .damaged(file, format!("the batch at byte {at} is damaged")));
-            };
-            if pace(frame.end - at).is_break() {
+            self.verify_frame(&mut reader, extent)?;
+            if pace(reader.at() - at).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    fn verify_header(&self, reader: &mut FrameReader) -> Result<(), StoreError> {
+        let file = reader.file();
+        let found = reader.header().map_err(self.wal_dir.error(file, "read"))?;
+        if found != Some(header(&self.salt)) {
+            return Err(self.wal_dir.damaged(file, "its header is damaged"));
+        }
+        Ok(())
+    }
+
+    fn verify_frame(&self, reader: &mut FrameReader, extent: Extent) -> Result<(), StoreError> {
+        let Extent { file, end, hash } = extent;
+        let at = reader.at();
+        let frame = reader.read().map_err(self.wal_dir.error(file, "read"))?;
+        if frame.is_none_or(|frame| frame.end >= end && frame.hash != hash) {
+            let what = format!("the batch at byte {at} is damaged");
+            return Err(self.wal_dir.damaged(file, what));
+        }
+        Ok(())
     }
 }
 

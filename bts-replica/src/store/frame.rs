@@ -202,6 +202,11 @@ impl FrameReader {
         self.at
     }
 
+    /// Continues with the frame that begins at `at`.
+    pub(super) fn seek(&mut self, at: u64) {
+        self.at = at;
+    }
+
     /// Returns the next frame, or `None` if there is no intact one.
     pub(super) fn read(&mut self) -> io::Result<Option<Frame>> {
         let Some(header) = self.frame_header(self.at)? else {

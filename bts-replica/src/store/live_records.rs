@@ -76,7 +76,12 @@ impl LiveRecords {
 
     /// Returns whether more than one in `one_in` bytes belongs to obsolete records.
     pub(super) fn has_obsolete_bytes(&self, one_in: u64) -> bool {
-        (self.bytes - self.live_bytes).saturating_mul(one_in) > self.bytes
+        self.obsolete_bytes().saturating_mul(one_in) > self.bytes
+    }
+
+    /// Returns a lower bound of the total length of the obsolete records.
+    pub(super) fn obsolete_bytes(&self) -> u64 {
+        self.bytes - self.live_bytes
     }
 
     /// Returns the number of live records.

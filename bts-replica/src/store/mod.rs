@@ -66,7 +66,7 @@ use directory::{Directory, OsDirectory};
 pub(crate) use directory::{evict, read_past_cache};
 pub(crate) use disk::{DiskStore, StateAtOpen};
 pub(crate) use disk_space::{Division, STORE_BYTES_MIN, StoreLimit, headroom_of};
-pub(crate) use durable::{DurableLog, Pace};
+pub(crate) use durable::{CheckedFiles, DurableLog, Pace};
 pub use error::StoreError;
 pub(crate) use error::is_unreadable;
 pub(crate) use format::StoreIdentity;

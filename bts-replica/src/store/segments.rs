@@ -221,16 +221,26 @@ impl Segments {
         Ok(())
     }
 
+    /// Like [`prepare_next`](Self::prepare_next), but opens the segment again by its name, because
+    /// somebody may have deleted or replaced the file since its preparation.
+    pub(super) fn reopen_next(&mut self, state: &State) -> Result<SegmentId, StoreError> {
+        let reopen = |next: Segment| Segment::open(&self.wal_dir, next.file, next.end).ok();
+        self.next = self.next.take().and_then(reopen);
+        self.prepare_next(state)
+    }
+
     /// Returns the next segment, after its name is durable. Creates it if necessary.
-    pub(super) fn prepare_next(&mut self, state: &State) -> Result<SegmentId, StoreError> {
+    fn prepare_next(&mut self, state: &State) -> Result<SegmentId, StoreError> {
         if let Some(next) = &self.next {
             return Ok(next.file);
         }
         let file = SegmentId::random(Kind::Segment);
         let dir = &*self.wal_dir.dir;
-        let made = match self.recycled.last() {
-            Some(old) => dir.rename(old, &file.to_string()),
-            None => dir.create(&file.to_string()).map(drop),
+        let reuse = |old: &String| dir.rename(old, &file.to_string());
+        let made = match self.recycled.last().map(reuse) {
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Some(Ok(())) => Ok(()),
+            Some(Err(_)) | None => dir.create(&file.to_string()).map(drop),
         };
         made.map_err(self.wal_dir.error(file, "create"))?;
         self.recycled.pop();
@@ -280,7 +290,11 @@ impl Segments {
             self.retired.append(&mut self.recycled);
         }
         while let Some(name) = self.retired.last().cloned() {
-            self.recycle_or_delete(&name, is_low)?;
+            match self.recycle_or_delete(&name, is_low) {
+                // Somebody else has deleted the file.
+                Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+                other => other?,
+            }
             self.retired.pop();
         }
         Ok(())

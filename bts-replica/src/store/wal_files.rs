@@ -77,6 +77,11 @@ impl WalFiles {
         })
     }
 
+    /// Returns whether a compaction of the current segment would help a low disk.
+    pub(super) fn is_active_worth_compacting(&self) -> bool {
+        is_worth_compacting_early(&self.active)
+    }
+
     /// Turns the current segment into a complete file. `complete` is `None` if it has no records.
     pub(super) fn complete(&mut self, complete: Option<CompleteFile>) {
         let mut live = std::mem::take(&mut self.active);
@@ -149,12 +154,15 @@ impl WalFiles {
     }
 
     /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest complete
-    /// file, because its records may soon be obsolete.
+    /// file, because its records may soon be obsolete, unless a low disk needs its space.
     pub(super) fn choose(&mut self, is_low: bool) -> Vec<CompleteFile> {
         self.has_new_obsolete = false;
         let mut chosen = SparseFiles::default();
-        let old = self.tracked.split_last().map_or(&[][..], |(_, old)| old);
-        for tracked in old {
+        let eligible = match self.tracked.split_last() {
+            Some((newest, old)) if !(is_low && is_worth_compacting_early(&newest.live)) => old,
+            Some(_) | None => &self.tracked,
+        };
+        for tracked in eligible {
             let live = tracked.live_bytes();
             let is_sparse = tracked.is_sparse(is_low);
             let is_candidate = is_sparse || live < SMALL_BYTES;
@@ -214,6 +222,12 @@ impl WalFiles {
         }
         totals
     }
+}
+
+/// Returns whether a low disk gains enough by a compaction of one of the two newest files. One
+/// obsolete record is not enough, because it may be the last record, which a compaction keeps.
+fn is_worth_compacting_early(live: &LiveRecords) -> bool {
+    live.obsolete_bytes() >= SMALL_BYTES && live.records() - live.live_count() > 1
 }
 
 /// Neighbouring files with few live records.

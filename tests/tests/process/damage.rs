@@ -48,6 +48,34 @@ async fn is_damaged(cluster: &Cluster, replica: u16) -> bool {
     problems.any(|problem| problem.name == "damaged" && problem.text.contains(&advice))
 }
 
+/// The passes of the scrub are minutes apart, so they cannot find all three states in time.
+#[tokio::test]
+async fn damage_by_a_renamed_log_is_reported_at_once() -> Outcome {
+    let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
+    let data = deployment.data_of(ReplicaId(0));
+    let cluster = Cluster::start(NODE, deployment, &[]).await;
+    let mut logs = Vec::new();
+    for entry in fs::read_dir(&data)? {
+        let entry = entry?;
+        let is_log = entry.file_name().to_string_lossy().starts_with("log-");
+        logs.extend(is_log.then(|| (entry.path(), entry.path().with_extension("old"))));
+    }
+    for is_renamed in [true, false, true] {
+        for (log, other) in &logs {
+            if is_renamed {
+                fs::rename(log, other)?;
+            } else {
+                fs::rename(other, log)?;
+            }
+        }
+        until("the replica reports its state", async || {
+            (is_damaged(&cluster, 0).await == is_renamed).then_some(())
+        })
+        .await;
+    }
+    Ok(())
+}
+
 /// All replicas are damaged, and their first attempt at the repair fails.
 #[tokio::test]
 async fn damage_at_all_replicas_is_reported_and_repaired_from_memory() -> Outcome {

@@ -249,7 +249,7 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     }
     let mut deployment = Deployment::new(4, 1, 4).durable();
     let data = deployment.data_of(ReplicaId(2));
-    assert!(deployment.mount_small_disk(2, 100));
+    assert!(deployment.mount_small_disk(2, 128));
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let workers = Workers::working(cluster.deployment(), usize::MAX).await;
     workers.operations(10).await;
@@ -276,6 +276,54 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     workers.stop();
     workers.finish().await;
     stop_and_start(&mut cluster, 2).await;
+}
+
+/// only the total size counts, and only before the first start.
+#[tokio::test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
+async fn durable_small_disk_is_refused_only_without_data() {
+    if has_passed_in_user_namespace() {
+        return;
+    }
+    let mut deployment = Deployment::new(1, 0, 1).durable();
+    let data = deployment.data_of(ReplicaId(0));
+    assert!(deployment.mount_small_disk(0, 128));
+    let mut cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = cluster.space(0, "jobs").await;
+    space.out((1,)).await.expect("it fits");
+    cluster.stop(0).await;
+    let resized = Command::new("mount")
+        .args(["-o", "remount,size=56m"])
+        .arg(&data)
+        .status();
+    assert!(resized.expect("it is installed").success());
+    let hog = fs::write(data.join("hog"), vec![1; 56 << 20]);
+    hog.expect_err("it fills the disk");
+    cluster.restart(0);
+    cluster.wait_ready(0).await;
+    assert_eq!(space.purge_own().await.expect("takes need no space"), 1);
+    cluster.stop(0).await;
+
+    for entry in fs::read_dir(&data).expect("it exists") {
+        let path = entry.expect("it exists").path();
+        let removed = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+        removed.expect("a writable directory");
+    }
+    bts_link::data_dir::prepare(&data, Preparation::FirstStart).expect("a writable directory");
+    cluster.restart(0);
+    let refusal = "it has 56 MiB, but a replica needs at least 128 MiB";
+    cluster.wait_for_log(0, refusal).await;
+}
+
+#[tokio::test]
+async fn durable_replica_logs_sighup_and_serves_on() {
+    let mut cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
+    let kill = format!("kill -HUP {}", cluster.node(0).pid());
+    let sent = Command::new("sh").args(["-c", &kill]).status();
+    assert!(sent.expect("it is installed").success());
+    cluster.wait_for_log(0, "ignored SIGHUP").await;
+    cluster.wait_ready(0).await;
+    cluster.stop(0).await;
 }
 
 /// the default quota follows the disk space, also if another program had most of the disk at

@@ -6,6 +6,7 @@ mod fill;
 mod for_tests;
 mod maintenance;
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -320,7 +321,10 @@ impl DiskStore {
         let bytes = (BODY + LENGTHS_BYTES + self.buffer.len()) as u64;
         let saved = self.state.tail_saved;
         let fits = self.segments()?.fits(saved + bytes);
-        if !fits || !records.iter().all(|(lsn, _)| self.files.admits(*lsn)) {
+        let are_admitted = records.iter().all(|(lsn, _)| self.files.admits(*lsn));
+        // Only complete files are compacted.
+        let frees_space = self.disk_space.is_low() && self.files.is_active_worth_compacting();
+        if !fits || !are_admitted || frees_space {
             self.rotate()?;
         }
         for (lsn, length) in records {
@@ -408,7 +412,7 @@ impl DiskStore {
     /// Makes the next file the current one. The last batch in the old file names the next file.
     fn rotate(&mut self) -> Result<(), StoreError> {
         let state = self.state.clone();
-        let next = self.segments()?.prepare_next(&state)?;
+        let next = self.segments()?.reopen_next(&state)?;
         let changes = MetadataUpdate {
             last: state.last,
             accepted: state.accepted,
@@ -487,7 +491,10 @@ impl Store for DiskStore {
         let was_low = self.disk_space.is_low();
         let (dir, has_ballast) = (&*self.wal_dir.dir, self.ballast.exists());
         let disk = self.disk_space.check(dir, &self.state, has_ballast);
-        let disk = disk.map_err(self.wal_dir.error("", "measure the free disk space"))?;
+        let disk = disk.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => self.wal_dir.damaged("", "it was deleted or renamed"),
+            _ => self.wal_dir.error("", "measure the free disk space")(error),
+        })?;
         if self.disk_space.is_low() && !was_low {
             self.files.recheck_all();
         }

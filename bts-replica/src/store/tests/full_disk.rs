@@ -131,14 +131,22 @@ fn headroom_counts_against_the_configured_size() {
     assert!(has_free_disk_space(&mut store));
 }
 
-/// The two newest files are never compacted. Even the smallest store must leave room for them, or
-/// it would refuse entries for ever, although it holds hardly any.
 #[test]
 fn smallest_store_recovers_when_its_records_are_obsolete() {
+    // Segments have 8 MiB outside of tests.
+    recovers_when_records_are_obsolete(crate::store::STORE_BYTES_MIN / (8 << 20), 0);
+}
+
+/// Other programs may leave less than the smallest limit, so that the two newest files hold most of
+/// the obsolete records. The next check of the disk completes the current segment.
+#[test]
+fn low_disk_compacts_the_newest_files() {
+    recovers_when_records_are_obsolete(6, 1);
+}
+
+fn recovers_when_records_are_obsolete(segments: u64, further_checks: usize) {
     let lock = directory();
     let sim = Sim::default();
-    // Segments have 8 MiB outside of tests.
-    let segments = crate::store::STORE_BYTES_MIN / (8 << 20);
     let mut store = open_in(&sim, lock.path()).expect("a new store");
     let limit = crate::store::StoreLimit {
         replicas: 4,
@@ -154,7 +162,12 @@ fn smallest_store_recovers_when_its_records_are_obsolete() {
         let (staying, dead): (Vec<_>, Vec<_>) = (next..=last).partition(|lsn| lsn % 20 == 0);
         let earlier = std::mem::replace(&mut live, staying);
         free(&mut store, earlier.into_iter().chain(dead));
+        (0..further_checks).for_each(|_| free(&mut store, []));
         assert!(has_free_disk_space(&mut store), "round {round}");
+        let mut copy = open_in(&sim.crash(round), directory().path()).expect("intact");
+        let stored = numbers(&mut copy).expect("intact");
+        assert!(live.iter().all(|lsn| stored.contains(lsn)));
+        assert_eq!(stored.last(), Some(&last), "the numbers must increase");
         next = last + 1;
     }
 }

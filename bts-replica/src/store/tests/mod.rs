@@ -1,5 +1,6 @@
 //! Tests of the store: it keeps what was synced, and reports damage.
 
+mod changes;
 mod crash;
 mod damage;
 mod full_disk;
