@@ -68,6 +68,14 @@ pub(crate) enum Rights {
     Both,
 }
 
+/// What a listing does with an entry that fewer than `q` replicas had room for (R-4.2f).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Partial {
+    /// Reads the entry, which may wait until the replicas have room.
+    Confirm,
+    Include,
+}
+
 impl Rights {
     fn to_write(new: &NewTuple) -> Self {
         match &new.attributes {
@@ -360,6 +368,24 @@ impl Entries {
         &self,
         template: Template,
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
+        self.list_with(template, Partial::Confirm)
+    }
+
+    /// Like [`list`](Self::list), but never waits for free space: it also returns the entries that
+    /// only some replicas had room for. The caller may show or remove these, but must not swap them,
+    /// because the swap would stay undecided and block reads.
+    pub(crate) fn list_including_partial(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
+        self.list_with(template, Partial::Include)
+    }
+
+    fn list_with(
+        &self,
+        template: Template,
+        partial: Partial,
+    ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
         let (entries, placeholder) = (self.clone(), placeholder());
         let parts = stream::try_unfold(Some(None), move |next| {
             let (entries, template) = (entries.clone(), template.clone());
@@ -367,7 +393,7 @@ impl Entries {
                 let Some(after) = next else {
                     return Ok::<_, Error>(None);
                 };
-                let (part, end) = entries.list_part(template, after).await?;
+                let (part, end) = entries.list_part(template, after, partial).await?;
                 if end.is_some() {
                     calls::note_progress();
                 }
@@ -385,6 +411,7 @@ impl Entries {
         &self,
         template: Template,
         after: Option<Digest>,
+        if_partial: Partial,
     ) -> Result<(Vec<FoundVersion>, Option<Digest>), Error> {
         let op = Op::List {
             space: self.name.clone(),
@@ -393,12 +420,18 @@ impl Entries {
         };
         let ListedPart {
             mut found,
-            changed,
+            partial,
+            mut changed,
             end,
         } = match self.run(op).await? {
             Outcome::Listed(part) => part,
             other => unexpected(&other),
         };
+        let confirmed = found.len();
+        match if_partial {
+            Partial::Confirm => changed.extend(partial.into_iter().map(|version| version.id)),
+            Partial::Include => found.extend(partial),
+        }
         let arity = template.arity();
         let reads =
             stream::iter(changed).map(|id| async move { self.find_entry(&id, arity).await });
@@ -417,7 +450,6 @@ impl Entries {
                 && template.matches(&version.tuple)
                 && template.origin.accepts(&version.id, version.author())
         };
-        let confirmed = found.len();
         found.extend(current.into_iter().flatten().filter(belongs_here));
         if found.len() > confirmed {
             found.sort_by_cached_key(position);

@@ -177,7 +177,8 @@ impl<M: Mode> Space<M> {
 
     /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack
     /// tuples that are written or taken during the call. If a match is swapped for another match
-    /// meanwhile, the result contains at least one of the two.
+    /// meanwhile, the result contains at least one of the two. If disks or quotas are full, the
+    /// result may contain tuples whose `out` has timed out, because only some replicas had room.
     ///
     /// # Errors
     ///
@@ -192,7 +193,10 @@ impl<M: Mode> Space<M> {
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         calls::run(async {
             let (template, mut found, mut size) = (query.template(), Vec::new(), 0);
-            let mut all = pin!(self.entries.list(self.encode_template(&template)?));
+            let mut all = pin!(
+                self.entries
+                    .list_including_partial(self.encode_template(&template)?)
+            );
             let mut has_skipped = false;
             while let Some(stored) = all.try_next().await? {
                 calls::note_progress();
@@ -268,7 +272,10 @@ impl<M: Mode> Space<M> {
     /// Dropping the future has no effect.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
-            let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
+            let mut all = pin!(
+                self.entries
+                    .list_including_partial(self.encode_template(&query.template())?)
+            );
             let mut count = 0;
             while all.try_next().await?.is_some() {
                 count += 1;
@@ -292,7 +299,10 @@ impl<M: Mode> Space<M> {
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
             let (template, mut removed) = (query.template(), 0);
-            let mut all = pin!(self.entries.list(self.encode_template(&template)?));
+            let mut all = pin!(
+                self.entries
+                    .list_including_partial(self.encode_template(&template)?)
+            );
             while let Some(found) = all.try_next().await? {
                 calls::note_progress();
                 let (id, hash) = (found.id.clone(), found.hash);
@@ -329,7 +339,7 @@ impl<M: Mode> Space<M> {
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<M> {
         let listed = self
             .encode_template(&template)
-            .map(|stored| self.entries.list(stored));
+            .map(|stored| self.entries.list_including_partial(stored));
         let shared = Arc::new((self.clone(), template));
         stream::iter([listed])
             .try_flatten()

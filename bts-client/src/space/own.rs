@@ -49,7 +49,9 @@ impl Space {
             // upload.
             let anchors = of(name.files());
             let mut parents = HashMap::new();
-            let mut all = pin!(anchors.list(Template::new(vec![Pattern::Any; Anchor::FIELDS])));
+            let mut all = pin!(
+                anchors.list_including_partial(Template::new(vec![Pattern::Any; Anchor::FIELDS]))
+            );
             while let Some(anchor) = all.try_next().await? {
                 let parent = parent_of(&anchor).filter(|_| anchor.signer == me);
                 parents.extend(parent.map(|parent| (parent, false)));
@@ -90,7 +92,7 @@ async fn remove_own(
     let entries = &entries;
     let list = |length| {
         entries
-            .list(Template::new(vec![Pattern::Any; length]))
+            .list_including_partial(Template::new(vec![Pattern::Any; length]))
             .boxed()
     };
     let is_own = |found: &FoundVersion| {

@@ -294,6 +294,9 @@ pub struct Reserved {
 pub struct ListedPart {
     /// The versions that were present, in the order of their positions. Each entry occurs once.
     pub found: Vec<FoundVersion>,
+    /// The versions that fewer than `q` replicas hold, because the others have no room (R-4.2f).
+    /// They were not taken, but a read may still miss them if their `out` has not ended.
+    pub partial: Vec<FoundVersion>,
     /// The other listed entries, whose versions were taken or swapped before the client could
     /// confirm them. A complete listing reads each of them by its id.
     pub changed: Vec<VersionId>,

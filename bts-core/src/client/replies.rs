@@ -67,7 +67,7 @@ pub(super) fn temporary_refusal(body: &ReplyBody) -> Option<Refused> {
 #[derive(Clone, Debug)]
 pub(super) struct VersionReport {
     pub(super) contents: BTreeSet<ContentHash>,
-    /// Whether the replica has voted or promised in the instance, so that the version may be taken
+    /// Whether the replica has given a first or commit vote, so that the version may be taken
     /// already.
     pub(super) is_contested: bool,
     pub(super) is_reserved: bool,

@@ -74,9 +74,10 @@ impl Acceptor {
         }
     }
 
-    /// Returns whether the acceptor has promised and voted nothing.
-    pub fn is_untouched(&self) -> bool {
-        *self == Self::untouched()
+    /// Returns whether the acceptor has given a first vote or a commit vote. Only such votes
+    /// decide.
+    pub fn has_deciding_vote(&self) -> bool {
+        self.first.is_some() || self.prepared.is_some()
     }
 
     /// Returns the latest vote of each kind. `id` names the instance of this acceptor.

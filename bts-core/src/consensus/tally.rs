@@ -3,7 +3,7 @@
 use super::certificate::{
     QuorumCertificate, SignedVote, ValidQuorumCertificate, VerifiedVote, VoteKind,
 };
-use crate::ids::ReplicaId;
+use crate::ids::{ReplicaId, TakeHash};
 use crate::quorum::ClusterSize;
 
 /// The first vote of each replica, and its prepare and commit votes of the highest ballot. A
@@ -71,6 +71,12 @@ impl Votes {
         self.position(VoteKind::First, replica).is_ok()
     }
 
+    /// Returns the number of first votes for a value in all generations.
+    pub fn first_votes_for(&self, hash: TakeHash) -> usize {
+        let first = self.of(VoteKind::First);
+        first.filter(|vote| vote.statement().hash == hash).count()
+    }
+
     /// Returns the votes that decide, if there are enough: `F` first votes, or `q` commit votes.
     pub fn decision(&self, size: ClusterSize) -> Option<ValidQuorumCertificate> {
         let first = self.certificate(VoteKind::First, size.fast_quorum(), size);
@@ -87,10 +93,7 @@ impl Votes {
     /// Returns the number of first votes for the leading value in all generations, and whether
     /// another value has any.
     pub fn leading(&self) -> (usize, bool) {
-        let equal = |vote: &VerifiedVote| {
-            let agrees = |other: &&VerifiedVote| other.statement().hash == vote.statement().hash;
-            self.of(VoteKind::First).filter(agrees).count()
-        };
+        let equal = |vote: &VerifiedVote| self.first_votes_for(vote.statement().hash);
         let most = self.of(VoteKind::First).map(equal).max().unwrap_or(0);
         (most, self.of(VoteKind::First).count() > most)
     }

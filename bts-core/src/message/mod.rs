@@ -288,8 +288,8 @@ pub struct VersionStatus {
     /// The hashes of the contents that the replica holds, at most
     /// [`crate::limits::CONTENTS_PER_STATUS_MAX`].
     pub contents: Vec<ContentHash>,
-    /// Whether the replica has voted or promised in the instance of the version, so that the
-    /// version may be taken already.
+    /// Whether the replica has given a first or commit vote for the version, so that the version
+    /// may be taken already.
     pub is_contested: bool,
     /// Whether the version is reserved for another client. This is only a hint.
     pub is_reserved: bool,

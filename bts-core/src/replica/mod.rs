@@ -610,6 +610,7 @@ impl Replica {
         if let Some(content) = &content
             && let Err(refused) = self.store_copy(Principal::Client(from), content)
         {
+            takes::await_content(&mut self.ctx, from, request, &take);
             return self.ctx.refuse(from, request, refused);
         }
         let (ctx, id, content) = (
@@ -630,6 +631,7 @@ impl Replica {
                     && self.store_copy(by, &held).is_err()
                 {
                     self.repair.anti_entropy.skip_creator_of(from, &id);
+                    self.insert_in_transit(&held);
                 }
                 self.repair.anti_entropy.note_answer(from);
             }
@@ -668,6 +670,15 @@ impl Replica {
         let copy_quota_of = self.ctx.copy_quota_for(content, sender)?;
         self.insert(content, copy_quota_of);
         Ok(())
+    }
+
+    /// Inserts an entry from a peer although it does not fit, if a take request waits to remove it
+    ///
+    fn insert_in_transit(&mut self, content: &HeldContent) {
+        if let Some(taker) = self.instances.taker_in_transit(&self.ctx, content) {
+            self.ctx.accounts.begin_transit(content.hash);
+            self.insert(content, Some(taker));
+        }
     }
 
     /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A

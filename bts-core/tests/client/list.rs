@@ -10,7 +10,7 @@ use bts_core::message::{Candidate, ClientBody, Refused, ReplyBody};
 use bts_core::rank::position;
 
 use crate::harness::{Harness, any, rank, receivers, space, tuple};
-use crate::reports::{by_hash, contested, in_full, removed};
+use crate::reports::{by_hash, contested, in_full, quota_full, removed};
 
 fn list(harness: &mut Harness, after: Option<Digest>) -> Vec<(u16, RequestId)> {
     harness.invoke(Op::List {
@@ -274,6 +274,26 @@ fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_removed() {
     harness.assert_pending();
     harness.replies(0..2, sent[3].1, &ReplyBody::Ack);
     assert_eq!(listed(harness.outcome()), [present.id]);
+}
+
+/// R-4.2f: two replicas hold an entry. One of them has voted, so both others must refuse it.
+#[test]
+fn list_returns_entry_that_others_have_no_room_for() {
+    let (mut harness, asked) = listing();
+    let entry = harness.entry(1);
+    last_pages(&mut harness, &asked[..1], vec![in_full(&entry)]);
+    last_pages(&mut harness, &asked[1..2], vec![contested(&entry)]);
+    last_pages(&mut harness, &asked[2..], Vec::new());
+    let (_, request) = harness.write_backs()[0];
+    harness.replies([2, 2], request, &quota_full());
+    harness.assert_pending();
+    harness.reply(3, request, quota_full());
+    let Outcome::Listed(part) = harness.outcome() else {
+        panic!("the listing has ended");
+    };
+    assert!(part.found.is_empty() && part.changed.is_empty());
+    let partial: Vec<_> = part.partial.into_iter().map(|found| found.id).collect();
+    assert_eq!(partial, [entry.id]);
 }
 
 /// two replicas named an entry before it was taken. Another one replies "removed" to the

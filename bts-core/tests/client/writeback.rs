@@ -8,7 +8,8 @@ use bts_core::message::{ClientBody, ReplyBody};
 
 use crate::harness::{Entry, Harness, receivers, tuple};
 use crate::reports::{
-    by_hash, content_of, contested, empty, forbidden, found, found_entry, in_full, removed,
+    by_hash, content_of, contested, empty, forbidden, found, found_entry, in_full, quota_full,
+    removed,
 };
 
 /// Begins an `rdp`. s3 names the entry, s0 and s1 name nothing, and s2 is silent.
@@ -166,6 +167,17 @@ fn writeback_e6_entry_that_f_plus_1_refuse_is_dropped() {
     harness.replies(0..2, asked[0].1, &forbidden());
     harness.pass_ms(3000);
     assert!(harness.write_backs().is_empty());
+}
+
+/// R-4.2f: a later read could miss the entry, so `rdp` must not return it.
+#[test]
+fn writeback_without_room_confirms_no_read() {
+    let mut harness = Harness::of_four();
+    let entry = harness.entry(1);
+    reported_by_one(&mut harness, &entry);
+    let asked = harness.write_backs();
+    harness.replies(0..3, asked[0].1, &quota_full());
+    harness.assert_pending();
 }
 
 #[test]

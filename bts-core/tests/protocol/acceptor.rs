@@ -12,7 +12,7 @@ fn acceptor_a11_first_vote_once_and_in_ballot_0_only() {
     let signed = Statements::new(Keys::of_four(), &[true, true]);
     let (a, b) = (signed.hash(0), signed.hash(1));
     let mut acceptor = Acceptor::default();
-    assert!(acceptor.is_untouched());
+    assert!(!acceptor.has_deciding_vote());
     acceptor.first_vote(a);
     assert_eq!(acceptor.may_first_vote(a), Ok(()), "repeating it");
     assert_eq!(acceptor.may_first_vote(b), Err(Refusal::VotedOtherwise));

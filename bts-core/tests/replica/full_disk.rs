@@ -88,6 +88,21 @@ fn low_disk_r33_headroom_is_not_used_by_free_choices_of_a_recovery() {
     assert_eq!(votes(low(), beyond_limit), 0);
 }
 
+/// Two first votes keep every read from a quorum, so the recovery must not depend on which promises
+/// reach the proposer first.
+#[test]
+fn low_disk_r33_votes_for_swap_with_many_first_votes() {
+    for (voters, expected) in [(&[1][..], 0), (&[1, 2], 1)] {
+        let (mut world, client) = World::with_client(&[0]);
+        let target = world.out_with_proposer(&client, 1, &[0]);
+        let take = client.take_and_replace(&target, 1, longer(1));
+        world.step(0, Input::Disk(DiskState::Low("full".into())));
+        world.votes(voters, 0, VoteKind::First, 0, &take);
+        world.propose(&take);
+        assert_eq!(world.votes_of(0, VoteKind::Prepare).len(), expected);
+    }
+}
+
 /// A malicious client sends one replica a take request that stores more than it removes. The first
 /// replica has a full disk and refuses this take request in every ballot, and another one is
 /// silent. A worker must still be able to take the entry.

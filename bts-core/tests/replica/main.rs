@@ -47,5 +47,6 @@ mod skipped_swaps;
 mod steps;
 mod stops;
 mod support;
+mod transit;
 mod votes;
 mod zones;

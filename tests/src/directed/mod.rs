@@ -14,6 +14,7 @@ macro_rules! schedules {
 pub mod attackers;
 pub mod colluder;
 mod crashes;
+mod full_disks;
 mod instance;
 mod keys;
 mod load;
@@ -54,6 +55,7 @@ pub fn all() -> impl Iterator<Item = &'static Schedule> {
         crashes::ALL,
         secrets::ALL,
         load::ALL,
+        full_disks::ALL,
     ];
     all.into_iter().flatten()
 }

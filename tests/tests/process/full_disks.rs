@@ -2,12 +2,14 @@
 //! If the whole store is full, clients can still take tuples, which frees disk space, and workers
 //! can still empty a queue.
 
+use std::fs;
 use std::time::Duration;
 
 use bts_client::tasks::{Attempt, Handle};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, until};
+use futures_util::future::join_all;
 
 use crate::NODE;
 
@@ -112,4 +114,55 @@ async fn full_disks_r33_full_cluster_recovers_by_takes() {
     })
     .await;
     one.out(junk(0)).await.expect("for everybody");
+}
+
+/// Replicas 2 and 3 have room for fewer than 550 tuples.
+#[tokio::test]
+async fn full_disks_r75_partial_tuples_are_listed_and_removed() {
+    let limits = format!("store_bytes = {STORE_BYTES}\nstored_bytes_per_client = 1000000000");
+    remove_partial_tuples(&limits, 650).await;
+}
+
+/// Replicas 2 and 3 have room for fewer than 140 tuples, in the quota and the copy quota together.
+#[tokio::test]
+async fn full_quotas_r75_partial_tuples_are_listed_and_removed() {
+    remove_partial_tuples("stored_bytes_per_client = 4194304", 220).await;
+}
+
+/// Writes `count` tuples, of which two replicas with these limits refuse the last ones.
+async fn remove_partial_tuples(limits: &str, count: u64) {
+    let deployment = Deployment::new(4, 1, 1).durable();
+    for replica in [2, 3] {
+        let file = deployment.settings_of(ReplicaId(replica));
+        let settings = fs::read_to_string(&file).expect("every replica has settings");
+        fs::write(file, format!("{settings}\n[limits]\n{limits}\n")).expect("it is writable");
+    }
+    let cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = cluster.space(0, "jobs").await;
+    let entries_at = async |replica| cluster.report(ReplicaId(replica)).await.entries;
+    for first in (0..count).step_by(10) {
+        let writing = join_all((first..first + 10).map(|number| space.out(junk(number))));
+        let stored = until("two replicas store the tuples", async || {
+            (entries_at(0).await.min(entries_at(1).await) == first + 10).then_some(())
+        });
+        tokio::select! {
+            _ = writing => {}
+            () = stored => {}
+        }
+    }
+    let all = || template!["junk", ?u64, ?String];
+    until("all tuples are listed", async || {
+        (space.count(all()).await.expect("they are listed") == count).then_some(())
+    })
+    .await;
+    assert!(entries_at(2).await < count - 50);
+    let last = space.inp(template!["junk", count - 1, ?String]).await;
+    assert!(last.expect("it is taken").is_some());
+    assert_eq!(
+        space.purge_own().await.expect("they are removed"),
+        count - 1
+    );
+    assert_eq!(space.count(all()).await.expect("none is left"), 0);
+    let patient = space.with_timeout(TIMEOUT);
+    patient.out(junk(0)).await.expect("there is room again");
 }

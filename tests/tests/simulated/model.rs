@@ -35,7 +35,7 @@ fn count(bounds: Bounds) -> (usize, usize, usize) {
 
 #[test]
 fn model_holds_up_to_ballot_1() {
-    assert_eq!(count(small()), (1_346, 3_312, 12));
+    assert_eq!(count(small()), (1_314, 3_258, 12));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn model_holds_with_three_takes() {
             takes: 3,
             ..small()
         }),
-        (3_848, 10_311, 12)
+        (3_794, 10_221, 12)
     );
 }
 
@@ -58,7 +58,7 @@ fn model_a11_holds_up_to_ballot_2() {
             ballots: 2,
             ..small()
         }),
-        (22_707, 76_871, 17)
+        (22_121, 75_197, 17)
     );
 }
 
@@ -69,7 +69,7 @@ fn model_a2_contents_of_one_id_share_an_instance() {
         contents: 2,
         ..small()
     };
-    assert_eq!(count(bounds), (1_346, 3_312, 12));
+    assert_eq!(count(bounds), (1_314, 3_258, 12));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn model_a10_a11_restarts_change_nothing() {
         ..small()
     };
     let verdict = holds(&bounds);
-    assert_eq!((verdict.states, verdict.depth), (7_454, 12));
+    assert_eq!((verdict.states, verdict.depth), (7_394, 12));
     assert_eq!(
         verdict.met["restarts"], 38,
         "distinct acceptors that restarted"

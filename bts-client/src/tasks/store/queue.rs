@@ -342,7 +342,7 @@ impl Queue {
         // removal.
         let mut empty_rounds = 0;
         while empty_rounds < 2 {
-            let listed = entries.list(template.clone());
+            let listed = entries.list_including_partial(template.clone());
             let wanted =
                 listed.try_filter(|found| ready(entries.may_take(found) && qualifies(found)));
             let removals = wanted.map(|found| async move {

@@ -18,7 +18,7 @@ use crate::message::{ClientBody, FoundVersion, Refused};
 use crate::rank::{ReadOrder, UNRANKED};
 use crate::template::Template;
 use crate::time::{Span, Time};
-use view::VersionView;
+use view::{Required, VersionView};
 
 /// Maximum number of dropped versions that an operation remembers.
 const DROPPED_MAX: usize = 1024;
@@ -151,21 +151,27 @@ impl Candidates {
         step: &mut Step<'_>,
         wake: &mut Wake,
     ) -> Option<FoundVersion> {
-        let present = self.present_with_position(step, wake).into_iter();
+        let present = self.usable_with_position(step, Required::Present, wake);
+        let present = present.into_iter();
         let (first, _) = present.min_by_key(|(_, position)| self.order.key(position.head()))?;
         self.unless_preceded(step, first, wake)
     }
 
-    /// Returns all versions that are present and uncontested at `q` replicas, in the order of their
-    /// positions.
-    pub(super) fn all_present(
+    /// Returns all versions that were not taken (R-4.2f), in the order of their positions.
+    pub(super) fn all_not_taken(
         &mut self,
         step: &mut Step<'_>,
         wake: &mut Wake,
     ) -> Vec<FoundVersion> {
-        let mut present = self.present_with_position(step, wake);
-        present.sort_by_key(|(_, position)| *position);
-        present.into_iter().map(|(found, _)| found).collect()
+        let mut usable = self.usable_with_position(step, Required::NotTaken, wake);
+        usable.sort_by_key(|(_, position)| *position);
+        usable.into_iter().map(|(found, _)| found).collect()
+    }
+
+    /// Returns whether a version is present and uncontested at `q` replicas.
+    pub(super) fn is_present(&self, step: &Step<'_>, found: &FoundVersion) -> bool {
+        let view = self.views.get(&found.id);
+        view.is_some_and(|view| view.is_present(step.size(), found.hash))
     }
 
     /// Returns the version to take next: the first one in the order of the read that no other
@@ -175,10 +181,12 @@ impl Candidates {
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
+        required: Required,
         refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
     ) -> Option<FoundVersion> {
-        let (best, _) = self.choices(step, refused, wake).into_iter().next()?;
+        let choices = self.choices(step, required, refused, wake);
+        let (best, _) = choices.into_iter().next()?;
         self.unless_preceded(step, best, wake)
     }
 
@@ -190,9 +198,9 @@ impl Candidates {
         count: usize,
         wake: &mut Wake,
     ) -> Vec<FoundVersion> {
-        let choices = self.choices(step, &BTreeMap::new(), wake).into_iter();
+        let choices = self.choices(step, Required::Present, &BTreeMap::new(), wake);
         let may_be_preceded = self.has_unusable(step);
-        let unpreceded = choices.map_while(|(choice, position)| {
+        let unpreceded = choices.into_iter().map_while(|(choice, position)| {
             if may_be_preceded {
                 Some((self.unless_preceded(step, choice, wake)?, position))
             } else {
@@ -215,12 +223,13 @@ impl Candidates {
     fn choices(
         &mut self,
         step: &mut Step<'_>,
+        required: Required,
         refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
     ) -> Vec<(FoundVersion, Digest)> {
         self.drop_taken(step);
         let mut choices = Vec::new();
-        for (choice, position) in self.present_with_position(step, wake) {
+        for (choice, position) in self.usable_with_position(step, required, wake) {
             if step
                 .shared
                 .taken_versions
@@ -331,7 +340,7 @@ impl Candidates {
         }
     }
 
-    /// Returns whether a candidate is left that the client can neither return nor drop yet. Ignores
+    /// Returns whether a candidate is left that a listing can neither return nor drop yet. Ignores
     /// versions that fewer than `f+1` replicas report and whose content is unknown.
     pub(super) fn has_unresolved(&self, step: &Step<'_>) -> bool {
         let size = step.size();
@@ -340,7 +349,7 @@ impl Candidates {
                 return false;
             };
             if view.contents.contains_key(&hash) {
-                !view.is_present(size, hash)
+                !view.meets(Required::NotTaken, size, hash)
             } else {
                 view.holders(hash).count() >= size.weak_quorum()
             }
@@ -377,12 +386,12 @@ impl Candidates {
         }
     }
 
-    /// Returns the versions that are present and uncontested at `q` replicas (R-4.2a), each with
-    /// its position. If the client lacks the content of such a version, fetches the content
-    /// instead.
-    fn present_with_position(
+    /// Returns the versions about which the client knows what is required, each with its position.
+    /// If the client lacks the content of such a version, fetches the content instead.
+    fn usable_with_position(
         &mut self,
         step: &mut Step<'_>,
+        required: Required,
         wake: &mut Wake,
     ) -> Vec<(FoundVersion, Digest)> {
         let size = step.size();
@@ -391,7 +400,7 @@ impl Candidates {
             let Some(hash) = view.best_content(size) else {
                 continue;
             };
-            if !view.is_present(size, hash) {
+            if !view.meets(required, size, hash) {
                 continue;
             }
             let Some(content) = view.contents.get(&hash) else {

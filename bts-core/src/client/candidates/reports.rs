@@ -211,7 +211,7 @@ impl Candidates {
     }
 
     /// Drops a version if `f+1` replicas permanently refuse to store it. Otherwise the operation
-    /// would wait forever.
+    /// would wait forever. A temporary refusal means that the replica has no room (R-4.2f).
     fn on_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -223,6 +223,12 @@ impl Candidates {
         let Some(view) = self.written_back_by(request) else {
             return;
         };
+        // The decision behind a replacement needs no room, so its refusal has another reason.
+        if refused.is_temporary() && view.id.version() == 0 {
+            let write_back = view.write_back.as_ref();
+            let hash = write_back.and_then(|write_back| write_back.sent_by(request));
+            view.no_room.extend(hash.map(|hash| (from, hash)));
+        }
         if view.refusals.count(from, refused, size).is_some() {
             let id = view.id.clone();
             self.drop_refused(step, &id);

@@ -17,6 +17,15 @@ use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 
+/// What an operation must know about a version before it uses the version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) enum Required {
+    /// `q` replicas hold the version uncontested (R-4.2a).
+    Present,
+    /// `q` replicas hold the version uncontested, or have no room for it (R-4.2f).
+    NotTaken,
+}
+
 /// Everything that an operation knows about one version that replicas report.
 #[derive(Debug)]
 pub(in crate::client) struct VersionView {
@@ -37,6 +46,8 @@ pub(in crate::client) struct VersionView {
     pub(in crate::client) removed_by: ReplicaSet,
     /// The replicas that refuse its write-back.
     pub(in crate::client) refusals: Refusals,
+    /// The replicas that had no room for a write-back, each with the content that it refused.
+    pub(super) no_room: BTreeMap<ReplicaId, ContentHash>,
     pub(super) fetch: Fetch,
     pub(super) write_back: Option<WriteBack>,
 }
@@ -54,6 +65,7 @@ impl VersionView {
             resolve_at,
             removed_by: ReplicaSet::default(),
             refusals: Refusals::default(),
+            no_room: BTreeMap::new(),
             fetch: Fetch::default(),
             write_back: None,
         }
@@ -193,6 +205,23 @@ impl VersionView {
     /// and report the version as uncontested (R-4.2a).
     pub(in crate::client) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
         self.uncontested_holders(hash).count() >= size.quorum()
+    }
+
+    /// Returns whether the client knows what is required about the version with this content.
+    pub(super) fn meets(&self, required: Required, size: ClusterSize, hash: ContentHash) -> bool {
+        match required {
+            Required::Present => self.is_present(size, hash),
+            Required::NotTaken => self.is_not_taken(size, hash),
+        }
+    }
+
+    /// Returns whether no take of the version had ended when the operation began. A replica that
+    /// has no room for a content has neither voted for its take nor removed it (R-4.2f).
+    fn is_not_taken(&self, size: ClusterSize, hash: ContentHash) -> bool {
+        let without_room = self.no_room.iter().filter(|(_, refused)| **refused == hash);
+        let mut witnesses: ReplicaSet = self.uncontested_holders(hash).collect();
+        witnesses.extend(without_room.map(|(replica, _)| *replica));
+        witnesses.len() >= size.quorum()
     }
 
     /// Returns the replicas that hold this content, and report the version as uncontested.

@@ -17,7 +17,7 @@ use crate::client::timer::Wake;
 use crate::hash::Digest;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::limits::PAGE_ENTRIES_MAX;
-use crate::message::{Candidate, ClientBody, Reply, ReplyBody};
+use crate::message::{Candidate, ClientBody, FoundVersion, Reply, ReplyBody};
 use crate::template::Template;
 use crate::time::Time;
 
@@ -226,7 +226,7 @@ impl Operation for List {
         if self.candidates.has_unresolved(step) {
             return None;
         }
-        let mut found = self.candidates.all_present(step, wake);
+        let mut found = self.candidates.all_not_taken(step, wake);
         // The client may have confirmed two versions of an entry, one after the other.
         let mut confirmed = BTreeSet::new();
         found.retain(|version| confirmed.insert(version.id.at(0)));
@@ -235,8 +235,11 @@ impl Operation for List {
             .iter()
             .filter(|id| self.candidates.was_removed(id));
         let changed: BTreeSet<_> = removed.map(|id| id.at(0)).collect();
+        let is_present = |version: &FoundVersion| self.candidates.is_present(step, version);
+        let (found, partial) = found.into_iter().partition(is_present);
         Some(Outcome::Listed(ListedPart {
             found,
+            partial,
             changed: changed.difference(&confirmed).cloned().collect(),
             end: self.end?.hash(),
         }))

@@ -7,6 +7,7 @@ use super::attempt::{AttemptOutcome, TakeAttempt};
 use super::read::{ReadState, Reading};
 use super::take_prefetch::TakePrefetch;
 use super::{Cancelled, Operation};
+use crate::client::candidates::view::Required;
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
@@ -66,6 +67,14 @@ impl Take {
 
     fn is_swap(&self) -> bool {
         matches!(self.with, TakeCallback::Swap(_))
+    }
+
+    /// A replica without room for a version votes for its take, but not for its swap.
+    fn required(&self) -> Required {
+        match self.with {
+            TakeCallback::Check(_) => Required::NotTaken,
+            TakeCallback::Swap(_) => Required::Present,
+        }
     }
 
     /// Continues the read, because there is no candidate that the client could take.
@@ -241,8 +250,10 @@ impl Operation for Take {
                     self.reading.start_over(step);
                 }
                 Stage::Choosing => {
+                    let required = self.required();
                     let candidates = &mut self.reading.candidates;
-                    let Some(choice) = candidates.choose(step, &self.refused, wake) else {
+                    let Some(choice) = candidates.choose(step, required, &self.refused, wake)
+                    else {
                         return self.continue_reading(step, wake);
                     };
                     if let Some(outcome) = self.try_take(step, choice) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::read::{ReadState, Reading};
 use super::{Cancelled, Operation};
+use crate::client::candidates::view::Required;
 use crate::client::op::{KeyVersion, Outcome};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
@@ -57,7 +58,11 @@ impl Operation for Turn {
 
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let outcome = loop {
-            match self.reading.candidates.choose(step, &BTreeMap::new(), wake) {
+            match self
+                .reading
+                .candidates
+                .choose(step, Required::Present, &BTreeMap::new(), wake)
+            {
                 Some(found) if self.is_wanted(&found.id) => {
                     let (tuple, attributes) = (found.tuple, found.attributes);
                     break Outcome::Current(KeyVersion {

@@ -199,6 +199,15 @@ impl DeferredForVersion {
         true
     }
 
+    /// Returns the messages that wait for this version.
+    pub(in crate::replica) fn waiting_for(
+        &self,
+        id: &VersionId,
+    ) -> impl Iterator<Item = &Deferred> {
+        let senders = self.waiting.get(id).into_iter().flat_map(BTreeMap::values);
+        senders.flatten()
+    }
+
     /// Returns the bytes that the messages of a client key use.
     pub(in crate::replica) fn charged_to(&self, key: PublicKey) -> usize {
         let queued = self

@@ -16,6 +16,7 @@ use crate::limits::{
     CLIENTS_PER_SPACE_MAX, DECISION_BYTES, NEAR_LIMIT_PERCENT, TOMBSTONE_RANGE_BYTES,
 };
 use crate::message::{NearLimit, SpaceUsage};
+use crate::replica::collections::Usage;
 use crate::replica::kernel::{Observer, PresentContent};
 use crate::replica::options::Limits;
 use crate::replica::quota::{charge_of_decision, charge_of_replacement};
@@ -111,6 +112,9 @@ pub(in crate::replica) struct Accounts {
     spaces: BTreeMap<SpaceName, Space>,
     /// The contents that are charged as `Copies`, each with the client key that pays.
     copies: BTreeMap<ContentHash, PublicKey>,
+    /// The copies that are in transit, and their bytes for each client key that pays.
+    in_transit: BTreeSet<ContentHash>,
+    transit_bytes: Usage<PublicKey>,
     /// The sum of all [`Charge::Forgettable`].
     forgettable: i64,
     /// The part of this sum that the replica had at its start. Usually it is from the previous
@@ -129,6 +133,8 @@ impl Accounts {
             zones: BTreeMap::new(),
             spaces: BTreeMap::new(),
             copies: BTreeMap::new(),
+            in_transit: BTreeSet::new(),
+            transit_bytes: Usage::default(),
             forgettable: 0,
             inherited: 0,
         }
@@ -186,6 +192,19 @@ impl Accounts {
 
     pub(in crate::replica) fn is_copy(&self, content: &ContentHash) -> bool {
         self.copies.contains_key(content)
+    }
+
+    /// Notes that a content that is about to be inserted as a copy is in transit.
+    pub(in crate::replica) fn begin_transit(&mut self, content: ContentHash) {
+        self.in_transit.insert(content);
+    }
+
+    pub(in crate::replica) fn is_in_transit(&self, content: &ContentHash) -> bool {
+        self.in_transit.contains(content)
+    }
+
+    pub(in crate::replica) fn transit_bytes_of(&self, key: &PublicKey) -> usize {
+        self.transit_bytes.of(key)
     }
 
     /// Returns whether the zone of a space may store this many more bytes.
@@ -325,6 +344,9 @@ impl Observer for Accounts {
         let (key, charge) = payer(held, copy_quota_of);
         let copy = copy_quota_of.map(|key| (held.hash(), key));
         self.copies.extend(copy);
+        if self.is_in_transit(&held.hash()) {
+            self.transit_bytes.add(key, held.charge() as usize);
+        }
         self.change(key, held.space(), charge, held.charge().cast_signed());
         self.count_contents(held.space(), 1);
         self.change(
@@ -337,6 +359,9 @@ impl Observer for Accounts {
 
     fn on_removed(&mut self, _lsn: Lsn, held: &Arc<PresentContent>) {
         let (key, charge) = payer(held, self.copies.remove(&held.hash()));
+        if self.in_transit.remove(&held.hash()) {
+            self.transit_bytes.release(&key, held.charge() as usize);
+        }
         let (space, bytes) = (held.space(), held.charge().cast_signed());
         self.count_contents(space, -1);
         self.change(

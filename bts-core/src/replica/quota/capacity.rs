@@ -53,6 +53,13 @@ impl Context {
         if !body.mutates() {
             return false;
         }
+        // Clients conclude from the refusal of a write-back that the replica does not know the
+        // version (R-4.2f).
+        if let ClientBody::WriteBack { id, .. } = body
+            && (self.state().is_removed(id) || self.state().content_count(id) > 0)
+        {
+            return false;
+        }
         // A client expects no answer to `RemovalHint`.
         if !matches!(body, ClientBody::RemovalHint { .. }) {
             let refused = Refused::DiskFull(why.clone());
@@ -71,7 +78,7 @@ impl Context {
     /// Returns a refusal if the disk is low, or if `bytes` more would use the share of another
     /// zone.
     fn check_disk(&self, space: &SpaceName, bytes: u64) -> Option<Refused> {
-        if let DiskState::Low(why) = &self.disk {
+        if let Some(why) = self.disk.warning() {
             return Some(Refused::DiskFull(why.clone()));
         }
         (!self.accounts.zone_has_room(space, bytes)).then(|| {
@@ -159,6 +166,23 @@ impl Context {
         Ok(Some(sender))
     }
 
+    /// Returns whether an entry for which the replica has no room may be stored in transit, for a
+    /// take by `taker` that may have this many bytes in transit.
+    ///
+    /// The take leaves a decision and a tombstone range, whose limits therefore still apply.
+    pub(in crate::replica) fn fits_in_transit(
+        &self,
+        entry: &HeldContent,
+        taker: PublicKey,
+        bytes_max: usize,
+    ) -> bool {
+        let is_within = |key, charge| self.check_quota(key, entry.id.space(), charge, 0).is_none();
+        let bytes = self.accounts.transit_bytes_of(&taker) as u64 + self.charge_of_new(entry);
+        bytes <= bytes_max as u64
+            && is_within(taker, Charge::Takes)
+            && is_within(entry.author(), Charge::Ranges)
+    }
+
     /// Returns a refusal if an entry has a patch, and the replacements that expiries wrote for its
     /// creator exceed a quota. An expiry cannot be refused, and frees the quota of the entry. So
     /// the replica refuses further entries with patches.
@@ -237,8 +261,10 @@ impl Context {
         matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
     }
 
+    /// A content in transit counts as nothing, because the replica never had room for it.
     pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakeRequest) -> bool {
         let taken = self.state().find(&take.id, &take.content);
+        let taken = taken.filter(|_| !self.accounts.is_in_transit(&take.content));
         charge_of_replacement(take) > taken.map_or(0, PresentContent::charge)
     }
 

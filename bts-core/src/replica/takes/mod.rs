@@ -7,6 +7,7 @@ mod ballots;
 mod pending;
 mod proposals;
 mod requests;
+mod transit;
 mod votes;
 mod window;
 
@@ -29,6 +30,7 @@ use crate::verified::Verified;
 
 use pending::{Opener, Pending};
 pub(super) use requests::verify;
+pub(super) use transit::await_content;
 use votes::UnsentVotes;
 
 /// The timeout of ballot 0 grows to at most this many times the configured ballot timeout.

@@ -69,7 +69,8 @@ impl Instances {
         let lacks = takes.values().filter(|take| !ctx.kernel.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
         let proposed = takes.get(&proposal.hash);
-        let needs_headroom = proposed.is_some_and(|take| ctx.needs_headroom(take));
+        let needs_headroom = proposed
+            .is_some_and(|take| ctx.needs_headroom(take) && !self.could_be_forced(ctx, take));
         match (
             justified,
             proposed.and_then(|take| ctx.kernel.votable(take)),
@@ -91,6 +92,16 @@ impl Instances {
         let id = id.clone();
         let again = Deferred::Peer(from, PeerMessage::Propose(proposal));
         ctx.defer(&id, Need::Contents(lacks), again);
+    }
+
+    /// Returns whether a request has so many first votes that other promises would leave the
+    /// proposer no choice. A refusal would then only delay the request, while its voters block all
+    /// reads of the version.
+    fn could_be_forced(&self, ctx: &Context, take: &Verified<TakeRequest>) -> bool {
+        self.pending.get(&take.id).is_some_and(|pending| {
+            let votes = pending.instance.votes.first_votes_for(take.hash());
+            ctx.size.may_be_decided(votes, ctx.size.all_but_f())
+        })
     }
 
     fn accept_proposal(

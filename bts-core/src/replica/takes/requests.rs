@@ -1,6 +1,6 @@
 //! Handles the take requests of clients, and gives first votes (R-4.3a).
 
-use super::Instances;
+use super::{Instances, await_content};
 use crate::content::{Content, HeldContent, TakeRequest};
 use crate::counters;
 use crate::ids::{ClientId, RequestId, TakeNumber, VersionId};
@@ -154,6 +154,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, wh
         NoVote::NotHeld(take) => {
             let (id, hash) = (take.id.clone(), take.content);
             ctx.reply(from, request, ReplyBody::NotHeld { id, hash });
+            await_content(ctx, from, request, &take);
         }
         NoVote::After(earlier, take, content) => {
             let again = again(from, request, &take, content.map(|content| *content));
@@ -162,7 +163,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, wh
     }
 }
 
-fn again(
+pub(super) fn again(
     from: ClientId,
     request: RequestId,
     take: &Verified<TakeRequest>,
@@ -179,7 +180,7 @@ fn again(
 /// Returns a refusal if the client has reached a limit, such as the one on unsettled requests
 /// . Limits apply only to first votes, because a later refusal could block a decided request
 /// (R-4.3a).
-fn check_limits(
+pub(super) fn check_limits(
     ctx: &Context,
     instances: &Instances,
     take: &Verified<TakeRequest>,

@@ -131,7 +131,7 @@ impl Table {
         let mut answers = Answers {
             promised,
             told,
-            is_contested: !acceptor.is_untouched(),
+            is_contested: acceptor.has_deciding_vote(),
             may_first: set(&|hash| acceptor.may_first_vote(hash).is_ok()),
             may_prepare: [0; BALLOTS_MAX],
             may_commit: [false; BALLOTS_MAX],

@@ -134,7 +134,7 @@ impl Successors {
                 first: None,
                 prepared,
             },
-            is_contested: true,
+            is_contested: prepared.is_some(),
             may_first: 0,
             may_prepare: [0; BALLOTS_MAX],
             may_commit: [false; BALLOTS_MAX],

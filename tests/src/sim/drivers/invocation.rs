@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::{NewTuple, TakeRequest};
+use bts_core::hash::Digest;
 use bts_core::ids::{SpaceName, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::tuple::Tuple;
@@ -29,6 +30,8 @@ pub struct Invocation {
     pub(crate) entry: Option<VersionId>,
     /// The entries that a listing has returned so far.
     pub(crate) listed: Vec<FoundVersion>,
+    /// Where the next part of a listing begins.
+    pub(crate) listed_until: Option<Digest>,
     pub(crate) swap_results: SwapResults,
     pub(crate) key: Option<KeyCall>,
 }

@@ -15,12 +15,19 @@ use crate::kit::node::Node;
 use crate::sim::checks::watch_check::WatchCheck;
 use crate::sim::world::World;
 
+/// Time after which a client lists a part again that had versions without a quorum.
+const LIST_AGAIN_US: u64 = 20_000;
+
 impl World {
     /// Starts an operation.
     pub fn invoke(&mut self, client: usize, op: Op) -> Handle {
         let handle = Handle(self.invocations.len() as u64);
         let swap_results = SwapResults::default();
         let (space, call, waits, op) = describe(op, &swap_results);
+        let listed_until = match op {
+            Op::List { after, .. } => after,
+            _ => None,
+        };
         let key = self.clients[client].identity.key;
         if let Some(watch) = WatchCheck::of(&op, handle, key, &self.configuration) {
             let earlier = self.watches.insert(client, watch);
@@ -42,6 +49,7 @@ impl World {
             ended: None,
             entry: None,
             listed: Vec::new(),
+            listed_until,
             swap_results,
             key: KeyCall::of(&op),
         });
@@ -128,20 +136,50 @@ impl World {
         let Outcome::Listed(part) = outcome else {
             return Some(outcome);
         };
+        if !part.partial.is_empty() {
+            // A history has no place for versions that may not exist yet, so the client lists the
+            // part again, until the replicas have room.
+            self.check_not_taken(handle, &part.partial);
+            self.list_next_part(handle, LIST_AGAIN_US);
+            return None;
+        }
         let invocation = &mut self.invocations[handle.0 as usize];
-        let after = part.end;
         invocation.listed.extend(part.found);
-        if after.is_none() {
+        invocation.listed_until = part.end;
+        if part.end.is_none() {
             let all = std::mem::take(&mut invocation.listed);
             return Some(Outcome::Listed(ListedPart {
                 found: self.check_order(all),
                 ..ListedPart::default()
             }));
         }
+        self.observer.coverage.mark("listing in parts");
+        self.list_next_part(handle, 0);
+        None
+    }
+
+    /// Checks that no take of these versions had ended when the listing began (R-4.2f).
+    fn check_not_taken(&mut self, listing: Handle, partial: &[FoundVersion]) {
+        let began = self.invocations[listing.0 as usize].started;
+        let was_taken = |version: &&FoundVersion| {
+            self.invocations.iter().any(|other| match &other.ended {
+                Some((ended, Outcome::Taken(taken) | Outcome::Swapped(taken, _))) => {
+                    *ended < began && (&taken.id, taken.hash) == (&version.id, version.hash)
+                }
+                _ => false,
+            })
+        };
+        if let Some(version) = partial.iter().find(was_taken) {
+            self.violation(format!("a listing returns {}, which was taken", version.id));
+        }
+    }
+
+    fn list_next_part(&mut self, handle: Handle, delay_us: u64) {
+        let invocation = &self.invocations[handle.0 as usize];
         let (client, space) = (invocation.client, invocation.space.clone());
         let template = invocation.call.template().expect("a listing").clone();
-        self.observer.coverage.mark("listing in parts");
-        self.after(0, move |world| {
+        let after = invocation.listed_until;
+        self.after(delay_us, move |world| {
             if world.is_alive(Node::Client(client)) {
                 let op = Op::List {
                     space,
@@ -151,7 +189,6 @@ impl World {
                 world.drive_client(client, client::Input::Invoke(handle, op));
             }
         });
-        None
     }
 
     /// Checks that the positions in a listing ascend. Returns each version once: one with

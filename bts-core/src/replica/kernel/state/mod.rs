@@ -128,10 +128,11 @@ impl DurableState {
         self.acceptors.contains_key(id) || self.present.has(id)
     }
 
-    /// Returns whether the replica has voted or promised in the instance of the version, which may
-    /// therefore be taken already.
+    /// Returns whether the replica has given a first or commit vote in the instance of the version,
+    /// which may therefore be taken already. A promise does not count, so that a swap for which the
+    /// disks have no room does not hide the version.
     pub(crate) fn is_contested(&self, id: &VersionId) -> bool {
-        self.acceptors.contains_key(id)
+        self.acceptor(id).has_deciding_vote()
     }
 
     /// Returns the contents of a version, beginning with the first to arrive. Several contents

@@ -1,0 +1,125 @@
+//! Tests of contents in transit: a replica without room votes for the take of a tuple that
+//! a peer holds, and stores nothing else beyond its limits.
+
+use bts_core::content::Content;
+use bts_core::limits::TRANSIT_BYTES_PER_CLIENT_MAX;
+use bts_core::message::{FetchReply, PeerMessage};
+use bts_core::replica::{DiskState, Input};
+use bts_core::tuple::{Field, Tuple};
+
+use crate::queries::{State, assert_refused};
+use crate::signed_messages::{Client, Target, access, task, vote_request, vote_request_with};
+use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, World};
+
+fn set_low(world: &mut World, at: u16) {
+    world.step(at, Input::Disk(DiskState::Low("full".into())));
+}
+
+fn set_no_quota(world: &mut World, at: u16) {
+    let capacity = Input::Capacity {
+        quota_bytes: 0,
+        store_bytes: u64::MAX,
+    };
+    world.step(at, capacity);
+}
+
+/// Creates one real replica with a low disk.
+fn low_replica() -> (World, Client) {
+    let (mut world, client) = World::with_client(&[0]);
+    set_low(&mut world, 0);
+    (world, client)
+}
+
+/// Lets a peer answer a fetch of replica 0.
+fn send_content(world: &mut World, Target { id, content, .. }: &Target) {
+    let reply = FetchReply::Content(id.clone(), Content::clone(content));
+    world.peer(1, 0, PeerMessage::FetchReply(reply));
+}
+
+/// If the client crashes after it has reached only the holder, the recovery must end too.
+#[test]
+fn transit_lets_replicas_without_room_decide() {
+    for fill in [set_low, set_no_quota] {
+        for reached in [&ALL[..], &[0]] {
+            let (mut world, client) = World::with_client(&ALL);
+            (1..4).for_each(|at| fill(&mut world, at));
+            let target = world.out(&client, 1, task(1), &[0]);
+            world.pass(SECOND.times(30));
+            world.assert_state(&client, &[1, 2, 3], &target, State::NotHeld);
+            world.send_take(&client, reached, &client.take(&target, 0));
+            world.pass(BALLOT_TIMEOUT.times(8));
+            world.assert_state(&client, &ALL, &target, State::Decided);
+        }
+    }
+}
+
+#[test]
+fn transit_accepts_no_content_from_clients() {
+    let (mut world, client) = World::with_client(&ALL);
+    ALL.into_iter().for_each(|at| set_low(&mut world, at));
+    let target = world.target(client.entry(1, task(1)));
+    for at in ALL {
+        let body = vote_request_with(client.take(&target, 0), &target.content);
+        assert_refused!(world.ask(&client, at, body), DiskFull(_));
+    }
+    world.pass(BALLOT_TIMEOUT.times(8));
+    assert_eq!(world.logged, [0; 4]);
+}
+
+#[test]
+fn transit_needs_an_allowed_waiting_take() {
+    let (mut world, client) = low_replica();
+    let gone = world.client(2);
+    let protected = client.entry_with(1, task(1), access(None, Some(&[])));
+    let [protected, swapped, abandoned] = [
+        protected,
+        client.entry(2, task(2)),
+        client.entry(3, task(3)),
+    ]
+    .map(|entry| world.target(entry));
+    world.send_take(&client, &[0], &client.take(&protected, 0));
+    world.send_take(
+        &client,
+        &[0],
+        &client.take_and_replace(&swapped, 1, task(0)),
+    );
+    world.send_take(&gone, &[0], &gone.take(&abandoned, 0));
+    world.disconnect(&gone);
+    for target in [protected, swapped, abandoned] {
+        send_content(&mut world, &target);
+    }
+    assert_eq!(world.replica(0).present_contents().count(), 0);
+}
+
+/// Otherwise the replacement would stay, although the replica never had room for it.
+#[test]
+fn transit_content_cannot_be_swapped() {
+    let (mut world, client) = low_replica();
+    let target = world.target(client.entry(1, task(1)));
+    world.send_take(&client, &[0], &client.take(&target, 0));
+    send_content(&mut world, &target);
+    assert!(world.is_held(&client, 0, &target));
+    let same_size = client.take_and_replace(&target, 1, task(2));
+    assert_refused!(world.ask(&client, 0, vote_request(&same_size)), DiskFull(_));
+}
+
+/// A faulty peer supplies contents, and no instance is decided.
+#[test]
+fn transit_is_limited_for_each_client_key() {
+    const LONG: usize = 60_000;
+    let (mut world, client) = low_replica();
+    let other = world.client(2);
+    let is_stored = |world: &mut World, taker: &Client, number: u64| {
+        let long = Tuple(vec![Field::Bytes(vec![7; LONG])]);
+        let target = world.target(client.entry(number, long));
+        world.send_take(taker, &[0], &taker.take(&target, number));
+        send_content(world, &target);
+        world.is_held(taker, 0, &target).then_some(target)
+    };
+    let stored = (0..100).map_while(|number| is_stored(&mut world, &client, number));
+    let stored: Vec<_> = stored.collect();
+    assert_eq!(stored.len(), TRANSIT_BYTES_PER_CLIENT_MAX / LONG);
+    assert!(is_stored(&mut world, &other, 100).is_some());
+    world.receive_decision(&client.take(&stored[0], 0));
+    assert!(is_stored(&mut world, &client, 101).is_some());
+}
