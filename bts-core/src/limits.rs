@@ -2,6 +2,8 @@
 
 /// Maximum number of replicas in a cluster.
 pub const REPLICAS_MAX: usize = 40;
+/// The smallest file system on which a new replica starts, in bytes.
+pub const DISK_BYTES_MIN: u64 = 128 << 20;
 /// Number of runs that a write-ahead log lists.
 pub const WAL_RUNS_MAX: usize = 64;
 /// Maximum length of a space's name, in bytes. The suffixes `#keys` and `#files` do not count.

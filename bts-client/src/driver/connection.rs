@@ -323,7 +323,9 @@ impl Connection {
                     let _ = self.events.send(event).await;
                     Err(LinkState::Connecting)
                 }
-                Err(error) => untrusted(format!("it sent an invalid transition: {error}")),
+                Err(error) => untrusted(format!(
+                    "it sent an invalid transition: {error}. If all replicas do, this client has missed changes, and needs the current cluster file"
+                )),
             },
         }
     }

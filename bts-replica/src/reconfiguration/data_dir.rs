@@ -14,6 +14,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ use crate::settings::Settings;
 use crate::store::{
     DiskStore, LockedDir, Pace, StateAtOpen, StoppedLog, StoreError, StoreIdentity, StoreLimit,
     check_version, delete_files, free_bytes, io_error, is_unreadable, read_past_cache,
-    release_ballast,
+    release_ballast, sizes,
 };
 
 const STORE_PREFIX: &str = "generation-";
@@ -167,6 +168,7 @@ impl DataDir {
 
     /// Reads the state from which the reconfigurer starts.
     pub(crate) fn stored(&self) -> Result<Stored, StoreError> {
+        let sizes = sizes(&self.0).map_err(io_error(&self.0, "measure the disk"))?;
         let configuration = self.read_if_stored(FileName::Configuration)?;
         Ok(Stored {
             configuration: configuration.map(Arc::new),
@@ -175,6 +177,7 @@ impl DataDir {
             resumption: self.read_if_stored(FileName::Resumption)?,
             dissent: self.read_if_stored(FileName::Dissent)?,
             log: self.log_state()?,
+            disk_bytes: NonZeroU64::new(sizes.file_system),
         })
     }
 

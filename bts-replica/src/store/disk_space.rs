@@ -22,9 +22,8 @@ const MARGIN_FRACTION: u64 = 4;
 /// The smallest limit of a store: the smallest headroom with its margin, and three segments of
 /// entries.
 pub(crate) const STORE_BYTES_MIN: u64 = 64 << 20;
-/// The smallest file system for a new replica. Files may use one half, and the other half
-/// must hold the smallest store.
-pub(super) const DISK_BYTES_MIN: u64 = 2 * STORE_BYTES_MIN;
+// Files may use one half of a disk, and the other half must hold the smallest store.
+const _: () = assert!(2 * STORE_BYTES_MIN <= bts_core::limits::DISK_BYTES_MIN);
 /// Besides one snapshot of each replica, a change needs room for this many copies of a store
 /// the store itself, its initial state, and the results of two merges.
 const FURTHER_COPIES: u64 = 4;

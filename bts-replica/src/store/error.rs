@@ -8,8 +8,6 @@ use bts_core::ids::Lsn;
 use bts_core::reconfiguration::StartError;
 use bts_core::replica::Unreplayable;
 
-use super::disk_space::DISK_BYTES_MIN;
-
 /// Why a store cannot be used. Its text is for the operator.
 #[allow(missing_docs)]
 #[derive(Debug, thiserror::Error)]
@@ -61,18 +59,6 @@ pub enum StoreError {
         path: PathBuf,
         /// The record, and what is wrong with it.
         why: Unreplayable,
-    },
-    /// The file system of a new replica is too small, even if it is empty.
-    #[error(
-        "{path}: the file system is too small: it has {} MiB, but a replica needs at least {} MiB to take \
-         tuples when it is full. Nothing was changed. Enlarge the file system, or change `data_dir`",
-        bytes >> 20,
-        DISK_BYTES_MIN >> 20
-    )]
-    DiskTooSmall {
-        path: PathBuf,
-        /// The total size of the file system.
-        bytes: u64,
     },
     /// The disk is full.
     #[error("{path} cannot grow: {source}. Free some space on its disk")]

@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 
 use bts_core::codec::{self, DATA_VERSION};
 use bts_core::reconfiguration::StartError;
-use bts_link::data_dir::{PREPARED, VERSION, other_file, write_whole};
+use bts_link::data_dir::{VERSION, other_file, write_whole};
 use bts_link::durable::{self, Visibility};
 use serde::{Deserialize, Serialize};
 
 use super::StoreError;
 use super::directory::read_past_cache;
-use super::disk_space::DISK_BYTES_MIN;
 use super::format::{FrameHash, State};
 use super::frame::digest;
 
@@ -117,14 +116,12 @@ impl LockedDir {
 
     /// Keeps other replicas out of a data directory. This lock is separate from that of a store,
     /// because a replica has no open store during a change of the configuration. Writes nothing
-    /// into a directory that is not a data directory of this version, or that is new and on a disk
-    /// that is too small.
+    /// into a directory that is not a data directory of this version.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
         let exists = path.try_exists().map_err(io_error(path, "read"))?;
         if !exists || check_version(path)? == Contents::Nothing {
             return Err(StoreError::unfit(path, StartError::NoData));
         }
-        check_size_if_new(path)?;
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
 
@@ -183,21 +180,6 @@ impl LockedDir {
         };
         done.map_err(io_error(&path, "write the state of the write-ahead log"))
     }
-}
-
-/// Fails if a data directory has no log yet, and its file system is too small. A replica with data
-/// must start on any disk, because only a running replica can free space.
-fn check_size_if_new(dir: &Path) -> Result<(), StoreError> {
-    if !dir.join(PREPARED).exists() {
-        return Ok(());
-    }
-    let sizes = super::sizes(dir).map_err(io_error(dir, "measure the disk"))?;
-    let (path, bytes) = (dir.to_owned(), sizes.file_system);
-    // Some file systems report no size.
-    if (1..DISK_BYTES_MIN).contains(&bytes) && sizes.used == 0 {
-        return Err(StoreError::DiskTooSmall { path, bytes });
-    }
-    Ok(())
 }
 
 /// Converts the result of an attempt to lock the file with this path.

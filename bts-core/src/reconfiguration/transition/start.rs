@@ -4,6 +4,7 @@
 //! A replica that has lost its write-ahead log cannot tell so from an empty disk. So only an
 //! operator's command lets it begin a log, and only the votes of its peers let it replace one.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use thiserror::Error;
@@ -14,6 +15,7 @@ use crate::configuration::{Configuration, ConfigurationError};
 use crate::crypto::sign::SigningContext;
 use crate::hash::Digest;
 use crate::ids::{DiskId, PublicKey};
+use crate::limits::DISK_BYTES_MIN;
 use crate::peer_wals::{Peers, WalHistory, WalView};
 use crate::reconfiguration::change::{Resumption, Transition};
 use crate::reconfiguration::state::archive::Manifest;
@@ -30,6 +32,8 @@ pub struct Stored {
     pub resumption: Option<Resumption>,
     pub dissent: Option<Dissent>,
     pub log: LogState,
+    /// The total size of the file system, if it reports one.
+    pub disk_bytes: Option<NonZeroU64>,
 }
 
 /// Whether a data directory has a write-ahead log, or may get one.
@@ -124,6 +128,13 @@ pub enum StartError {
     OtherRestore,
     #[error("the restored data is incomplete, so copy or restore it again: {0}")]
     IncompleteRestore(Unreadable),
+    #[error(
+        "the file system is too small: it has {} MiB, but a replica needs at least {} MiB to take tuples when it is full. \
+         Nothing was changed. Enlarge the file system, or change `data_dir`",
+        .bytes >> 20,
+        DISK_BYTES_MIN >> 20
+    )]
+    DiskTooSmall { bytes: u64 },
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
 }
@@ -167,6 +178,12 @@ impl Stored {
         let mut changes = self.transitions.iter().filter_map(Transition::change);
         if changes.any(|change| change.cluster != cluster) {
             return Err(StartError::OtherClusterFile);
+        }
+        // A replica with data starts on any disk, because only a running replica can free space.
+        if let (LogState::Prepared(_), Some(bytes)) = (&self.log, self.disk_bytes)
+            && bytes.get() < DISK_BYTES_MIN
+        {
+            return Err(StartError::DiskTooSmall { bytes: bytes.get() });
         }
         let current = self.follow(given)?;
         let mut behind = None;

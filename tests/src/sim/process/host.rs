@@ -61,6 +61,7 @@ impl Host {
             resumption: files.get(&FileName::Resumption).map(|bytes| decode(bytes)),
             dissent: files.get(&FileName::Dissent).map(|bytes| decode(bytes)),
             log,
+            disk_bytes: None,
         };
         let newest_store = stored.newest_store();
         let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored, &archives)?;
