@@ -383,7 +383,11 @@ fn message() -> PeerMessage {
     PeerMessage::Applied {
         after: 0,
         items: Vec::new(),
-        durable: Default::default(),
+        durable: KnownWal {
+            incarnation: Incarnation(2),
+            position: Lsn(9),
+            ..KnownWal::default()
+        },
     }
 }
 

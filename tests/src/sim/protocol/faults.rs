@@ -1,6 +1,7 @@
 //! Plans the faults of a run.
 
 use bts_core::ids::ReplicaId;
+use bts_core::reconfiguration::FileName;
 use bts_core::replica::{DiskState, Input};
 
 use super::fault_parameters::ReplicaFault;
@@ -20,7 +21,8 @@ pub(crate) fn plan_losses(params: &RunParams, world: &mut World) {
         };
         let lose = move |world: &mut World, copy: Option<Disk>| {
             // A replica that has files of a change does not lose its disk.
-            if world.node(id).host.files.is_empty() {
+            let mut names = world.node(id).host.files.keys();
+            if names.all(|name| *name == FileName::Configuration) {
                 world.lose_log(id, copy, RESTART_US + loss.away_us);
             }
         };
