@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-use crate::ids::{Lsn, ReplicaId, ReplicaSet};
+use crate::ids::{Lsn, ReplicaId, ReplicaSet, RunId};
 use crate::quorum::ClusterSize;
 use crate::replica::Input;
 pub use crate::wal_history::{KnownWal, ReportedWal, WalHistory, WalRun};
@@ -53,13 +53,10 @@ pub enum WalLoss {
 }
 
 impl WalLoss {
-    fn since(known: KnownWal, reported: &ReportedWal, me: ReplicaId) -> Option<Self> {
-        let history = &reported.history;
-        // Handshakes can arrive out of order, and a WAL loses nothing while it is open.
-        let is_same_run = known.run == Some(reported.run);
+    fn since(known: KnownWal, history: &WalHistory, me: ReplicaId) -> Option<Self> {
         if history.incarnation != known.incarnation {
             Some(Self::Whole)
-        } else if is_same_run || history.contains(known, me) {
+        } else if history.contains(known, me) {
             None
         } else if history.position < known.position {
             Some(Self::Part {
@@ -78,6 +75,8 @@ impl WalLoss {
 pub(crate) struct PeerWals {
     me: ReplicaId,
     peers: Peers,
+    /// The run of each peer that has last passed the check.
+    runs: BTreeMap<ReplicaId, RunId>,
     /// The peers whose last check has failed.
     lost: ReplicaSet,
     /// Whether `peers` has changed since the last call of [`Self::take_changes`].
@@ -90,6 +89,7 @@ impl PeerWals {
         Self {
             me,
             peers,
+            runs: BTreeMap::new(),
             lost: ReplicaSet::default(),
             is_changed: false,
         }
@@ -97,19 +97,25 @@ impl PeerWals {
 
     /// Checks that a peer still has its whole WAL, and remembers the length of the WAL.
     pub(crate) fn check(&mut self, peer: ReplicaId, reported: &ReportedWal) -> Result<(), WalLoss> {
+        let history = &reported.history;
         let known = self.peers.get(&peer).copied();
-        if let Some(loss) = known.and_then(|known| WalLoss::since(known, reported, self.me)) {
+        // Handshakes can arrive out of order, and a WAL loses nothing while it is open.
+        let is_same_run = self.runs.get(&peer) == Some(&reported.run);
+        let loss = known.and_then(|known| WalLoss::since(known, history, self.me));
+        if let Some(loss) = loss.filter(|loss| !is_same_run || *loss == WalLoss::Whole) {
             self.lost.insert(peer);
             return Err(loss);
         }
         self.lost.remove(peer);
-        // A doubtful state waits for `on_position`, which shows that the peer accepts this WAL too.
-        let history = &reported.history;
-        if known
-            .is_none_or(|known| known.position < history.position && !history.has_forgotten(known))
-        {
-            self.peers.insert(peer, history.end(self.me));
-            self.is_changed = true;
+        self.runs.insert(peer, reported.run);
+        match known {
+            None => {
+                self.peers.insert(peer, history.end(self.me));
+                self.is_changed = true;
+            }
+            // A doubtful state waits for a message, which shows that the peer accepts this WAL too.
+            Some(known) if history.has_forgotten(known) => {}
+            Some(_) => self.on_position(peer, history.end(self.me)),
         }
         Ok(())
     }
@@ -123,10 +129,11 @@ impl PeerWals {
         }
     }
 
-    /// Notes up to which record the WAL of a connected peer is durable.
+    /// Notes up to which record the WAL of an accepted peer is durable.
     pub(crate) fn on_position(&mut self, peer: ReplicaId, durable: KnownWal) {
         let is_older = |known: &&mut KnownWal| {
-            known.incarnation == durable.incarnation && known.position < durable.position
+            known.incarnation == durable.incarnation
+                && (known.position, known.witnessed) < (durable.position, durable.witnessed)
         };
         if let Some(known) = self.peers.get_mut(&peer).filter(is_older) {
             *known = durable;
@@ -264,7 +271,7 @@ impl WalAcceptance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Incarnation, RunId};
+    use crate::ids::Incarnation;
     use crate::limits::WAL_RUNS_MAX;
 
     const ME: ReplicaId = ReplicaId(0);

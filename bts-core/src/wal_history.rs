@@ -4,7 +4,7 @@
 //!
 //! - A record is named by its number and by the run that wrote it, as an entry in Raft is by its
 //!   index and its term. A WAL lists only its latest runs, and a forgotten run proves nothing.
-//! - A WAL has a vector clock: for each peer, the last record that was written while this peer was
+//! - A WAL has a vector clock: for each peer, the last record that the WAL had while this peer was
 //!   connected. An old copy cannot advance the entry of a peer that is away or rejects the copy, so
 //!   this test works after any number of restarts.
 
@@ -23,7 +23,7 @@ pub struct KnownWal {
     pub position: Lsn,
     /// The run that wrote this record, or `None` if the WAL was empty.
     pub run: Option<RunId>,
-    /// The last record that was written while the observer was connected.
+    /// The last record that the WAL had while the observer was connected.
     pub witnessed: Lsn,
 }
 
@@ -37,7 +37,7 @@ pub struct WalHistory {
     /// The latest runs that have written records, oldest first.
     #[serde(deserialize_with = "codec::at_most::<WAL_RUNS_MAX, _, _>")]
     pub runs: Vec<WalRun>,
-    /// For each replica by its index, the last record that was written while it was connected.
+    /// For each replica by its index, the last record that the WAL had while it was connected.
     /// Missing entries are 0.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub witnessed: Vec<Lsn>,
@@ -67,13 +67,12 @@ impl WalHistory {
         }
     }
 
-    /// Notes that this run has written the records up to `last`, while these peers were connected.
+    /// Notes that this run has written the records up to `last`, if any are new, and that these
+    /// peers are connected.
     pub fn extend(&mut self, id: RunId, last: Lsn, witnesses: &[ReplicaId]) {
-        if last <= self.position {
-            return;
-        }
-        let after = std::mem::replace(&mut self.position, last);
-        if self.runs.last().is_none_or(|run| run.id != id) {
+        let after = self.position;
+        self.position = after.max(last);
+        if last > after && self.runs.last().is_none_or(|run| run.id != id) {
             self.runs.push(WalRun { id, after });
             self.runs
                 .drain(..self.runs.len().saturating_sub(WAL_RUNS_MAX));
@@ -82,7 +81,7 @@ impl WalHistory {
             let index = usize::from(witness.0);
             let length = self.witnessed.len().max(index + 1);
             self.witnessed.resize(length, Lsn(0));
-            self.witnessed[index] = last;
+            self.witnessed[index] = self.position;
         }
     }
 
@@ -111,7 +110,7 @@ impl WalHistory {
         known.run.is_some() && self.writer_of(known.position).is_none()
     }
 
-    fn witnessed_by(&self, peer: ReplicaId) -> Lsn {
+    pub(crate) fn witnessed_by(&self, peer: ReplicaId) -> Lsn {
         let entry = self.witnessed.get(usize::from(peer.0));
         entry.copied().unwrap_or_default()
     }

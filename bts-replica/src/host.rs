@@ -4,6 +4,7 @@
 //! A thread measures all this, because each step may wait for a broken disk.
 
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -36,6 +37,8 @@ pub(crate) struct Host {
     pub(crate) lacks_room_for_change: bool,
     pub(crate) is_disk_filling: bool,
     pub(crate) is_disk_failing: bool,
+    /// The copies of earlier data, which only operators delete.
+    pub(crate) kept_copies: Vec<PathBuf>,
     /// When the last test write ended.
     probed_at: Option<Instant>,
     /// Since when the thread has been waiting for the disk.
@@ -79,6 +82,7 @@ impl Host {
             lacks_room_for_change: false,
             is_disk_filling: false,
             is_disk_failing: false,
+            kept_copies: Vec::new(),
             probed_at: None,
             busy_since: None,
         }
@@ -103,6 +107,10 @@ impl Host {
             self.is_disk_failing = LockedDir::probe(dir).is_err_and(|error| !is_full(&error));
             self.probed_at = Some(Instant::now());
         }
+        self.kept_copies = history
+            .dir()
+            .map(|dir| dir.kept_copies())
+            .unwrap_or_default();
         let sizes = history.sizes();
         let limit = history.dir().map(|dir| dir.store_limit(settings));
         let total = |sizes: Sizes| {

@@ -192,12 +192,16 @@ impl<H> Supervisor<H> {
             });
             return Some(DiskOp::ProbeDisk);
         }
+        let own = &self.own.history;
+        let is_behind = |peer: &ReplicaId| own.witnessed_by(*peer) < own.position;
+        let has_new_witness = self.connected.keys().any(is_behind);
         let next = &mut self.next_batch;
         (next.accepted, next.frees_disk_space) = (self.acceptance.must_store(), checks_disk_space);
         if next.records.is_empty()
             && next.peers.is_none()
             && !next.accepted
             && !next.frees_disk_space
+            && !has_new_witness
         {
             return None;
         }
@@ -288,10 +292,11 @@ impl<H> Supervisor<H> {
     /// Ends a [`DiskOp::Write`]. `last` is the last record in the WAL.
     pub fn on_synced(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
         let disk_op = self.end_disk_op(now);
-        if let Some(last) = last.filter(|last| *last > self.own.history.position) {
-            self.own
-                .history
-                .extend(self.own.run, last, &disk_op.witnesses);
+        let last = last.filter(|last| *last > self.own.history.position);
+        self.own
+            .history
+            .extend(self.own.run, last.unwrap_or_default(), &disk_op.witnesses);
+        if let Some(last) = last {
             self.actions.push_back(Action::Deliver(Input::Synced(last)));
         }
         if disk_op.stores_acceptance {

@@ -72,6 +72,26 @@ fn peers_learn_the_durable_end() {
     }
 }
 
+/// a peer that returns to an idle replica would otherwise miss an old copy of its WAL.
+#[test]
+fn new_connection_advances_the_vector_clock() {
+    let size = ClusterSize::new(4, 1).expect("a legal size");
+    let mut supervisor =
+        Supervisor::<()>::new(size, ReplicaId(0), Peers::new(), true, wal_up_to(Lsn(5)));
+    assert!(supervisor.next_disk_op(Time::ZERO).is_none());
+    supervisor.on_input(Input::PeerConnected(ReplicaId(1), 0));
+    let Some(DiskOp::Write(batch)) = supervisor.next_disk_op(Time::ZERO) else {
+        panic!("nothing is written");
+    };
+    assert_eq!(batch.witnesses, [ReplicaId(1)]);
+    supervisor.on_synced(Time::ZERO, Some(Lsn(5)), DiskState::Normal);
+    assert_eq!(
+        supervisor.wal_view(0).own.witnessed_by(ReplicaId(1)),
+        Lsn(5)
+    );
+    assert!(supervisor.next_disk_op(Time::ZERO).is_none());
+}
+
 proptest! {
     /// A8: the assertions of [`World`] hold after each step. When the faults end, all
     /// work completes.

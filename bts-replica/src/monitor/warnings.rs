@@ -1,5 +1,7 @@
 //! Warnings: what will go wrong unless an operator acts. The replica is still ready.
 
+use std::path::Path;
+
 use bts_core::configuration::Policy;
 use bts_core::ids::PublicKey;
 use bts_core::limits::{CLOCK_TOLERANCE_MS, NEAR_LIMIT_PERCENT};
@@ -23,13 +25,14 @@ pub(super) enum Warning {
     TooLargeForChange,
     StopGivenUp,
     InvalidSnapshot,
+    EarlierData,
     Quota,
     Sessions,
     ClientCertificate,
 }
 
 impl Warning {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Certificate,
         Self::Authority,
         Self::Clock,
@@ -38,6 +41,7 @@ impl Warning {
         Self::TooLargeForChange,
         Self::StopGivenUp,
         Self::InvalidSnapshot,
+        Self::EarlierData,
         Self::Quota,
         Self::Sessions,
         Self::ClientCertificate,
@@ -53,6 +57,7 @@ impl Warning {
             Self::TooLargeForChange => "too_large_for_change",
             Self::StopGivenUp => "stop_given_up",
             Self::InvalidSnapshot => "invalid_snapshot",
+            Self::EarlierData => "earlier_data",
             Self::Quota => "quota",
             Self::Sessions => "sessions",
             Self::ClientCertificate => "client_certificate",
@@ -72,6 +77,7 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
     let configuration = status.cluster.configuration();
     let of_roots = authority_warnings(configuration.policy());
     warnings.extend(of_roots.map(|text| (Warning::Authority, text)));
+    warnings.extend(host.kept_copies.iter().map(|copy| describe_copy(copy)));
     let Phase::Running(sample) = &status.phase else {
         return warnings;
     };
@@ -141,6 +147,15 @@ pub(super) fn of_stops(report: &StopReport, cluster: &Cluster) -> Vec<(Warning, 
         (Warning::InvalidSnapshot, text)
     });
     given_up.into_iter().chain(discarded).collect()
+}
+
+fn describe_copy(copy: &Path) -> (Warning, String) {
+    let name = copy.file_name().unwrap_or_default().display();
+    let text = format!(
+        "no peer could prove that the cluster has taken over this replica's earlier data, so `{name}` in its data directory has a \
+         copy: delete the copy if the cluster is missing nothing"
+    );
+    (Warning::EarlierData, text)
 }
 
 fn describe(near: &NearLimit, policy: &Policy) -> String {

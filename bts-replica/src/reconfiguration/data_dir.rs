@@ -287,13 +287,7 @@ impl DataDir {
     pub(super) fn apply(&self, operation: &FileOp) -> Result<(), StoreError> {
         match operation {
             FileOp::Write(name, bytes) => {
-                let mut written = self.write(*name, bytes);
-                if written.is_err() {
-                    // Another program may have filled the disk. The replica must still be able to
-                    // vote for giving up.
-                    release_ballast(&self.store(self.newest_store()?));
-                    written = self.write(*name, bytes);
-                }
+                let written = self.with_ballast(|| self.write(*name, bytes));
                 written.map_err(io_error(&self.path(*name), "write"))
             }
             FileOp::Delete(name) => match fs::remove_file(self.path(*name)) {
@@ -327,15 +321,31 @@ impl DataDir {
             .0
             .join(format!("{COPY_PREFIX}{}", last.saturating_add(1)));
         let new = self.0.join(format!("{COPY_PREFIX}new"));
-        remove_dir(&new)?;
-        let copied = link_tree(&self.0, &new).and_then(|()| durable::rename(&new, &copy));
+        let copied = self.with_ballast(|| {
+            if new.exists() {
+                fs::remove_dir_all(&new)?;
+            }
+            link_tree(&self.0, &new)?;
+            durable::rename(&new, &copy)
+        });
         copied.map_err(io_error(&copy, "create"))?;
-        tracing::warn!(
-            "no peer can prove that the cluster has taken over this replica's data, so the earlier data stays in {}. Delete \
-             that directory if the cluster is missing nothing",
-            copy.display()
-        );
         Ok(())
+    }
+
+    /// Returns the copies that the replica has kept of this directory (R-9.20).
+    pub(crate) fn kept_copies(&self) -> Vec<PathBuf> {
+        let numbers = numbers_in(&self.0, COPY_PREFIX).unwrap_or_default();
+        let path = |number| self.0.join(format!("{COPY_PREFIX}{number}"));
+        numbers.into_iter().map(path).collect()
+    }
+
+    /// Repeats a failed write after it has released the ballast. Another program may have filled
+    /// the disk, but the replica must still vote for giving up a stop, or follow a transition.
+    fn with_ballast(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        write().or_else(|error| {
+            release_ballast(&self.store(self.newest_store().or(Err(error))?));
+            write()
+        })
     }
 
     /// Returns a part of a manifest or of a chunk, or no bytes if the file cannot be read.
@@ -390,10 +400,8 @@ impl DataDir {
         }
         // After a crash, this directory tells that the log is not lost.
         let new = self.0.join(NEXT_STORE);
-        if durable::create_dir_all(&new, Visibility::Secret).is_err() {
-            release_ballast(&self.store(self.newest_store()?));
-            durable::create_dir_all(&new, Visibility::Secret).map_err(io_error(&new, "create"))?;
-        }
+        let created = self.with_ballast(|| durable::create_dir_all(&new, Visibility::Secret));
+        created.map_err(io_error(&new, "create"))?;
         for older in numbers_in(&self.0, STORE_PREFIX)? {
             if older < number {
                 remove_dir(&self.store(older))?;

@@ -122,6 +122,11 @@ fn replica_returns_after_all_peers_were_replaced() {
         if is_proven {
             lab.expect(&format!("! ls -d {copies}"), "");
         } else {
+            lab.site.until(
+                &lab.script("ann status"),
+                1,
+                "`.earlier-data-1` in its data directory",
+            );
             let rescue =
                 format!("cp first.toml cluster.toml; ann rescue {name}=$(echo {copies}) kept");
             lab.expect(&format!("rm ann.transitions; {rescue}"), "2 tuples");

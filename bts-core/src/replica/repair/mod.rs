@@ -89,6 +89,8 @@ pub(super) fn has_fetched(ctx: &Context, instances: &Instances, target: &FetchTa
 impl Repair {
     pub(super) fn on_peer_connected(&mut self, ctx: &mut Context, peer: ReplicaId, next: u64) {
         self.streams.on_resume(ctx, peer, next);
+        // The supervisor now advances the peer's entry in the vector clock.
+        self.streams.announce_position_soon(ctx);
         self.anti_entropy.start_pass(ctx, peer);
         ctx.repeat_fetches(peer);
     }

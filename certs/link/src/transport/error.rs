@@ -50,7 +50,8 @@ pub enum LinkError {
     #[error("the public key {0:.8} of the server differs from the cluster file: check the address")]
     OtherKey(PublicKey),
     #[error(
-        "the cluster does not list the public key {0:.8}: its operators can add it with `bts admin change --add`"
+        "the cluster does not list the public key {0:.8}: its operators can add it with `bts admin change --add`. If they have, \
+         the replica needs the current cluster file"
     )]
     NotListed(PublicKey),
     #[error(

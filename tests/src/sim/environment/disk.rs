@@ -115,12 +115,11 @@ impl Disk {
 
     /// Stores a batch, but ignores its list of obsolete records: see [`Self::mark_obsolete`].
     pub fn store(&mut self, batch: WriteBatch) {
-        if let Some((last, _)) = batch.records.last() {
-            self.wal
-                .history
-                .extend(self.wal.run, *last, &batch.witnesses);
-        }
         self.append(batch.records);
+        let last = self.position();
+        self.wal
+            .history
+            .extend(self.wal.run, last, &batch.witnesses);
         self.store_peers(batch.peers);
         self.is_accepted |= batch.accepted;
     }
