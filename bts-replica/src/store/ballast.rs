@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 
 /// The size of the file.
 const BALLAST_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
+/// The free disk space with which a full store continues. It must be much less than the ballast,
+/// because the deleted ballast may be all the disk space that takes can use.
+const PROBE_BYTES: usize = BALLAST_BYTES / 32;
 
 /// The ballast of one store.
 #[derive(Debug)]
@@ -29,25 +32,33 @@ impl Ballast {
     pub(super) fn create(&mut self) -> io::Result<()> {
         let length = fs::metadata(&self.path).map(|data| data.len());
         if !length.is_ok_and(|length| length == BALLAST_BYTES as u64) {
-            fill(&self.path).inspect_err(|_| self.delete())?;
+            fill(&self.path, BALLAST_BYTES).inspect_err(|_| self.delete())?;
         }
         self.exists = true;
         Ok(())
     }
 
-    /// Writes the file again if twice its size is free on the disk.
-    pub(super) fn recreate(&mut self) -> io::Result<()> {
-        if self.exists {
+    /// Writes the file again if twice its size is free on the disk. `free` is what the file system
+    /// reports. It avoids attempts that would fill the disk, but a quota may make it too high.
+    pub(super) fn recreate(&mut self, free: u64) -> io::Result<()> {
+        if self.exists || free < 2 * BALLAST_BYTES as u64 {
             return Ok(());
         }
-        let recreated = self.create().and_then(|()| self.probe());
+        let recreated = self
+            .create()
+            .and_then(|()| self.write_test_file(BALLAST_BYTES));
         recreated.inspect_err(|_| self.delete())
     }
 
-    /// Writes and deletes a test file of the same size. Fails if the file does not fit.
+    /// Fails unless the disk has space for a few batches.
     pub(super) fn probe(&self) -> io::Result<()> {
+        self.write_test_file(PROBE_BYTES)
+    }
+
+    /// Writes and deletes a test file. Fails if the file does not fit.
+    fn write_test_file(&self, bytes: usize) -> io::Result<()> {
         let test_file = self.path.with_extension("more");
-        let filled = fill(&test_file);
+        let filled = fill(&test_file, bytes);
         let removed = fs::remove_file(&test_file);
         filled.and(removed)
     }
@@ -69,11 +80,11 @@ pub(crate) fn release_ballast(dir: &Path) {
 }
 
 /// Fills a file with random bytes. Some file systems compress zeros, or do not store them.
-fn fill(path: &Path) -> io::Result<()> {
+fn fill(path: &Path, bytes: usize) -> io::Result<()> {
     let mut file = File::create(path)?;
-    let mut block = vec![0_u8; BALLAST_BYTES.min(1 << 16)];
+    let mut block = vec![0_u8; bytes.min(1 << 16)];
     rand::fill(&mut block[..]);
-    for _ in 0..BALLAST_BYTES / block.len() {
+    for _ in 0..bytes / block.len() {
         file.write_all(&block)?;
     }
     file.sync_all()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bts_client::tasks::{Attempt, Handle};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
-use bts_tests::process::{Cluster, Deployment, TIMEOUT, until};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace, until};
 use futures_util::future::join_all;
 
 use crate::NODE;
@@ -114,6 +114,28 @@ async fn full_disks_r33_full_cluster_recovers_by_takes() {
     })
     .await;
     one.out(junk(0)).await.expect("for everybody");
+}
+
+/// Another program leaves no disk space at all, so the takes have only that of the ballast.
+#[tokio::test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
+async fn full_disks_r33_purge_works_after_another_program_filled_the_disk() {
+    const COUNT: u64 = 2000;
+    if has_passed_in_user_namespace() {
+        return;
+    }
+    let mut deployment = Deployment::new(1, 0, 1).durable();
+    let hog = deployment.data_of(ReplicaId(0)).join("hog");
+    assert!(deployment.mount_small_disk(0, 128));
+    let mut cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = cluster.space(0, "jobs").await.with_timeout(TIMEOUT);
+    let tuples = (0..COUNT).map(|number| (number,));
+    space.out_all(tuples).await.expect("they fit");
+    fs::write(&hog, vec![1; 128 << 20]).expect_err("it fills the disk");
+    assert_eq!(space.purge_own().await.expect("they are removed"), COUNT);
+    cluster.wait_for_log(0, "this replica stores nothing").await;
+    fs::remove_file(&hog).expect("it exists");
+    space.out((0,)).await.expect("there is room again");
 }
 
 /// Replicas 2 and 3 have room for fewer than 550 tuples.

@@ -475,7 +475,8 @@ impl Store for DiskStore {
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
         if batch.frees_disk_space {
             // If the ballast cannot be restored, the replica continues to refuse new entries.
-            let _ = self.ballast.recreate();
+            let free = self.wal_dir.dir.free();
+            let _ = free.and_then(|free| self.ballast.recreate(free));
         }
         match self.try_write(batch) {
             Ok(()) => Ok(Some(self.state.last).filter(|last| *last > Lsn(0))),
