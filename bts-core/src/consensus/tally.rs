@@ -71,10 +71,9 @@ impl Votes {
         self.position(VoteKind::First, replica).is_ok()
     }
 
-    /// Returns the number of first votes for a value in all generations.
-    pub fn first_votes_for(&self, hash: TakeHash) -> usize {
-        let first = self.of(VoteKind::First);
-        first.filter(|vote| vote.statement().hash == hash).count()
+    /// Returns the value of each first vote, in all generations.
+    pub fn first_votes(&self) -> impl Iterator<Item = TakeHash> {
+        self.of(VoteKind::First).map(|vote| vote.statement().hash)
     }
 
     /// Returns the votes that decide, if there are enough: `F` first votes, or `q` commit votes.
@@ -93,8 +92,8 @@ impl Votes {
     /// Returns the number of first votes for the leading value in all generations, and whether
     /// another value has any.
     pub fn leading(&self) -> (usize, bool) {
-        let equal = |vote: &VerifiedVote| self.first_votes_for(vote.statement().hash);
-        let most = self.of(VoteKind::First).map(equal).max().unwrap_or(0);
+        let equal = |hash| self.first_votes().filter(|other| *other == hash).count();
+        let most = self.first_votes().map(equal).max().unwrap_or(0);
         (most, self.of(VoteKind::First).count() > most)
     }
 

@@ -159,6 +159,7 @@ impl Replica {
         let mut replica = Self::with_state(kernel, accounts, readers, options);
         replica.ctx.now = now;
         replica.ctx.accounts.end_replay();
+        takes::resume_transit(&mut replica.ctx);
         for (lsn, id) in decisions {
             replica.repair.streams.continue_after(lsn);
             replica.repair.collector.check_soon(&mut replica.ctx, id);
@@ -651,6 +652,7 @@ impl Replica {
         match &content.proof {
             ContentProof::Entry(_) => self.insert_copy(by, content),
             ContentProof::Replacement(decided) => {
+                self.ctx.check_can_log()?;
                 self.apply_or_defer(by, decided);
                 Ok(())
             }

@@ -18,6 +18,7 @@ use bts_core::time::Time;
 use bts_core::tuple::Tuple;
 use bts_test_signing::Keys;
 use bts_test_signing::forge::{ClientForge, take_hash_of};
+use ed25519_dalek::SigningKey;
 
 /// A request that the client sent to one replica.
 #[derive(Clone, Debug)]
@@ -330,6 +331,12 @@ impl Harness {
             content: Content::Signed(signed),
             tuple,
         }
+    }
+
+    /// Makes a key that the policy does not admit the creator of all further entries.
+    pub(crate) fn write_as_stranger(&mut self) {
+        let key = SigningKey::from_bytes(b"no seed repeats to form this key");
+        self.other_client = ClientForge::new(&self.keys.configuration, key, Session(3));
     }
 
     /// Returns the entry with an invalid signature. Its hash is the same.

@@ -296,6 +296,20 @@ fn list_returns_entry_that_others_have_no_room_for() {
     assert_eq!(partial, [entry.id]);
 }
 
+/// R-4.2f: the client checks the rights of the creator itself.
+#[test]
+fn list_returns_no_partial_entry_of_a_stranger() {
+    let (mut harness, asked) = listing();
+    harness.write_as_stranger();
+    let entry = harness.entry(1);
+    last_pages(&mut harness, &asked[..1], vec![in_full(&entry)]);
+    last_pages(&mut harness, &asked[1..2], vec![contested(&entry)]);
+    last_pages(&mut harness, &asked[2..], Vec::new());
+    let (_, request) = harness.write_backs()[0];
+    harness.replies([2, 3], request, &quota_full());
+    harness.assert_pending();
+}
+
 /// two replicas named an entry before it was taken. Another one replies "removed" to the
 /// write-back, which is not enough, and the fourth is silent. So the client writes the entry back
 /// to the two as well.

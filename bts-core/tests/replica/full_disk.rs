@@ -3,13 +3,14 @@
 //! it gave before.
 
 use bts_core::consensus::certificate::VoteKind;
+use bts_core::content::Content;
 use bts_core::message::{
     ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode, Refused, ReplyBody,
 };
 use bts_core::replica::{DiskState, Input};
 use bts_core::tuple::Tuple;
 
-use crate::queries::VOTED;
+use crate::queries::{VOTED, assert_refused};
 use crate::signed_messages::{Client, Target, task, vote_request};
 use crate::support::{BALLOT_TIMEOUT, World};
 
@@ -103,6 +104,29 @@ fn low_disk_r33_votes_for_swap_with_many_first_votes() {
     }
 }
 
+/// A faulty voter and proposer must not store more than a correct replica had room for.
+#[test]
+fn low_disk_r33_votes_for_no_more_than_others_had_room_for() {
+    let longest = || Tuple(vec!["x".repeat(1000).into()]);
+    for (voted, proposed, expected) in [
+        (task(2), longer(1), 0),
+        (longer(2), longest(), 0),
+        (longer(2), longer(1), 1),
+        (longest(), longer(1), 1),
+    ] {
+        let (mut world, client) = World::with_client(&[0]);
+        let target = world.out_with_proposer(&client, 1, &[0]);
+        world.ask_vote(&client, 0, &client.take_and_replace(&target, 1, voted));
+        // The replica counts its own vote when it sends it.
+        world.pass_ms(10);
+        world.step(0, Input::Disk(DiskState::Low("full".into())));
+        let take = client.take_and_replace(&target, 2, proposed);
+        world.votes(&[1], 0, VoteKind::First, 0, &take);
+        world.propose(&take);
+        assert_eq!(world.votes_of(0, VoteKind::Prepare).len(), expected);
+    }
+}
+
 /// A malicious client sends one replica a take request that stores more than it removes. The first
 /// replica has a full disk and refuses this take request in every ballot, and another one is
 /// silent. A worker must still be able to take the entry.
@@ -150,6 +174,20 @@ fn full_disk_replica_answers_requests_that_log_nothing() {
     };
     assert!(world.wire.iter().any(is_content), "peers can still fetch");
     assert_eq!(world.report(&client, 0).entries, 1);
+}
+
+/// R-4.2f: clients count a temporary refusal as a witness of the content.
+#[test]
+fn full_disk_refuses_forged_write_backs_permanently() {
+    for disk in [DiskState::Low, DiskState::Full] {
+        let (mut world, client, _) = with_disk(disk);
+        let mut forged = client.entry(2, task(2));
+        let id = world.target(forged.clone()).id;
+        forged.signature = client.entry(3, task(3)).signature;
+        let content = Content::Signed(forged);
+        let answer = world.ask(&client, 0, ClientBody::WriteBack { id, content });
+        assert_refused!(answer, Forged(_));
+    }
 }
 
 #[test]

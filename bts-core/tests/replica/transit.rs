@@ -11,6 +11,8 @@ use crate::queries::{State, assert_refused};
 use crate::signed_messages::{Client, Target, access, task, vote_request, vote_request_with};
 use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, World};
 
+const LONG: usize = 60_000;
+
 fn set_low(world: &mut World, at: u16) {
     world.step(at, Input::Disk(DiskState::Low("full".into())));
 }
@@ -106,7 +108,6 @@ fn transit_content_cannot_be_swapped() {
 /// A faulty peer supplies contents, and no instance is decided.
 #[test]
 fn transit_is_limited_for_each_client_key() {
-    const LONG: usize = 60_000;
     let (mut world, client) = low_replica();
     let other = world.client(2);
     let is_stored = |world: &mut World, taker: &Client, number: u64| {
@@ -122,4 +123,41 @@ fn transit_is_limited_for_each_client_key() {
     assert!(is_stored(&mut world, &other, 100).is_some());
     world.receive_decision(&client.take(&stored[0], 0));
     assert!(is_stored(&mut world, &client, 101).is_some());
+}
+
+/// The replica examines the senders in the order of their keys, so both orders are tried.
+#[test]
+fn transit_requests_cannot_be_displaced_by_other_senders() {
+    for seeds in [[1, 2], [2, 1]] {
+        let (mut world, _) = low_replica();
+        let [owner, attacker] = seeds.map(|seed| world.session(seed, 9));
+        let entry = owner.entry_with(1, task(1), access(None, Some(&[owner.at.key])));
+        let target = world.target(entry);
+        world.send_take(&owner, &[0], &owner.take(&target, 0));
+        for number in 0..100 {
+            world.send_take(&attacker, &[0], &attacker.take(&target, number));
+        }
+        send_content(&mut world, &target);
+        assert!(world.is_held(&owner, 0, &target));
+    }
+}
+
+#[test]
+fn transit_limit_and_swap_ban_survive_restarts() {
+    let (mut world, client) = low_replica();
+    let long = |byte| Tuple(vec![Field::Bytes(vec![byte; LONG])]);
+    let targets = (0..40).map(|number| world.target(client.entry(number, long(7))));
+    let targets: Vec<_> = targets.collect();
+    for _ in 0..2 {
+        for (number, target) in (0..).zip(&targets) {
+            world.send_take(&client, &[0], &client.take(target, number));
+            send_content(&mut world, target);
+        }
+        let stored = world.replica(0).present_contents().count();
+        assert_eq!(stored, TRANSIT_BYTES_PER_CLIENT_MAX / LONG);
+        world.restart_with(0, &[&client]);
+        set_low(&mut world, 0);
+    }
+    let same_size = client.take_and_replace(&targets[0], 40, long(8));
+    assert_refused!(world.ask(&client, 0, vote_request(&same_size)), DiskFull(_));
 }

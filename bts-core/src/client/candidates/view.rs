@@ -11,7 +11,7 @@ use crate::client::optimizations::prefetch::ReadyVersion;
 use crate::client::replies::{Refusals, VersionReport};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::HeldContent;
+use crate::content::{ContentProof, HeldContent};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::quorum::ClusterSize;
@@ -294,6 +294,15 @@ impl VersionView {
                 return Some(hash);
             }
         }
+    }
+
+    /// Returns whether this content is a valid entry that its creator may insert. A partial version
+    /// needs this check, because it may come from a faulty replica alone (R-4.2f).
+    pub(super) fn is_allowed_entry(&mut self, step: &mut Step<'_>, hash: ContentHash) -> bool {
+        let held = self.verified_content(step, hash);
+        let proof = held.as_ref().map(|held| &held.proof);
+        let policy = step.shared.options.configuration.policy();
+        matches!(proof, Some(ContentProof::Entry(entry)) if policy.allows_entry(entry))
     }
 
     /// Returns the verified content. If a proof is invalid, the replica that sent it is faulty. The

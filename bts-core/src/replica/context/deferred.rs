@@ -133,7 +133,7 @@ struct Queued {
 
 /// The sender whose limit a message counts against. The sessions of one client key share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SenderKey {
+pub(in crate::replica) enum SenderKey {
     Client(PublicKey),
     Replica(ReplicaId),
 }
@@ -199,13 +199,17 @@ impl DeferredForVersion {
         true
     }
 
-    /// Returns the messages that wait for this version.
+    /// Returns the messages that wait for this version, each with its sender. The newest message of
+    /// a peer or session comes first.
     pub(in crate::replica) fn waiting_for(
         &self,
         id: &VersionId,
-    ) -> impl Iterator<Item = &Deferred> {
-        let senders = self.waiting.get(id).into_iter().flat_map(BTreeMap::values);
-        senders.flatten()
+    ) -> impl Iterator<Item = (SenderKey, &Deferred)> {
+        let senders = self.waiting.get(id).into_iter().flatten();
+        senders.flat_map(|(sender, messages)| {
+            let newest_first = messages.iter().rev();
+            newest_first.map(|message| (SenderKey::from(*sender), message))
+        })
     }
 
     /// Returns the bytes that the messages of a client key use.

@@ -199,6 +199,15 @@ impl Accounts {
         self.in_transit.insert(content);
     }
 
+    /// Notes that a replayed content is in transit, if it is a copy.
+    pub(in crate::replica) fn resume_transit(&mut self, held: &PresentContent) {
+        if let Some(payer) = self.copies.get(&held.hash())
+            && self.in_transit.insert(held.hash())
+        {
+            self.transit_bytes.add(*payer, held.charge() as usize);
+        }
+    }
+
     pub(in crate::replica) fn is_in_transit(&self, content: &ContentHash) -> bool {
         self.in_transit.contains(content)
     }

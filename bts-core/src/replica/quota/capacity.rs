@@ -39,6 +39,14 @@ impl Context {
         !self.disk.is_full()
     }
 
+    /// Returns a refusal if nothing can be logged.
+    pub(in crate::replica) fn check_can_log(&self) -> Result<(), Refused> {
+        match &self.disk {
+            DiskState::Full(why) => Err(Refused::DiskFull(why.clone())),
+            DiskState::Normal | DiskState::Low(_) => Ok(()),
+        }
+    }
+
     /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether
     /// it did.
     pub(in crate::replica) fn refuse_if_disk_full(
@@ -47,22 +55,17 @@ impl Context {
         request: RequestId,
         body: &ClientBody,
     ) -> bool {
-        let DiskState::Full(why) = &self.disk else {
+        // Clients conclude from the temporary refusal of a write-back that the content is valid,
+        // allowed and not removed (R-4.2f). Therefore its handler checks the disk last.
+        let is_write_back = matches!(body, ClientBody::WriteBack { .. });
+        if !body.mutates() || is_write_back {
+            return false;
+        }
+        let Err(refused) = self.check_can_log() else {
             return false;
         };
-        if !body.mutates() {
-            return false;
-        }
-        // Clients conclude from the refusal of a write-back that the replica does not know the
-        // version (R-4.2f).
-        if let ClientBody::WriteBack { id, .. } = body
-            && (self.state().is_removed(id) || self.state().content_count(id) > 0)
-        {
-            return false;
-        }
         // A client expects no answer to `RemovalHint`.
         if !matches!(body, ClientBody::RemovalHint { .. }) {
-            let refused = Refused::DiskFull(why.clone());
             self.refuse(from, request, refused);
         }
         true

@@ -30,7 +30,7 @@ use crate::verified::Verified;
 
 use pending::{Opener, Pending};
 pub(super) use requests::verify;
-pub(super) use transit::await_content;
+pub(super) use transit::{await_content, resume_transit};
 use votes::UnsentVotes;
 
 /// The timeout of ballot 0 grows to at most this many times the configured ballot timeout.

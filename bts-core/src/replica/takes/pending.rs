@@ -11,6 +11,7 @@ use crate::ids::{Ballot, ClientId, PublicKey, ReplicaId, RequestId, TakeHash};
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::Proposal;
 use crate::replica::context::Context;
+use crate::replica::quota::charge_of_replacement;
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
@@ -189,14 +190,15 @@ impl Pending {
 /// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A
 /// request whose client is connected comes first, because this client still waits for the version.
 /// Next comes a request that stores no more than it removes, because replicas with low disks refuse
-/// the others. If this replica's disk is low, requests that store more come last.
-pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
+/// the others. If this replica's disk is low, or each proposer has failed once, requests that store
+/// more come last, and the smallest of them first: it has the best chance with low disks.
+pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (Option<u64>, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
-    (
-        ctx.needs_headroom(take),
-        !is_connected,
-        ctx.stores_more_than_it_removes(take),
-    )
+    let grows = ctx.stores_more_than_it_removes(take);
+    let is_stalled = ctx.state().promised(&take.id).0 as usize > ctx.size.ballot_proposers();
+    let may_be_refused = ctx.needs_headroom(take) || (grows && is_stalled);
+    let bytes = may_be_refused.then(|| charge_of_replacement(take));
+    (bytes, !is_connected, grows)
 }
 
 /// Ranks take requests so that no two are equal.

@@ -18,6 +18,7 @@ use crate::message::{PeerMessage, Proposal};
 use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::kernel::VotableTake;
 use crate::replica::outputs::Principal;
+use crate::replica::quota::charge_of_replacement;
 use crate::verified::Verified;
 
 type Takes = BTreeMap<TakeHash, Verified<TakeRequest>>;
@@ -70,7 +71,7 @@ impl Instances {
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
         let proposed = takes.get(&proposal.hash);
         let needs_headroom = proposed
-            .is_some_and(|take| ctx.needs_headroom(take) && !self.could_be_forced(ctx, take));
+            .is_some_and(|take| ctx.needs_headroom(take) && !self.had_room_for(ctx, take, &takes));
         match (
             justified,
             proposed.and_then(|take| ctx.kernel.votable(take)),
@@ -94,14 +95,18 @@ impl Instances {
         ctx.defer(&id, Need::Contents(lacks), again);
     }
 
-    /// Returns whether a request has so many first votes that other promises would leave the
-    /// proposer no choice. A refusal would then only delay the request, while its voters block all
-    /// reads of the version.
-    fn could_be_forced(&self, ctx: &Context, take: &Verified<TakeRequest>) -> bool {
-        self.pending.get(&take.id).is_some_and(|pending| {
-            let votes = pending.instance.votes.first_votes_for(take.hash());
-            ctx.size.may_be_decided(votes, ctx.size.all_but_f())
-        })
+    /// Returns whether `f+1` replicas gave their first votes to requests that store at least as
+    /// much as this one, so that a correct replica had room for it. The voters may block all reads
+    /// of the version until the instance ends.
+    fn had_room_for(&self, ctx: &Context, take: &TakeRequest, proposed: &Takes) -> bool {
+        let Some(pending) = self.pending.get(&take.id) else {
+            return false;
+        };
+        let votes = pending.instance.votes.first_votes();
+        let voted = votes.filter_map(|hash| proposed.get(&hash).or_else(|| pending.take(&hash)));
+        let bytes = charge_of_replacement(take);
+        let as_large = voted.filter(|voted| charge_of_replacement(voted) >= bytes);
+        as_large.count() >= ctx.size.weak_quorum()
     }
 
     fn accept_proposal(

@@ -7,16 +7,19 @@
 
 use super::Instances;
 use super::requests::{again, check_limits};
+use crate::codec;
 use crate::content::{HeldContent, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientId, PublicKey, RequestId, VersionId};
-use crate::limits::{OPEN_VOTE_BYTES, TRANSIT_BYTES_PER_CLIENT_MAX};
+use crate::limits::{OPEN_VOTE_BYTES, TAKES_PER_PROMISE_MAX, TRANSIT_BYTES_PER_CLIENT_MAX};
 use crate::message::{ClientBody, PeerMessage};
+use crate::replica::collections::Usage;
 use crate::replica::context::{Context, Deferred, Need};
 use crate::verified::Verified;
 
-/// Maximum number of deferred take requests that the replica examines for one content.
-const EXAMINED_MAX: usize = 32;
+/// Maximum number of deferred take requests of one peer or client key that the replica examines for
+/// one content. A common limit would let one sender displace the requests of the others.
+const EXAMINED_PER_SENDER_MAX: usize = 2 * TAKES_PER_PROMISE_MAX;
 
 /// Fetches the content that a take request without a replacement names, and defers the request
 /// until the content arrives.
@@ -26,9 +29,22 @@ pub(in crate::replica) fn await_content(
     request: RequestId,
     take: &Verified<TakeRequest>,
 ) {
-    if only_removes(take) && take.taker() == from && take.id.version() == 0 {
+    let policy = ctx.options.configuration.policy();
+    // The access lists are in the content, so only the rights in the space are known yet.
+    let may_take = take.taker() == from && policy.may_take(&from.key, take.id.space(), None);
+    if may_take && only_removes(take) && take.id.version() == 0 {
         let need = Need::Contents(vec![take.content]);
         ctx.defer(&take.id, need, again(from, request, take, None));
+    }
+}
+
+/// Restores the contents in transit after a replay. The log does not mark them, so every copy in
+/// whose instance the replica has voted or promised counts as one, until the instance ends.
+pub(in crate::replica) fn resume_transit(ctx: &mut Context) {
+    let state = ctx.kernel.state();
+    for id in state.instances() {
+        let contents = state.hashes(id).filter_map(|hash| state.find(id, &hash));
+        contents.for_each(|held| ctx.accounts.resume_transit(held));
     }
 }
 
@@ -42,19 +58,18 @@ impl Instances {
     ) -> Option<PublicKey> {
         let policy = ctx.options.configuration.policy();
         let bytes_max = self.transit_bytes_max(ctx, &content.id);
-        let deferred = ctx.deferred_for_version.waiting_for(&content.id);
-        let mut takes = deferred
-            .flat_map(takes_in)
-            .take(EXAMINED_MAX)
-            .filter(|signed| signed.payload.len() < OPEN_VOTE_BYTES)
-            .filter_map(|signed| ctx.verifier.take(signed.clone()).ok());
-        let take = takes.find(|take| {
+        let is_eligible = |take: TakeRequest| {
             (&take.id, take.content) == (&content.id, content.hash)
-                && only_removes(take)
-                && policy.allows(take, content.attributes.as_ref())
-                && check_limits(ctx, self, take).is_none()
+                && only_removes(&take)
+                && policy.allows(&take, content.attributes.as_ref())
                 && ctx.fits_in_transit(content, take.client, bytes_max)
-        })?;
+        };
+        // Signatures cost the most, so they are checked after the payloads.
+        let take = deferred_takes(ctx, &content.id)
+            .filter(|signed| signed.payload.len() < OPEN_VOTE_BYTES)
+            .filter(|signed| codec::decode_payload(&signed.payload).is_ok_and(is_eligible))
+            .filter_map(|signed| ctx.verifier.take(signed.clone()).ok())
+            .find(|take| check_limits(ctx, self, take).is_none())?;
         Some(take.client)
     }
 
@@ -76,6 +91,18 @@ impl Instances {
 /// Returns whether a client has signed the request, and the request has no replacement.
 fn only_removes(take: &TakeRequest) -> bool {
     take.replacement.is_none() && !take.is_expiry()
+}
+
+/// Returns the first few take requests of each sender that wait for this version.
+fn deferred_takes<'a>(ctx: &'a Context, id: &VersionId) -> impl Iterator<Item = &'a SignedBytes> {
+    let mut examined = Usage::default();
+    let deferred = ctx.deferred_for_version.waiting_for(id);
+    deferred.flat_map(move |(sender, message)| {
+        let takes = takes_in(message).iter();
+        let takes = takes.take(EXAMINED_PER_SENDER_MAX - examined.of(&sender));
+        examined.add(sender, takes.len());
+        takes
+    })
 }
 
 fn takes_in(message: &Deferred) -> &[SignedBytes] {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bts_core::client::ListedPart;
 use bts_core::client::{self, Handle, Op, Outcome};
+use bts_core::configuration::Policy;
 use bts_core::content::TakeRequest;
 use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
@@ -140,6 +141,7 @@ impl World {
             // A history has no place for versions that may not exist yet, so the client lists the
             // part again, until the replicas have room.
             self.check_not_taken(handle, &part.partial);
+            self.check_not_forged(&part.partial);
             self.list_next_part(handle, LIST_AGAIN_US);
             return None;
         }
@@ -171,6 +173,24 @@ impl World {
         };
         if let Some(version) = partial.iter().find(was_taken) {
             self.violation(format!("a listing returns {}, which was taken", version.id));
+        }
+    }
+
+    /// Checks that a correct replica has stored each of these versions, or that its creator has the
+    /// right to insert (R-4.2f).
+    fn check_not_forged(&mut self, partial: &[FoundVersion]) {
+        let initial = self.setup.configuration();
+        let is_forged = |version: &&FoundVersion| {
+            let may_insert = |policy: &Policy| {
+                let creator = version.id.creator();
+                creator.is_some_and(|creator| policy.may_insert(creator, version.id.space()))
+            };
+            let is_allowed =
+                may_insert(initial.policy()) || may_insert(self.configuration.policy());
+            !is_allowed && !self.contents.stored.contains_key(&version.hash)
+        };
+        if let Some(version) = partial.iter().find(is_forged) {
+            self.violation(format!("a listing returns {}, which is forged", version.id));
         }
     }
 
