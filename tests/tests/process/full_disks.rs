@@ -125,12 +125,17 @@ async fn full_disks_r33_purge_works_after_another_program_filled_the_disk() {
         return;
     }
     let mut deployment = Deployment::new(1, 0, 1).durable();
-    let hog = deployment.data_of(ReplicaId(0)).join("hog");
+    let data = deployment.data_of(ReplicaId(0));
     assert!(deployment.mount_small_disk(0, 128));
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.space(0, "jobs").await.with_timeout(TIMEOUT);
     let tuples = (0..COUNT).map(|number| (number,));
     space.out_all(tuples).await.expect("they fit");
+    // On ext4, less than the whole ballast becomes free. Shortening the file imitates this.
+    let ballast = fs::File::options().write(true).open(data.join("ballast"));
+    let shortened = ballast.and_then(|ballast| ballast.set_len(7 << 20));
+    shortened.expect("a new store has a ballast");
+    let hog = data.join("hog");
     fs::write(&hog, vec![1; 128 << 20]).expect_err("it fills the disk");
     assert_eq!(space.purge_own().await.expect("they are removed"), COUNT);
     cluster.wait_for_log(0, "this replica stores nothing").await;
