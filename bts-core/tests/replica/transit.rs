@@ -2,7 +2,7 @@
 //! a peer holds, and stores nothing else beyond its limits.
 
 use bts_core::content::Content;
-use bts_core::limits::TRANSIT_BYTES_PER_CLIENT_MAX;
+use bts_core::limits::{TRANSIT_BYTES_PER_CLIENT_MAX, WINDOW_OF_TAKES};
 use bts_core::message::{FetchReply, PeerMessage};
 use bts_core::replica::{DiskState, Input};
 use bts_core::tuple::{Field, Tuple};
@@ -160,4 +160,26 @@ fn transit_limit_and_swap_ban_survive_restarts() {
     }
     let same_size = client.take_and_replace(&targets[0], 40, long(8));
     assert_refused!(world.ask(&client, 0, vote_request(&same_size)), DiskFull(_));
+}
+
+/// Such a take opens no instance, so the content would stay after its client has left.
+#[test]
+fn transit_waits_for_the_window_of_takes() {
+    let (mut world, client) = World::with_client(&[0]);
+    let window = WINDOW_OF_TAKES as u64;
+    let stored = (0..window).map(|number| world.out(&client, number, task(0), &[0]));
+    let stored: Vec<_> = stored.collect();
+    for (number, target) in (0..).zip(&stored) {
+        world.send_take(&client, &[0], &client.take(target, number));
+    }
+    set_low(&mut world, 0);
+    let target = world.target(client.entry(window, task(1)));
+    let is_stored = |world: &mut World| {
+        world.send_take(&client, &[0], &client.take(&target, window));
+        send_content(world, &target);
+        world.is_held(&client, 0, &target)
+    };
+    assert!(!is_stored(&mut world));
+    world.receive_decision(&client.take(&stored[0], 0));
+    assert!(is_stored(&mut world));
 }

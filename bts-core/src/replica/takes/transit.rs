@@ -69,7 +69,7 @@ impl Instances {
             .filter(|signed| signed.payload.len() < OPEN_VOTE_BYTES)
             .filter(|signed| codec::decode_payload(&signed.payload).is_ok_and(is_eligible))
             .filter_map(|signed| ctx.verifier.take(signed.clone()).ok())
-            .find(|take| check_limits(ctx, self, take).is_none())?;
+            .find(|take| check_limits(ctx, self, take).is_none() && !self.must_wait(ctx, take))?;
         Some(take.client)
     }
 
