@@ -31,8 +31,8 @@ use bts_link::durable::{self, Existing, NewFile, Visibility};
 
 use crate::settings::Settings;
 use crate::store::{
-    DiskStore, LockedDir, Pace, StateAtOpen, StoppedLog, StoreError, StoreIdentity, StoreLimit,
-    check_version, delete_files, free_bytes, io_error, is_unreadable, read_past_cache,
+    DiskStore, LockedDir, PROCESS_LOCK, Pace, StateAtOpen, StoppedLog, StoreError, StoreIdentity,
+    StoreLimit, check_version, delete_files, free_bytes, io_error, is_unreadable, read_past_cache,
     release_ballast, sizes,
 };
 
@@ -41,7 +41,7 @@ const NEXT_STORE: &str = "generation.new";
 const TRANSITION_PREFIX: &str = "transition-";
 const COPY_PREFIX: &str = ".earlier-data-";
 /// The files that belong to a running process, and not to its data.
-const NOT_COPIED: [&str; 3] = ["process.lock", "lock", "ballast"];
+const NOT_COPIED: [&str; 3] = [PROCESS_LOCK, "lock", "ballast"];
 /// All that a restore writes: the directories with its data, and small files. It deletes nothing
 /// else.
 const RESTORED_DATA: [&str; 2] = ["changes", "files"];
@@ -317,9 +317,7 @@ impl DataDir {
     /// Copies the directory by hard links. The replica only deletes the linked files afterwards.
     fn keep_copy(&self) -> Result<(), StoreError> {
         let last = numbers_in(&self.0, COPY_PREFIX)?.pop().unwrap_or(0);
-        let copy = self
-            .0
-            .join(format!("{COPY_PREFIX}{}", last.saturating_add(1)));
+        let copy = self.copy_path(last.saturating_add(1));
         let new = self.0.join(format!("{COPY_PREFIX}new"));
         let copied = self.with_ballast(|| {
             if new.exists() {
@@ -328,14 +326,17 @@ impl DataDir {
             link_tree(&self.0, &new)?;
             durable::rename(&new, &copy)
         });
-        copied.map_err(io_error(&copy, "create"))?;
-        Ok(())
+        copied.map_err(io_error(&copy, "create"))
+    }
+
+    fn copy_path(&self, number: u64) -> PathBuf {
+        self.0.join(format!("{COPY_PREFIX}{number}"))
     }
 
     /// Returns the copies that the replica has kept of this directory.
     pub(crate) fn kept_copies(&self) -> Vec<PathBuf> {
         let numbers = numbers_in(&self.0, COPY_PREFIX).unwrap_or_default();
-        let path = |number| self.0.join(format!("{COPY_PREFIX}{number}"));
+        let path = |number| self.copy_path(number);
         numbers.into_iter().map(path).collect()
     }
 

@@ -171,7 +171,7 @@ impl DurableLog {
             io::ErrorKind::NotFound => self.wal_dir.damaged(file, "it was deleted or renamed"),
             _ => self.wal_dir.error(file, "read")(error),
         })?;
-        let (length, modified) = (metadata.len(), metadata.modified().ok());
+        let length = metadata.len();
         if length < end {
             let what = format!("it was truncated to {length} of {end} bytes");
             return Err(self.wal_dir.damaged(file, what));
@@ -179,7 +179,7 @@ impl DurableLog {
         Ok(Stamp {
             end,
             length,
-            modified,
+            modified: metadata.modified().ok(),
         })
     }
 

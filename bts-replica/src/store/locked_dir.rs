@@ -17,7 +17,7 @@ use super::directory::read_past_cache;
 use super::format::{FrameHash, State};
 use super::frame::digest;
 
-const PROCESS_LOCK: &str = "process.lock";
+pub(crate) const PROCESS_LOCK: &str = "process.lock";
 const CLOSED: &str = "closed";
 
 /// A directory that this process has locked.

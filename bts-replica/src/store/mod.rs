@@ -70,7 +70,9 @@ pub(crate) use durable::{CheckedFiles, DurableLog, Pace};
 pub use error::StoreError;
 pub(crate) use error::is_unreadable;
 pub(crate) use format::StoreIdentity;
-pub(crate) use locked_dir::{Contents, LockedDir, check_version, has_lost_version, io_error};
+pub(crate) use locked_dir::{
+    Contents, LockedDir, PROCESS_LOCK, check_version, has_lost_version, io_error,
+};
 pub(crate) use memory::MemoryStore;
 pub(crate) use salvage::StoppedLog;
 pub(crate) use wal_files::Totals;

@@ -159,8 +159,10 @@ fn full_replicas_confirm_no_forged_tuple() {
         _ => None,
     });
     let request = asked.expect("a listing asks all replicas").request;
-    let (candidates, next) = (vec![forged], None);
-    let body = ReplyBody::Page { candidates, next };
+    let body = ReplyBody::Page {
+        candidates: vec![forged],
+        next: None,
+    };
     c.world.send(Envelope {
         from: replica(3),
         to: Node::Client(reader),

@@ -37,7 +37,8 @@ fn changed_file_is_found_by_the_next_check() {
         for last in [5, 100] {
             let dir = directory();
             let mut store = open(dir.path()).expect("a new store");
-            let (log, mut checked) = (store.durable_log(), CheckedFiles::default());
+            let log = store.durable_log();
+            let mut checked = CheckedFiles::default();
             put(&mut store, batch([1], 700));
             let file = tail_of(&store, dir.path());
             let older = fs::read(&file).expect("it exists");
@@ -58,7 +59,8 @@ fn changed_file_is_found_by_the_next_check() {
 fn deleted_spare_files_lose_no_later_record() {
     let dir = directory();
     let mut store = open(dir.path()).expect("a new store");
-    let (log, mut checked) = (store.durable_log(), CheckedFiles::default());
+    let log = store.durable_log();
+    let mut checked = CheckedFiles::default();
     for lsn in 1..=300 {
         let mut batch = batch([lsn], 700);
         batch.obsolete = vec![Lsn(lsn - 1)];

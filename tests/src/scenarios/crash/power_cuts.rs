@@ -171,7 +171,8 @@ impl Scenario for PowerCuts {
         let crash = self.crash.as_mut().expect("the scenario has begun");
         let figures = crash.check(round, cluster).await?;
         check_files(&cluster.space(0, "uploads").await, self.round).await?;
-        let (moment, delay) = (self.moment(), self.delay.take());
+        let moment = self.moment();
+        let delay = self.delay.take();
         self.round += 1;
         Ok(format!("cut {delay:?} into {moment:?}: {figures}"))
     }
