@@ -677,9 +677,10 @@ impl Replica {
     /// Inserts an entry from a peer although it does not fit, if a take request waits to remove it
     ///
     fn insert_in_transit(&mut self, content: &HeldContent) {
-        if let Some(taker) = self.instances.taker_in_transit(&self.ctx, content) {
+        if let Some(take) = self.instances.take_in_transit(&self.ctx, content) {
             self.ctx.accounts.begin_transit(content.hash);
-            self.insert(content, Some(taker));
+            self.insert(content, Some(take.client));
+            self.instances.vote_for(&mut self.ctx, &take);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of contents in transit: a replica without room votes for the take of a tuple that
 //! a peer holds, and stores nothing else beyond its limits.
 
+use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::Content;
 use bts_core::limits::{TRANSIT_BYTES_PER_CLIENT_MAX, WINDOW_OF_TAKES};
 use bts_core::message::{FetchReply, PeerMessage};
@@ -8,7 +9,10 @@ use bts_core::replica::{DiskState, Input};
 use bts_core::tuple::{Field, Tuple};
 
 use crate::queries::{State, assert_refused};
-use crate::signed_messages::{Client, Target, access, task, vote_request, vote_request_with};
+use crate::signed_messages::{
+    Client, Target, access, after, patched_at, promise_of, set_field, task, vote_request,
+    vote_request_with,
+};
 use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, World};
 
 const LONG: usize = 60_000;
@@ -182,4 +186,62 @@ fn transit_waits_for_the_window_of_takes() {
     assert!(!is_stored(&mut world));
     world.receive_decision(&client.take(&stored[0], 0));
     assert!(is_stored(&mut world));
+}
+
+/// Only the faulty replica 1 has the entry. The replacement of its expiry would stay for good.
+#[test]
+fn transit_content_is_not_patched_by_its_expiry() {
+    for fill in [set_low, set_no_quota] {
+        let (mut world, client) = World::with_client(&[0, 2, 3]);
+        let attributes = patched_at(after(1, None), set_field(0, "late"));
+        let target = world.target(client.entry_with(1, task(1), attributes));
+        let content = FetchReply::Content(target.id.clone(), Content::clone(&target.content));
+        for at in world.real() {
+            fill(&mut world, at);
+            world.promises(&[1], at, 1, &client.take(&target, 0));
+            world.peer(1, at, PeerMessage::FetchReply(content.clone()));
+        }
+        world.pass(SECOND.times(30));
+        for at in world.real() {
+            assert_eq!(world.replica(at).present_contents().count(), 0);
+        }
+    }
+}
+
+/// Quotas do not apply in a recovery, so a faulty proposer could store any number of tuples.
+#[test]
+fn transit_content_is_not_replaced_by_free_choices() {
+    for (replacement, expected) in [(None, 1), (Some(task(2)), 0)] {
+        let (mut world, client) = World::with_client(&[0]);
+        set_no_quota(&mut world, 0);
+        let target = world.out_with_proposer(&client, 1, &[]);
+        world.send_take(&client, &[0], &client.take(&target, 0));
+        send_content(&mut world, &target);
+        world.propose(&match replacement {
+            Some(tuple) => client.take_and_replace(&target, 1, tuple),
+            None => client.take(&target, 1),
+        });
+        assert_eq!(world.votes_of(0, VoteKind::Prepare).len(), expected);
+    }
+}
+
+/// The promise reports a first vote for an unknown request, so it opens no instance by itself.
+#[test]
+fn transit_after_invalid_promise_survives_restarts() {
+    let (mut world, client) = low_replica();
+    for number in 0..80 {
+        if number == 40 {
+            world.restart_with(0, &[&client]);
+            set_low(&mut world, 0);
+        }
+        let long = Tuple(vec![Field::Bytes(vec![7; LONG])]);
+        let target = world.target(client.entry(number, long));
+        let take = client.take(&target, number);
+        let mut promise = promise_of(&target.id, 1, &[world.hash(&take)]);
+        promise.first = Some(world.hash(&client.take(&target, 999)));
+        world.peer(1, 0, world.promise_message(1, &promise, &take));
+        send_content(&mut world, &target);
+    }
+    let stored = world.replica(0).present_contents().count();
+    assert_eq!(stored, TRANSIT_BYTES_PER_CLIENT_MAX / LONG);
 }

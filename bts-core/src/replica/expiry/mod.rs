@@ -15,11 +15,10 @@ use super::kernel::ExpiryStep;
 use super::quota::weight_of_expiry;
 use super::takes::Instances;
 use super::timers::{ExpiryLane, Timer};
-use crate::content::{Attributes, HeldContent, TakeRequest};
+use crate::content::{Attributes, HeldContent};
 use crate::expiry::{Expiry, GRACE_MAX, grace};
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::time::{Span, Time};
-use crate::verified::Verified;
 
 use lane::Lane;
 
@@ -200,7 +199,7 @@ impl Expiries {
             }
             ExpiryStep::Wait => {}
             ExpiryStep::Echo => self.announce(ctx, instances, id, hash),
-            ExpiryStep::Vote(take) => vote(ctx, instances, &take),
+            ExpiryStep::Vote(take) => instances.vote_for(ctx, &take),
         }
     }
 
@@ -320,17 +319,4 @@ fn arm(ctx: &mut Context, name: ExpiryLane, lane: &Lane) {
     if let Some(due) = lane.due() {
         ctx.effects.arm(Timer::Expiry(name), due.max(ctx.now));
     }
-}
-
-/// Gives a first vote to the expiry request of an expired content.
-fn vote(ctx: &mut Context, instances: &mut Instances, take: &Verified<TakeRequest>) {
-    let id = &take.id;
-    let Some(take) = ctx.kernel.first_votable(take) else {
-        return;
-    };
-    instances.add_take(ctx, take.clone(), None);
-    ctx.kernel.first_vote(&take);
-    instances.advance(ctx, id);
-    // Promises and proposals may have named the take request before this replica allowed it.
-    ctx.deferred_for_version.wake(id);
 }

@@ -264,6 +264,11 @@ impl Context {
         matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
     }
 
+    /// Returns whether a take request is a swap or a patching expiry of a content in transit.
+    pub(in crate::replica) fn replaces_content_in_transit(&self, take: &TakeRequest) -> bool {
+        take.replacement.is_some() && self.accounts.is_in_transit(&take.content)
+    }
+
     /// A content in transit counts as nothing, because the replica never had room for it.
     pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakeRequest) -> bool {
         let taken = self.state().find(&take.id, &take.content);

@@ -126,6 +126,19 @@ impl Instances {
         true
     }
 
+    /// Gives a first vote to an expiry request or to the take of a content in transit, if the
+    /// acceptor may do so. Opens the instance in any case, unless the policy forbids the request.
+    pub(super) fn vote_for(&mut self, ctx: &mut Context, take: &Verified<TakeRequest>) {
+        let Some(allowed) = ctx.kernel.first_votable(take) else {
+            return;
+        };
+        self.add_take(ctx, take.clone(), None);
+        ctx.kernel.first_vote(&allowed);
+        self.advance(ctx, &take.id);
+        // Promises and proposals may have named the take request before this replica allowed it.
+        ctx.deferred_for_version.wake(&take.id);
+    }
+
     /// Keeps a take request in its open instance, and charges it to its client key. This includes
     /// requests that get no vote here, because they need as much memory.
     fn keep_take(&mut self, ctx: &mut Context, take: Verified<TakeRequest>) {

@@ -70,13 +70,15 @@ impl Instances {
         let lacks = takes.values().filter(|take| !ctx.kernel.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
         let proposed = takes.get(&proposal.hash);
-        let needs_headroom = proposed
-            .is_some_and(|take| ctx.needs_headroom(take) && !self.had_room_for(ctx, take, &takes));
+        let lacks_room = proposed.is_some_and(|take| {
+            (ctx.needs_headroom(take) || self.displaces_take_in_transit(ctx, take))
+                && !self.had_room_for(ctx, take, &takes)
+        });
         match (
             justified,
             proposed.and_then(|take| ctx.kernel.votable(take)),
         ) {
-            (Ok((_, Choice::Free(_))), _) if needs_headroom => {
+            (Ok((_, Choice::Free(_))), _) if lacks_room => {
                 return;
             }
             (Ok((justified, _)), Some(take)) => {

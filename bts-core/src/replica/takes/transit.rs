@@ -3,14 +3,15 @@
 //! beyond its limits if the content comes from a peer, and a take request waits to remove it.
 //!
 //! A client cannot use this to store new data, because a peer must have admitted the content, and
-//! because the take request opens an instance whose decision removes the content.
+//! because the replica gives its first vote to the take request when it stores the content. The
+//! vote opens an instance that survives a restart, and leaves no first vote for a swap or an expiry.
 
 use super::Instances;
 use super::requests::{again, check_limits};
 use crate::codec;
 use crate::content::{HeldContent, TakeRequest};
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ClientId, PublicKey, RequestId, VersionId};
+use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::{OPEN_VOTE_BYTES, TAKES_PER_PROMISE_MAX, TRANSIT_BYTES_PER_CLIENT_MAX};
 use crate::message::{ClientBody, PeerMessage};
 use crate::replica::collections::Usage;
@@ -49,13 +50,13 @@ pub(in crate::replica) fn resume_transit(ctx: &mut Context) {
 }
 
 impl Instances {
-    /// Returns the client key for whose take the replica stores this content in transit, or `None`
-    /// if there is none. The take request is deferred, alone or in the promise of a peer.
-    pub(in crate::replica) fn taker_in_transit(
+    /// Returns the take request for which the replica stores this content in transit, or `None` if
+    /// there is none. The take request is deferred, alone or in the promise of a peer.
+    pub(in crate::replica) fn take_in_transit(
         &self,
         ctx: &Context,
         content: &HeldContent,
-    ) -> Option<PublicKey> {
+    ) -> Option<Verified<TakeRequest>> {
         let policy = ctx.options.configuration.policy();
         let bytes_max = self.transit_bytes_max(ctx, &content.id);
         let is_eligible = |take: TakeRequest| {
@@ -65,12 +66,20 @@ impl Instances {
                 && ctx.fits_in_transit(content, take.client, bytes_max)
         };
         // Signatures cost the most, so they are checked after the payloads.
-        let take = deferred_takes(ctx, &content.id)
+        deferred_takes(ctx, &content.id)
             .filter(|signed| signed.payload.len() < OPEN_VOTE_BYTES)
             .filter(|signed| codec::decode_payload(&signed.payload).is_ok_and(is_eligible))
             .filter_map(|signed| ctx.verifier.take(signed.clone()).ok())
-            .find(|take| check_limits(ctx, self, take).is_none() && !self.must_wait(ctx, take))?;
-        Some(take.client)
+            .find(|take| check_limits(ctx, self, take).is_none() && !self.must_wait(ctx, take))
+    }
+
+    /// Returns whether a swap or an expiry would replace a content in transit that a known take
+    /// request would remove. Without such a request, the content may be an ordinary copy, see
+    /// [`resume_transit`].
+    pub(super) fn displaces_take_in_transit(&self, ctx: &Context, take: &TakeRequest) -> bool {
+        let pending = self.pending.get(&take.id).into_iter();
+        let mut known = pending.flat_map(|pending| pending.takes.values());
+        ctx.replaces_content_in_transit(take) && known.any(|other| only_removes(other))
     }
 
     /// Returns the limit on the taker's bytes in transit. It is higher once `f+1` replicas have
