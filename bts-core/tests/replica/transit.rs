@@ -245,3 +245,22 @@ fn transit_after_invalid_promise_survives_restarts() {
     let stored = world.replica(0).present_contents().count();
     assert_eq!(stored, TRANSIT_BYTES_PER_CLIENT_MAX / LONG);
 }
+
+/// Replica 3 is down. Replica 0 holds the tuples, and must not propose its swap in every turn.
+#[test]
+fn transit_take_beats_the_swap_of_one_holder() {
+    let (mut world, clients) = World::with_clients::<3>(&[0, 1, 2]);
+    (1..3).for_each(|at| set_low(&mut world, at));
+    let targets = world.out_tasks(&clients[0], 1..=32, &[0]);
+    for (number, target) in (0..).zip(&targets) {
+        let swap = clients[0].take_and_replace(target, number, task(0));
+        world.send_take(&clients[0], &[0], &swap);
+        for (at, taker) in (1..).zip(&clients[1..]) {
+            world.send_take(taker, &[at], &taker.take(target, number));
+        }
+    }
+    world.pass(BALLOT_TIMEOUT.times(300));
+    for at in world.real() {
+        assert_eq!(world.replica(at).present_contents().count(), 0);
+    }
+}

@@ -190,15 +190,15 @@ impl Pending {
 /// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A
 /// request whose client is connected comes first, because this client still waits for the version.
 /// Next comes a request that stores no more than it removes, because replicas with low disks refuse
-/// the others. If this replica's disk is low, or each proposer has failed once, requests that store
-/// more come last, and the smallest of them first: it has the best chance with low disks.
-/// Replacements of a content in transit always come last.
+/// the others. Requests that this replica would refuse come last, and the smallest of them first:
+/// it has the best chance with low disks. Once each proposer has failed, size decides among
+/// all requests, because peers that hold the content in transit refuse any replacement.
 pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (Option<u64>, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     let grows = ctx.stores_more_than_it_removes(take);
     let is_stalled = ctx.state().promised(&take.id).0 as usize > ctx.size.ballot_proposers();
     let may_be_refused =
-        ctx.needs_headroom(take) || ctx.replaces_content_in_transit(take) || (grows && is_stalled);
+        ctx.needs_headroom(take) || ctx.replaces_content_in_transit(take) || is_stalled;
     let bytes = may_be_refused.then(|| charge_of_replacement(take));
     (bytes, !is_connected, grows)
 }
