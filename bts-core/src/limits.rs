@@ -81,6 +81,7 @@ pub const WINDOW_OF_TAKES: usize = 512;
 pub const OPEN_VOTE_BYTES: usize = 4096;
 /// Maximum bytes of the contents in transit for one client key's takes, which a replica stores
 /// although it has no room for them. The limit doubles for an instance with `f+1` votes.
+/// Otherwise a content from a client must fit into half of the limit.
 pub const TRANSIT_BYTES_PER_CLIENT_MAX: usize = 2 << 20;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;

@@ -612,7 +612,10 @@ impl Replica {
             && let Err(refused) = self.store_copy(Principal::Client(from), content)
         {
             takes::await_content(&mut self.ctx, from, request, &take);
-            return self.ctx.refuse(from, request, refused);
+            if !self.insert_in_transit(Principal::Client(from), content) {
+                self.ctx.refuse(from, request, refused);
+            }
+            return;
         }
         let (ctx, id, content) = (
             &mut self.ctx,
@@ -632,7 +635,7 @@ impl Replica {
                     && self.store_copy(by, &held).is_err()
                 {
                     self.repair.anti_entropy.skip_creator_of(from, &id);
-                    self.insert_in_transit(&held);
+                    self.insert_in_transit(by, &held);
                 }
                 self.repair.anti_entropy.note_answer(from);
             }
@@ -674,14 +677,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Inserts an entry from a peer although it does not fit, if a take request waits to remove it
-    ///
-    fn insert_in_transit(&mut self, content: &HeldContent) {
-        if let Some(take) = self.instances.take_in_transit(&self.ctx, content) {
-            self.ctx.accounts.begin_transit(content.hash);
-            self.insert(content, Some(take.client));
-            self.instances.vote_for(&mut self.ctx, &take);
-        }
+    /// Inserts an entry although it does not fit, if a deferred take request waits to remove it
+    /// . Returns whether it did. The insertion wakes the request.
+    fn insert_in_transit(&mut self, by: Principal, content: &HeldContent) -> bool {
+        let Some(take) = self.instances.take_in_transit(&self.ctx, by, content) else {
+            return false;
+        };
+        self.ctx.accounts.begin_transit(content.hash);
+        self.insert(content, Some(take.client));
+        self.instances.vote_for(&mut self.ctx, &take);
+        true
     }
 
     /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A

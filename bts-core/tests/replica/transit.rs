@@ -1,5 +1,5 @@
 //! Tests of contents in transit: a replica without room votes for the take of a tuple that
-//! a peer holds, and stores nothing else beyond its limits.
+//! it lacks, and stores nothing else beyond its limits.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::Content;
@@ -59,17 +59,59 @@ fn transit_lets_replicas_without_room_decide() {
     }
 }
 
+/// No replica that answers holds the entry. Neither its expiry nor a swap may leave anything.
 #[test]
-fn transit_accepts_no_content_from_clients() {
-    let (mut world, client) = World::with_client(&ALL);
-    ALL.into_iter().for_each(|at| set_low(&mut world, at));
-    let target = world.target(client.entry(1, task(1)));
-    for at in ALL {
-        let body = vote_request_with(client.take(&target, 0), &target.content);
+fn transit_accepts_content_from_the_taker() {
+    let (mut world, client) = World::with_client(&[0, 1, 2]);
+    (0..3).for_each(|at| set_low(&mut world, at));
+    let attributes = patched_at(after(1, None), set_field(0, "late"));
+    let target = world.target(client.entry_with(1, task(1), attributes));
+    for at in world.real() {
+        let swap = client.take_and_replace(&target, 9, task(2));
+        let body = vote_request_with(swap, &target.content);
         assert_refused!(world.ask(&client, at, body), DiskFull(_));
     }
-    world.pass(BALLOT_TIMEOUT.times(8));
     assert_eq!(world.logged, [0; 4]);
+    for at in world.real() {
+        let take = client.take(&target, at.into());
+        world.send(&client, at, vote_request_with(take, &target.content));
+    }
+    world.pass(SECOND.times(30));
+    for at in world.real() {
+        assert!(world.is_removed(&client, at, &target.id));
+        assert_eq!(world.replica(at).present_contents().count(), 0);
+    }
+}
+
+/// If a client could use the whole limit, the replicas would refuse each other's contents.
+#[test]
+fn transit_of_different_contents_from_the_taker_ends() {
+    let (mut world, client) = World::with_client(&ALL);
+    ALL.into_iter().for_each(|at| set_low(&mut world, at));
+    for (number, at) in (0..160).zip(ALL.into_iter().cycle()) {
+        let long = Tuple(vec![Field::Bytes(vec![7; LONG])]);
+        let target = world.target(client.entry(number, long));
+        let take = client.take(&target, number);
+        world.send(&client, at, vote_request_with(take, &target.content));
+    }
+    let stored = world.replica(0).present_contents().count();
+    assert_eq!(stored, TRANSIT_BYTES_PER_CLIENT_MAX / 2 / LONG);
+    world.pass(SECOND.times(30));
+    for at in ALL {
+        assert_eq!(world.replica(at).present_contents().count(), 0);
+    }
+}
+
+/// A checkpoint keeps the contents in transit, and charges them to their creators.
+#[test]
+fn transit_from_the_taker_needs_a_creator_within_limits() {
+    let (mut world, client, _) = World::with_entry(&[0]);
+    set_no_quota(&mut world, 0);
+    let target = world.target(client.entry(2, task(2)));
+    let body = vote_request_with(client.take(&target, 0), &target.content);
+    assert_refused!(world.ask(&client, 0, body), Limit(_));
+    send_content(&mut world, &target);
+    assert!(world.is_held(&client, 0, &target));
 }
 
 #[test]

@@ -156,17 +156,25 @@ impl Context {
         }
         // A new generation charges all entries to their creators. That must not make room for
         // further copies.
-        let quota = self.accounts.quota_bytes();
-        let with_overdraft = quota.saturating_add(quota / OVERDRAFT_DIVISOR);
-        let overdraft = self
-            .accounts
-            .of(creator, space)
-            .own()
-            .saturating_sub(with_overdraft);
+        let overdraft = self.excess_of_creator(entry);
         check(sender, Charge::Copies, bytes.saturating_add(overdraft))?;
         check(creator, Charge::Ranges, 0)?;
         check(creator, Charge::Takes, 0)?;
         Ok(Some(sender))
+    }
+
+    /// Returns whether the creator of an entry stores more than its quota, its overdraft and a copy
+    /// quota together.
+    pub(in crate::replica) fn has_overdrawn_creator(&self, entry: &HeldContent) -> bool {
+        self.excess_of_creator(entry) > self.accounts.quota_bytes()
+    }
+
+    /// Returns the bytes that the creator of an entry stores beyond its quota and its overdraft.
+    fn excess_of_creator(&self, entry: &HeldContent) -> u64 {
+        let quota = self.accounts.quota_bytes();
+        let with_overdraft = quota.saturating_add(quota / OVERDRAFT_DIVISOR);
+        let account = self.accounts.of(entry.author(), entry.id.space());
+        account.own().saturating_sub(with_overdraft)
     }
 
     /// Returns whether an entry for which the replica has no room may be stored in transit, for a

@@ -1,10 +1,11 @@
 //! Contents in transit. A replica votes only for a content that it holds, so a tuple that
 //! fewer than `q` replicas had room for could never be taken. Therefore a replica stores a content
-//! beyond its limits if the content comes from a peer, and a take request waits to remove it.
+//! beyond its limits if a take request waits to remove it. The content comes from a peer or with
+//! the request, because its only holder may be faulty.
 //!
-//! A client cannot use this to store new data, because a peer must have admitted the content, and
-//! because the replica gives its first vote to the take request when it stores the content. The
-//! vote opens an instance that survives a restart, and leaves no first vote for a swap or an expiry.
+//! A client cannot use this to store new data, because the replica gives its first vote to the take
+//! request when it stores the content. The vote opens an instance that survives a restart, and
+//! leaves no first vote for a swap or an expiry.
 
 use super::Instances;
 use super::requests::{again, check_limits};
@@ -16,6 +17,7 @@ use crate::limits::{OPEN_VOTE_BYTES, TAKES_PER_PROMISE_MAX, TRANSIT_BYTES_PER_CL
 use crate::message::{ClientBody, PeerMessage};
 use crate::replica::collections::Usage;
 use crate::replica::context::{Context, Deferred, Need};
+use crate::replica::outputs::Principal;
 use crate::verified::Verified;
 
 /// Maximum number of deferred take requests of one peer or client key that the replica examines for
@@ -55,10 +57,15 @@ impl Instances {
     pub(in crate::replica) fn take_in_transit(
         &self,
         ctx: &Context,
+        by: Principal,
         content: &HeldContent,
     ) -> Option<Verified<TakeRequest>> {
+        // A checkpoint keeps the contents in transit, so a client alone could add some each time.
+        if matches!(by, Principal::Client(_)) && ctx.has_overdrawn_creator(content) {
+            return None;
+        }
         let policy = ctx.options.configuration.policy();
-        let bytes_max = self.transit_bytes_max(ctx, &content.id);
+        let bytes_max = self.transit_bytes_max(ctx, by, &content.id);
         let is_eligible = |take: TakeRequest| {
             (&take.id, take.content) == (&content.id, content.hash)
                 && only_removes(&take)
@@ -82,15 +89,17 @@ impl Instances {
         ctx.replaces_content_in_transit(take) && known.any(|other| only_removes(other))
     }
 
-    /// Returns the limit on the taker's bytes in transit. It is higher once `f+1` replicas have
-    /// voted, because replicas may have used up the usual limit for different contents, and would
-    /// otherwise wait for each other.
-    fn transit_bytes_max(&self, ctx: &Context, id: &VersionId) -> usize {
+    /// Returns the limit on the taker's bytes in transit. It grows with the number of replicas that
+    /// hold the content, because replicas may have used up a lower limit for different contents,
+    /// and would otherwise wait for each other.
+    fn transit_bytes_max(&self, ctx: &Context, by: Principal, id: &VersionId) -> usize {
         let votes = self.pending.get(id).map(|pending| &pending.instance.votes);
         let peers = ctx.kernel.peers().iter();
         let voters = peers.filter(|peer| votes.is_some_and(|votes| votes.has_voted(*peer)));
         if voters.count() >= ctx.size.weak_quorum() {
             2 * TRANSIT_BYTES_PER_CLIENT_MAX
+        } else if matches!(by, Principal::Client(_)) {
+            TRANSIT_BYTES_PER_CLIENT_MAX / 2
         } else {
             TRANSIT_BYTES_PER_CLIENT_MAX
         }
