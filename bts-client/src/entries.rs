@@ -10,7 +10,7 @@ use std::time::Duration;
 use bts_core::client::{
     Counts, Draft, KeyVersion, ListedPart, Op, Outcome, Reserved, TakeCallback, Wanted,
 };
-use bts_core::content::NewTuple;
+use bts_core::content::{Content, NewTuple};
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, SpaceName, VersionId};
 use bts_core::key;
@@ -345,6 +345,25 @@ impl Entries {
         hash: ContentHash,
         replacement: Option<NewTuple>,
     ) -> Result<Option<ContentHash>, Error> {
+        self.run_compare_and_swap(id, hash, replacement, None).await
+    }
+
+    /// Removes a version that [`list_including_partial`](Self::list_including_partial) has
+    /// returned, or marks a key as deleted. Returns false if another client was faster.
+    pub(crate) async fn remove_listed(&self, found: FoundVersion) -> Result<bool, Error> {
+        let deleted = key::deleted_tuple(&found.id, &found.tuple).map(Into::into);
+        let removal =
+            self.run_compare_and_swap(&found.id, found.hash, deleted, found.partial_content);
+        Ok(removal.await?.is_some())
+    }
+
+    async fn run_compare_and_swap(
+        &self,
+        id: &VersionId,
+        hash: ContentHash,
+        replacement: Option<NewTuple>,
+        partial_content: Option<Box<Content>>,
+    ) -> Result<Option<ContentHash>, Error> {
         let rights = match replacement {
             Some(_) => Rights::Both,
             None => Rights::Take,
@@ -354,6 +373,7 @@ impl Entries {
             id: id.clone(),
             hash,
             replacement,
+            partial_content,
         };
         match self.run_write(op).await? {
             Outcome::Replaced(hash) => Ok(Some(hash)),

@@ -256,6 +256,7 @@ mod tests {
             signer: PublicKey([1; 32]),
             tuple,
             attributes: Some(attributes()),
+            partial_content: None,
         }))
     }
 

@@ -305,25 +305,19 @@ impl<M: Mode> Space<M> {
             );
             while let Some(found) = all.try_next().await? {
                 calls::note_progress();
-                let (id, hash) = (found.id.clone(), found.hash);
                 if !self.entries.may_take(&found) {
                     continue;
                 }
                 // A removal must not rely on the memory of an earlier attempt.
                 match self
-                    .try_decode(&id, found.tuple, found.signer, &template)
+                    .try_decode(&found.id, found.tuple.clone(), found.signer, &template)
                     .await
                 {
                     Ok(Decoded::Tuple(_) | Decoded::Unreadable(Defect::TooLarge { .. }))
                     | Err(Error::BadValue { .. }) => {}
                     Ok(Decoded::Removed | Decoded::Unreadable(_)) => {
                         self.check_member().await?;
-                        removed += u64::from(
-                            self.entries
-                                .compare_and_swap(&id, hash, None)
-                                .await?
-                                .is_some(),
-                        );
+                        removed += u64::from(self.entries.remove_listed(found).await?);
                     }
                     Err(error) => return Err(error),
                 }

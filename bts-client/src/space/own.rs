@@ -103,20 +103,14 @@ async fn remove_own(
                 && entries.may_take(found),
         )
     };
-    let remove = |found: FoundVersion| async move {
-        let deleted = key::deleted_tuple(&found.id, &found.tuple).map(Into::into);
-        entries
-            .compare_and_swap(&found.id, found.hash, deleted)
-            .await
-    };
     stream::iter(lengths)
         .inspect(|_| calls::note_progress())
         .flat_map_unordered(LISTINGS_AT_ONCE, list)
         .try_filter(is_own)
-        .map_ok(remove)
+        .map_ok(|found| entries.remove_listed(found))
         .try_buffer_unordered(REMOVALS_AT_ONCE)
         .inspect_ok(|_| calls::note_progress())
-        .try_fold(0, |count, won| ready(Ok(count + u64::from(won.is_some()))))
+        .try_fold(0, |count, won| ready(Ok(count + u64::from(won))))
         .await
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::content::{Attributes, NewTuple};
+use crate::content::{Attributes, Content, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::key;
@@ -132,6 +132,8 @@ pub enum Op {
         id: VersionId,
         hash: ContentHash,
         replacement: Option<NewTuple>,
+        /// See [`FoundVersion::partial_content`].
+        partial_content: Option<Box<Content>>,
     },
     /// Produces [`WatchEvent`]s for matching tuples until it is cancelled.
     Watch {

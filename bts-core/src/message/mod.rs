@@ -438,6 +438,9 @@ pub struct FoundVersion {
     pub signer: PublicKey,
     pub tuple: Tuple,
     pub attributes: Option<Attributes>,
+    /// The signed content, if the version is partial (R-4.2f). A removal must send it, because its
+    /// only holder may be faulty.
+    pub partial_content: Option<Box<Content>>,
 }
 
 impl FoundVersion {

@@ -42,6 +42,7 @@ fn put(harness: &mut Harness, name: &str) -> Handle {
         id: key::id(&space(), "k", 0),
         hash: key::UNWRITTEN,
         replacement: Some(key::tuple(name, Some(true.into())).into()),
+        partial_content: None,
     })
 }
 

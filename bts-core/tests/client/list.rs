@@ -292,8 +292,11 @@ fn list_returns_entry_that_others_have_no_room_for() {
         panic!("the listing has ended");
     };
     assert!(part.found.is_empty() && part.changed.is_empty());
-    let partial: Vec<_> = part.partial.into_iter().map(|found| found.id).collect();
-    assert_eq!(partial, [entry.id]);
+    let partial = part.partial.into_iter();
+    let partial: Vec<_> = partial
+        .map(|found| (found.id, found.partial_content))
+        .collect();
+    assert_eq!(partial, [(entry.id, Some(Box::new(entry.content)))]);
 }
 
 /// R-4.2f: the client checks the rights of the creator itself.

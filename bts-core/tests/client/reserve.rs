@@ -57,6 +57,7 @@ fn reserve_r43d_read_follows_the_take_requests_of_its_batch() {
         id,
         hash,
         replacement,
+        partial_content: None,
     };
     harness.input_in_batch(Input::Invoke(Handle(1000), swap));
     harness.input_in_batch(Input::Invoke(Handle(1001), reserve(2)));

@@ -1,11 +1,12 @@
 //! Tuples and swaps for which only some replicas had room (R-3.3, R-4.2f, R-7.5).
 
-use bts_core::client::Outcome;
-use bts_core::content::Content;
+use bts_core::client::{Op, Outcome};
+use bts_core::codec::decode_payload;
+use bts_core::content::{Content, EntryPayload};
 use bts_core::ids::{ReplicaId, Session};
 use bts_core::message::{Candidate, ClientBody, Disclosed, Reply, ReplyBody, VersionStatus};
 use bts_core::replica::{DiskState, Input};
-use bts_test_signing::forge::ClientForge;
+use bts_test_signing::forge::{ClientForge, content_hash};
 
 use super::Schedule;
 use crate::kit::node::{Envelope, Message, Node, replica};
@@ -15,6 +16,8 @@ use crate::sim::setup::Setup;
 pub(super) const ALL: &[Schedule] = schedules![
     tuple_of_two_replicas_is_taken,
     tuple_of_one_replica_is_taken_beside_a_crash,
+    withheld_tuple_is_taken,
+    withheld_tuple_is_removed_by_id,
     swap_without_room_hides_no_tuple,
     swap_of_two_among_five_blocks_no_listing,
     competing_swaps_block_no_listing,
@@ -50,6 +53,50 @@ fn take_partial_tuple(mut c: Cluster, low: &[u16]) {
     assert_eq!(c.inp(taker, template("x *")), None);
     c.finish(writing);
     c.check_history();
+}
+
+/// Only s3 has room for a tuple, and sends its peers nothing, while s0 is slow.
+fn withheld_tuple_is_taken() {
+    let mut c = Cluster::of(Setup::fault_free(4, 1), &[]);
+    let [writer, taker] = c.clients();
+    set_disks(&mut c, &[0, 1, 2], DiskState::Low);
+    c.world
+        .lose(|f| f.from == replica(3) && matches!(f.message, Message::Peer(_)));
+    c.start(writer, out(tuple("x 1")));
+    c.run_ms(100);
+    c.crash_client(writer);
+    c.world
+        .hold(move |f| (f.from, f.to) == (replica(0), Node::Client(taker)));
+    assert!(c.inp(taker, template("x *")).is_some());
+    c.check_history();
+}
+
+/// s3 keeps a tuple that the others refuse. A client has it from a listing, and s3 stays silent.
+fn withheld_tuple_is_removed_by_id() {
+    let mut c = Cluster::of(Setup::fault_free(4, 1), &[3]);
+    let [writer, taker] = c.clients();
+    set_disks(&mut c, &[0, 1, 2], DiskState::Low);
+    c.start(writer, out(tuple("x 1")));
+    c.run_ms(100);
+    c.crash_client(writer);
+    let entry = c.heard(3).into_iter().find_map(|input| match input {
+        Input::Client(_, asked) => match asked.body {
+            ClientBody::Out { entry } => Some(entry),
+            _ => None,
+        },
+        _ => None,
+    });
+    let entry = entry.expect("an `out` goes to all replicas");
+    let payload: EntryPayload = decode_payload(&entry.payload).expect("the writer is correct");
+    let removal = Op::CompareAndSwap {
+        id: payload.id,
+        hash: content_hash(&c.world.setup.configuration(), &entry),
+        replacement: None,
+        partial_content: Some(Box::new(Content::Signed(entry))),
+    };
+    let removal = c.start(taker, removal);
+    // The checker of histories knows `CompareAndSwap` only for keys.
+    assert!(matches!(c.finish(removal), Outcome::Replaced(_)));
 }
 
 /// Only s0 has room for a replacement, so all replicas promise ballot after ballot in vain.

@@ -104,6 +104,7 @@ impl Faulty {
                     hash: random.hash(&id).expect(HAS_KEYS),
                     replacement: random.replacement(&id, SignedBytes::NOBODY),
                     id,
+                    partial_content: None,
                 }
             }
             11 => Op::Reserve(Wanted {

@@ -352,6 +352,7 @@ pub fn compare_and_swap(id: VersionId, hash: ContentHash, new: impl Into<NewTupl
         id,
         hash,
         replacement,
+        partial_content: None,
     }
 }
 

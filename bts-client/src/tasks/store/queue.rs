@@ -345,16 +345,13 @@ impl Queue {
             let listed = entries.list_including_partial(template.clone());
             let wanted =
                 listed.try_filter(|found| ready(entries.may_take(found) && qualifies(found)));
-            let removals = wanted.map(|found| async move {
-                let found = found?;
-                entries.compare_and_swap(&found.id, found.hash, None).await
-            });
+            let removals = wanted.map(|found| async move { entries.remove_listed(found?).await });
             let outcomes: Vec<_> = removals
                 .buffer_unordered(2 * CONCURRENT)
                 .inspect_ok(|_| calls::note_progress())
                 .try_collect()
                 .await?;
-            removed += outcomes.iter().flatten().count() as u64;
+            removed += outcomes.iter().filter(|has_won| **has_won).count() as u64;
             empty_rounds = if outcomes.is_empty() {
                 empty_rounds + 1
             } else {

@@ -403,6 +403,9 @@ impl Candidates {
             if !view.meets(required, size, hash) {
                 continue;
             }
+            let is_partial = !view.is_present(size, hash);
+            let partial = is_partial.then(|| view.verified_content(step, hash));
+            let partial = partial.flatten();
             let Some(content) = view.contents.get(&hash) else {
                 view.fetch_content(step, hash, wake);
                 continue;
@@ -413,6 +416,7 @@ impl Candidates {
                 signer: content.author,
                 tuple: content.tuple.clone(),
                 attributes: content.attributes.clone(),
+                partial_content: partial.map(|held| Box::new(held.to_wire())),
             };
             present.push((choice, content.position(&view.id)));
         }

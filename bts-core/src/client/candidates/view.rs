@@ -307,7 +307,11 @@ impl VersionView {
 
     /// Returns the verified content. If a proof is invalid, the replica that sent it is faulty. The
     /// client then tries the proofs of other replicas, and asks those that have sent none.
-    fn verified_content(&mut self, step: &mut Step<'_>, hash: ContentHash) -> Option<HeldContent> {
+    pub(super) fn verified_content(
+        &mut self,
+        step: &mut Step<'_>,
+        hash: ContentHash,
+    ) -> Option<HeldContent> {
         let content = self.contents.get_mut(&hash)?;
         match content.verified(&step.shared.verifier, &self.id)? {
             Ok(held) => Some(held.clone()),

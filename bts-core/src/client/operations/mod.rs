@@ -155,7 +155,8 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
             id,
             hash,
             replacement,
-        } => Box::new(CompareAndSwap::Waiting(id, hash, replacement.map(Box::new))),
+            partial_content,
+        } => Box::new(CompareAndSwap::new(id, hash, replacement, partial_content)),
         Op::Watch {
             space,
             template,

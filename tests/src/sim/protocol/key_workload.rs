@@ -169,6 +169,7 @@ impl KeyPlan {
                 id,
                 hash,
                 replacement,
+                partial_content: None,
             };
         }
         if self.rng.chance(400) {

@@ -215,6 +215,7 @@ fn deliver(cluster: &mut Counted, client: usize, old: FoundVersion) {
         id: old.id.next(),
         hash: cluster.takes[&(client, old.id)],
         replacement: Some(Tuple(vec!["done".into()]).into()),
+        partial_content: None,
     };
     cluster.begin(client, op);
 }
