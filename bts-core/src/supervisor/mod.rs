@@ -330,6 +330,21 @@ impl<H> Supervisor<H> {
         }
     }
 
+    /// Tells the replica if the state of the disk has changed. Ignores changes of the text that
+    /// gives the reason. The driver calls this once at the start, because an idle replica writes
+    /// nothing that would measure the disk.
+    pub fn on_disk_measured(&mut self, now: Time, disk: DiskState) {
+        // Only `on_restored` makes the disk `Full`, because the replica must first drop the records
+        // that are not durable.
+        debug_assert!(
+            !disk.is_full(),
+            "a disk operation that succeeds finds free space"
+        );
+        if discriminant(&disk) != discriminant(&self.disk) {
+            self.set_disk(now, disk);
+        }
+    }
+
     fn end_disk_op(&mut self, now: Time) -> RunningDiskOp<H> {
         let disk_op = self.running.take().expect("a disk operation is running");
         if disk_op.checks_disk_space {
@@ -371,20 +386,6 @@ impl<H> Supervisor<H> {
         for (peer, stream_next) in &self.connected {
             let connected = Input::PeerConnected(*peer, *stream_next);
             self.actions.push_back(Action::Deliver(connected));
-        }
-    }
-
-    /// Tells the replica if the state of the disk has changed. Ignores changes of the text that
-    /// gives the reason.
-    fn on_disk_measured(&mut self, now: Time, disk: DiskState) {
-        // Only `on_restored` makes the disk `Full`, because the replica must first drop the records
-        // that are not durable.
-        debug_assert!(
-            !disk.is_full(),
-            "a disk operation that succeeds finds free space"
-        );
-        if discriminant(&disk) != discriminant(&self.disk) {
-            self.set_disk(now, disk);
         }
     }
 

@@ -96,19 +96,16 @@ where
         let (mut store, mut out) = (opened.store, Outputs::default());
         let (machine, _) = factory.make(&mut *store, Time::ZERO, &mut out)?;
         let started = Instant::now();
-        let size = shared.configuration().size();
+        let (size, id) = (shared.configuration().size(), shared.id);
+        let mut supervisor =
+            Supervisor::new(size, id, opened.peers, opened.is_accepted, opened.wal);
+        supervisor.on_disk_measured(Time::ZERO, store.disk_state()?);
         Ok(Self {
             observed: Observations::new(monitor, store.usage()),
             writer: Writer::start(store)?,
             factory,
             machine,
-            supervisor: Supervisor::new(
-                size,
-                shared.id,
-                opened.peers,
-                opened.is_accepted,
-                opened.wal,
-            ),
+            supervisor,
             log: opened.log,
             started,
             suspended_at: None,

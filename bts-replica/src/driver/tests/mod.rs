@@ -151,6 +151,15 @@ async fn driver_frees_disk_space_when_the_store_uses_its_headroom() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
+/// an idle replica writes nothing, and must still report a low disk.
+#[tokio::test]
+async fn driver_measures_the_disk_at_the_start() {
+    let (mut driver, trace) = driver(StoreFault::LowAtStart);
+    run_until(&mut driver, wait_for_length(&trace, 3)).await;
+    let expected = ["low", "write 0", "normal"];
+    assert_eq!(*trace.lock().expect("nobody panicked"), expected);
+}
+
 /// The driver stores how far a peer's write-ahead log is durable, even if the replica itself logs
 /// nothing.
 #[tokio::test]
@@ -187,6 +196,8 @@ enum StoreFault {
     Full,
     /// After the first batch, only the headroom is left.
     Low,
+    /// Only the headroom is left until the first batch.
+    LowAtStart,
 }
 
 /// Logs one record per message.
@@ -249,7 +260,7 @@ impl Store for TracedStore {
 
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
         match std::mem::replace(&mut self.failing, StoreFault::Never) {
-            StoreFault::Never => self.is_low = false,
+            StoreFault::Never | StoreFault::LowAtStart => self.is_low = false,
             StoreFault::Low => self.is_low = true,
             StoreFault::Write => return Err(StoreError::Other("broken".into())),
             StoreFault::Full => return Err(full()),
@@ -320,7 +331,7 @@ fn driver_knowing(
         failing,
         last: None,
         was_probed: false,
-        is_low: false,
+        is_low: failing == StoreFault::LowAtStart,
     };
     let shared = Arc::new(Shared::new(settings_among(replicas)));
     let options = crate::state_machine::options(&shared.settings);
