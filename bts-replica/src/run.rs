@@ -140,6 +140,7 @@ async fn recover(
                 stops: monitor.stops.clone(),
                 pauses: monitor.pauses.clone(),
                 abstention: monitor.abstention.clone(),
+                change_error: monitor.change_error.clone(),
                 wals: monitor.wals.subscribe(),
             };
             let (reconfiguration, history) =

@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use crate::host::Host;
 use crate::pauses::Pauses;
 use crate::settings::Settings;
+use crate::store::StoreError;
 
 pub(crate) use health::{HealthError, health};
 pub(crate) use http::serve_http;
@@ -42,6 +43,8 @@ pub(crate) struct Monitor {
     pub(crate) stops: watch::Sender<StopReport>,
     pub(crate) pauses: watch::Sender<Pauses>,
     pub(crate) abstention: watch::Sender<Option<Abstention>>,
+    /// Why the reconfigurer cannot continue, while it retries a write to the disk.
+    pub(crate) change_error: watch::Sender<Option<StoreError>>,
     /// What the replica knows about the write-ahead logs, or knew when it stopped.
     pub(crate) wals: watch::Sender<Option<WalView>>,
     identity: Identity,
@@ -59,6 +62,7 @@ impl Monitor {
             stops: watch::Sender::default(),
             pauses: watch::Sender::default(),
             abstention: watch::Sender::default(),
+            change_error: watch::Sender::default(),
             wals: watch::Sender::default(),
             identity,
             status: watch::Sender::new(Arc::new(status)),
@@ -128,9 +132,11 @@ impl Monitor {
         let host = self.host.borrow().clone();
         let mut warnings = warnings::of_stops(&self.stops.borrow(), &status.cluster);
         warnings.extend(warnings::of(status, &host, with_names));
+        let is_full = matches!(*self.change_error.borrow(), Some(StoreError::Full { .. }));
         let state = match *self.abstention.borrow() {
             Some(Abstention::AwaitsRepair(_)) => State::LostRecords,
             Some(Abstention::Dissents(_)) => State::Dissenting,
+            None if is_full => State::DiskFull,
             None => status.state(&host),
         };
         (state, warnings)

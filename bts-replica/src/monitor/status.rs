@@ -232,7 +232,7 @@ impl State {
             ),
             Self::DiskFull => (
                 "disk_full",
-                "this replica only answers reads: free up disk space",
+                "this replica can store nothing: free up disk space",
             ),
             Self::DiskHeadroom => (
                 "disk_reserve",

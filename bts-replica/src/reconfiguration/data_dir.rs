@@ -72,6 +72,11 @@ impl<'a> Archives<'a> {
         }
     }
 
+    /// Returns whether a write of a new file was tried.
+    pub(super) fn has_new_files(&self) -> bool {
+        !self.created.borrow().is_empty()
+    }
+
     /// Fails if a write has failed.
     pub(super) fn close(self) -> Result<(), StoreError> {
         self.failure.into_inner().map_or(Ok(()), Err)

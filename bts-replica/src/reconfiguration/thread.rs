@@ -70,6 +70,7 @@ pub(crate) struct Monitored {
     pub(crate) stops: watch::Sender<StopReport>,
     pub(crate) pauses: watch::Sender<Pauses>,
     pub(crate) abstention: watch::Sender<Option<Abstention>>,
+    pub(crate) change_error: watch::Sender<Option<StoreError>>,
     pub(crate) wals: watch::Receiver<Option<WalView>>,
 }
 
@@ -162,9 +163,7 @@ impl ReconfigurerThread {
                 self.machine.observe(wals);
             }
             self.machine.handle(now, input, &archives, &mut out);
-            if let Err(error) = archives.close() {
-                tracing::error!("{error}");
-            }
+            self.close_archives(archives);
             if self.machine.is_stopping() {
                 self.write_draft()?;
             }
@@ -180,11 +179,29 @@ impl ReconfigurerThread {
         Ok(answer)
     }
 
+    /// Logs a failed write. The monitor learns of it only if the replica has no store for its
+    /// configuration yet, because replicas give up a stop whose files do not fit.
+    fn close_archives(&self, archives: Archives<'_>) {
+        let has_new_files = archives.has_new_files();
+        let error = archives.close().err();
+        if let Some(error) = &error {
+            tracing::error!("{error}");
+        }
+        let lacks_store = || {
+            let newest = self.dir.newest_store();
+            newest.is_ok_and(|newest| newest < self.history.store_number())
+        };
+        if has_new_files {
+            let error = error.filter(|_| lacks_store());
+            self.monitor.change_error.send_replace(error);
+        }
+    }
+
     fn apply(&self, operation: &FileOp) -> Result<(), Shutdown> {
         if *operation == FileOp::KeepCopy {
             self.stop_replica()?;
         }
-        retry(&self.instructions, || self.dir.apply(operation))
+        self.retry(|| self.dir.apply(operation))
     }
 
     /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the
@@ -263,12 +280,8 @@ impl ReconfigurerThread {
             Action::Start => {
                 let (identity, next) = (identity(), settings.cluster.configuration());
                 self.pollers.clear();
-                retry(&self.instructions, || {
-                    self.dir.mend(&self.history.transitions)
-                })?;
-                retry(&self.instructions, || {
-                    self.dir.create_store(next, &identity)
-                })?;
+                self.retry(|| self.dir.mend(&self.history.transitions))?;
+                self.retry(|| self.dir.create_store(next, &identity))?;
                 self.instruct(Instruction::Serve)?;
             }
         }
@@ -385,6 +398,28 @@ impl ReconfigurerThread {
         }
     }
 
+    /// Repeats an access to the disk until it succeeds or the process shuts down, and shows each
+    /// failure to the monitor. This is for votes and decided states, which a replica cannot do
+    /// without.
+    fn retry<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
+        while !self.instructions.is_closed() {
+            match access() {
+                Ok(done) => {
+                    self.monitor.change_error.send_replace(None);
+                    return Ok(done);
+                }
+                Err(error) => {
+                    tracing::error!(
+                        "cannot continue the change of the configuration, and will retry: {error}"
+                    );
+                    self.monitor.change_error.send_replace(Some(error));
+                }
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+        Err(Shutdown)
+    }
+
     fn instruct(&self, instruction: Instruction) -> Result<(), Shutdown> {
         self.instructions.send(instruction).map_err(|_| Shutdown)
     }
@@ -392,24 +427,4 @@ impl ReconfigurerThread {
     fn now(&self) -> Time {
         Time::from_micros(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
-}
-
-/// Repeats an access to the disk until it succeeds or the process shuts down. This is for votes and
-/// decided states, which a replica cannot do without.
-fn retry<T>(
-    instructions: &mpsc::UnboundedSender<Instruction>,
-    access: impl Fn() -> Result<T, StoreError>,
-) -> Result<T, Shutdown> {
-    while !instructions.is_closed() {
-        match access() {
-            Ok(done) => return Ok(done),
-            Err(error) => {
-                tracing::error!(
-                    "cannot continue the change of the configuration, and will retry: {error}"
-                )
-            }
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
-    Err(Shutdown)
 }

@@ -5,10 +5,13 @@
 use std::fs;
 use std::time::Duration;
 
+use bts_client::admin::Operator;
 use bts_client::tasks::{Attempt, Handle};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
-use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace, until};
+use bts_tests::process::{
+    Cluster, Deployment, ScriptedClient, TIMEOUT, has_passed_in_user_namespace, until,
+};
 use futures_util::future::join_all;
 
 use crate::NODE;
@@ -141,6 +144,35 @@ async fn full_disks_r33_purge_works_after_another_program_filled_the_disk() {
     cluster.wait_for_log(0, "this replica stores nothing").await;
     fs::remove_file(&hog).expect("it exists");
     space.out((0,)).await.expect("there is room again");
+}
+
+/// Replica 3 has missed a change, and returns without room for the next state.
+#[tokio::test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
+async fn full_disks_stalled_change_is_reported() {
+    if has_passed_in_user_namespace() {
+        return;
+    }
+    let mut deployment = Deployment::with_operators(4, 1, 1, 1).durable();
+    let hog = deployment.data_of(ReplicaId(3)).join("hog");
+    assert!(deployment.mount_small_disk(3, 128));
+    let mut cluster = Cluster::start(NODE, deployment, &[]).await;
+    cluster.stop(3).await;
+    let operator = Operator::connect(&cluster.deployment().config(0)).await;
+    let mut operator = operator.expect("three replicas suffice");
+    let mut change = operator.cluster().unchanged();
+    change.replicas[2] = cluster.add_replica(4);
+    operator.approve(change).await.expect("an operator");
+    // The replica would otherwise delete its ballast to make room.
+    fs::remove_file(hog.with_file_name("ballast")).expect("a new store has a ballast");
+    fs::write(&hog, vec![1; 128 << 20]).expect_err("it fills the disk");
+    cluster.restart(3);
+    until("replica 3 names the failed write", async || {
+        let mut client = ScriptedClient::new(cluster.deployment(), 0);
+        let refusal = client.connect(ReplicaId(3)).await.err()?;
+        refusal.contains("Free some space").then_some(())
+    })
+    .await;
 }
 
 /// Replicas 2 and 3 have room for fewer than 550 tuples.
