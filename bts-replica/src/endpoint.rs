@@ -175,7 +175,7 @@ impl Endpoint {
             let files = Arc::clone(&self.state.borrow().files);
             return files.serve(key, &hello, peer.link).await;
         }
-        if let Some(why) = self.abstention().or_else(|| self.stalled_change(&hello)) {
+        if let Some(why) = self.abstention() {
             return reply_and_close(peer.link, &HelloReply::Refused(why.clone()), &why).await;
         }
         let generation = hello.configuration.generation;
@@ -220,16 +220,6 @@ impl Endpoint {
                 .cluster
                 .describe_abstention(&settings.identity.identity().name, &abstention),
         )
-    }
-
-    /// Tells a client why a stopped replica cannot complete a change. Clients that already wait for
-    /// the end of the pause keep their connections, and so their attestations.
-    fn stalled_change(&self, hello: &Hello) -> Option<String> {
-        let error = self.monitor.change_error.borrow().as_ref()?.to_string();
-        let is_stopped = self.state.borrow().running.is_none();
-        let is_client = matches!(hello.role, HelloRole::Client { .. });
-        (is_client && is_stopped)
-            .then(|| format!("this replica cannot complete a change of the cluster: {error}"))
     }
 
     /// Waits until a Hello can be answered, or for too long. Returns a session if its sender may

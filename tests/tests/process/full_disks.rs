@@ -3,15 +3,15 @@
 //! can still empty a queue.
 
 use std::fs;
+use std::io::{self, Write};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use bts_client::admin::Operator;
 use bts_client::tasks::{Attempt, Handle};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
-use bts_tests::process::{
-    Cluster, Deployment, ScriptedClient, TIMEOUT, has_passed_in_user_namespace, until,
-};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace, until};
 use futures_util::future::join_all;
 
 use crate::NODE;
@@ -166,11 +166,18 @@ async fn full_disks_stalled_change_is_reported() {
     // The replica would otherwise delete its ballast to make room.
     fs::remove_file(hog.with_file_name("ballast")).expect("a new store has a ballast");
     fs::write(&hog, vec![1; 128 << 20]).expect_err("it fills the disk");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let http = listener.local_addr().expect("it is bound");
+    drop(listener);
+    let settings = cluster.deployment().settings_of(ReplicaId(3));
+    let text = fs::read_to_string(&settings).expect("it exists");
+    fs::write(&settings, format!("http = \"{http}\"\n{text}")).expect("a writable file");
     cluster.restart(3);
-    until("replica 3 names the failed write", async || {
-        let mut client = ScriptedClient::new(cluster.deployment(), 0);
-        let refusal = client.connect(ReplicaId(3)).await.err()?;
-        refusal.contains("Free some space").then_some(())
+    until("replica 3 says that its disk is full", async || {
+        let mut stream = TcpStream::connect(http).ok()?;
+        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").ok()?;
+        let answer = io::read_to_string(stream).ok()?;
+        answer.contains("disk_full").then_some(())
     })
     .await;
 }
