@@ -83,6 +83,9 @@ pub const OPEN_VOTE_BYTES: usize = 4096;
 /// although it has no room for them. The limit doubles for an instance with `f+1` votes.
 /// Otherwise a content from a client must fit into half of the limit.
 pub const TRANSIT_BYTES_PER_CLIENT_MAX: usize = 2 << 20;
+/// Maximum number of one creator's entries in a zone that a replica accepts in transit from clients,
+/// until it has room for an entry of this creator again.
+pub const SUPPLIED_ENTRIES_MAX: usize = 1024;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
 /// Size of a session's range of take request numbers. A replica refuses a request if

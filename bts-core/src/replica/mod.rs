@@ -684,6 +684,11 @@ impl Replica {
             return false;
         };
         self.ctx.accounts.begin_transit(content.hash);
+        if matches!(by, Principal::Client(_)) {
+            self.ctx
+                .accounts
+                .count_supplied(content.author(), content.id.space());
+        }
         self.insert(content, Some(take.client));
         self.instances.vote_for(&mut self.ctx, &take);
         true

@@ -3,7 +3,7 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::Content;
-use bts_core::limits::{TRANSIT_BYTES_PER_CLIENT_MAX, WINDOW_OF_TAKES};
+use bts_core::limits::{SUPPLIED_ENTRIES_MAX, TRANSIT_BYTES_PER_CLIENT_MAX, WINDOW_OF_TAKES};
 use bts_core::message::{FetchReply, PeerMessage};
 use bts_core::replica::{DiskState, Input};
 use bts_core::tuple::{Field, Tuple};
@@ -112,6 +112,29 @@ fn transit_from_the_taker_needs_a_creator_within_limits() {
     assert_refused!(world.ask(&client, 0, body), Limit(_));
     send_content(&mut world, &target);
     assert!(world.is_held(&client, 0, &target));
+}
+
+/// Each take leaves a decision and a tombstone range, although the replica never had room.
+#[test]
+fn transit_from_takers_is_limited_until_room_returns() {
+    let (mut world, client) = low_replica();
+    let is_stored = |world: &mut World, number: u64| {
+        let target = world.target(client.entry(2 * number, task(1)));
+        let take = client.take(&target, number);
+        world.send(&client, 0, vote_request_with(take.clone(), &target.content));
+        let is_held = world.is_held(&client, 0, &target);
+        if is_held {
+            world.receive_decision(&take);
+        }
+        is_held
+    };
+    let limit = SUPPLIED_ENTRIES_MAX as u64;
+    assert!((0..limit).all(|number| is_stored(&mut world, number)));
+    assert!(!is_stored(&mut world, limit));
+    world.step(0, Input::Disk(DiskState::Normal));
+    world.out(&client, 1, task(1), &[0]);
+    set_low(&mut world, 0);
+    assert!(is_stored(&mut world, limit + 1));
 }
 
 #[test]

@@ -115,6 +115,9 @@ pub(in crate::replica) struct Accounts {
     /// The copies that are in transit, and their bytes for each client key that pays.
     in_transit: BTreeSet<ContentHash>,
     transit_bytes: Usage<PublicKey>,
+    /// How many entries of each creator clients have supplied in transit, since the replica last had
+    /// room for an entry of this creator in this zone.
+    supplied: BTreeMap<(PublicKey, Zone), usize>,
     /// The sum of all [`Charge::Forgettable`].
     forgettable: i64,
     /// The part of this sum that the replica had at its start. Usually it is from the previous
@@ -135,6 +138,7 @@ impl Accounts {
             copies: BTreeMap::new(),
             in_transit: BTreeSet::new(),
             transit_bytes: Usage::default(),
+            supplied: BTreeMap::new(),
             forgettable: 0,
             inherited: 0,
         }
@@ -197,6 +201,19 @@ impl Accounts {
     /// Notes that a content that is about to be inserted as a copy is in transit.
     pub(in crate::replica) fn begin_transit(&mut self, content: ContentHash) {
         self.in_transit.insert(content);
+    }
+
+    /// Notes that a client has supplied an entry of this creator in transit.
+    pub(in crate::replica) fn count_supplied(&mut self, creator: PublicKey, space: &SpaceName) {
+        *self
+            .supplied
+            .entry((creator, self.zone_of(space)))
+            .or_default() += 1;
+    }
+
+    pub(in crate::replica) fn supplied_of(&self, creator: PublicKey, space: &SpaceName) -> usize {
+        let supplied = self.supplied.get(&(creator, self.zone_of(space)));
+        supplied.copied().unwrap_or(0)
     }
 
     /// Notes that a replayed content is in transit, if it is a copy.
@@ -355,6 +372,9 @@ impl Observer for Accounts {
         self.copies.extend(copy);
         if self.is_in_transit(&held.hash()) {
             self.transit_bytes.add(key, held.charge() as usize);
+        } else if !held.is_replacement() && !self.supplied.is_empty() {
+            self.supplied
+                .remove(&(held.author(), self.zone_of(held.space())));
         }
         self.change(key, held.space(), charge, held.charge().cast_signed());
         self.count_contents(held.space(), 1);

@@ -13,7 +13,9 @@ use crate::codec;
 use crate::content::{HeldContent, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientId, RequestId, VersionId};
-use crate::limits::{OPEN_VOTE_BYTES, TAKES_PER_PROMISE_MAX, TRANSIT_BYTES_PER_CLIENT_MAX};
+use crate::limits::{
+    OPEN_VOTE_BYTES, SUPPLIED_ENTRIES_MAX, TAKES_PER_PROMISE_MAX, TRANSIT_BYTES_PER_CLIENT_MAX,
+};
 use crate::message::{ClientBody, PeerMessage};
 use crate::replica::collections::Usage;
 use crate::replica::context::{Context, Deferred, Need};
@@ -60,8 +62,7 @@ impl Instances {
         by: Principal,
         content: &HeldContent,
     ) -> Option<Verified<TakeRequest>> {
-        // A checkpoint keeps the contents in transit, so a client alone could add some each time.
-        if matches!(by, Principal::Client(_)) && ctx.has_overdrawn_creator(content) {
+        if matches!(by, Principal::Client(_)) && !may_come_from_client(ctx, content) {
             return None;
         }
         let policy = ctx.options.configuration.policy();
@@ -104,6 +105,16 @@ impl Instances {
             TRANSIT_BYTES_PER_CLIENT_MAX
         }
     }
+}
+
+/// Returns whether a client may supply an entry that perhaps no replica ever had room for. Each take
+/// of such an entry leaves a decision and a tombstone range, and a checkpoint keeps the contents in
+/// transit. Without these limits, a client alone could therefore use up the headroom.
+fn may_come_from_client(ctx: &Context, content: &HeldContent) -> bool {
+    let supplied = ctx
+        .accounts
+        .supplied_of(content.author(), content.id.space());
+    supplied < SUPPLIED_ENTRIES_MAX && !ctx.has_overdrawn_creator(content)
 }
 
 /// Returns whether a client has signed the request, and the request has no replacement.
