@@ -83,6 +83,7 @@ pub mod host;
 pub mod keys;
 mod large;
 mod lease;
+mod lossless;
 mod memo;
 mod mutex;
 #[cfg(any(feature = "admin", feature = "tasks"))]

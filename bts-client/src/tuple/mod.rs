@@ -1,7 +1,7 @@
 //! Converts Rust values to tuples and back, through serde.
 //!
-//! A tuple is flat. A Rust tuple, an array, a `Vec` or a struct can become a tuple if each of its
-//! fields has one of these types:
+//! A Rust tuple, an array, a `Vec` or a struct becomes a tuple with one field for each of its parts,
+//! in their order:
 //!
 //! | field | Rust types |
 //! |---|---|
@@ -10,12 +10,16 @@
 //! | bool | `bool` |
 //! | string | `String`, `&str`, `char`, an enum's variant without data, any type that serde writes as text |
 //! | bytes | `Vec<u8>`, `&[u8]`, `[u8; N]`, `serde_bytes` |
+//! | string, with JSON in it | all other types: lists, `Option`, maps, structs, an enum's variant with data |
 //!
 //! A newtype is treated like the value in it. A [`Field`] can hold a field of any type. Integers
 //! are stored by value, from `i64::MIN` to `u64::MAX`: `17`, `17u8` and `17u64` are the same field,
 //! and can be read as any integer type that can hold 17. Likewise, an `f32` reads only the floats
-//! that it can hold exactly. Other types are never converted into each other. `Option`, `()` and
-//! nested values are refused.
+//! that it can hold exactly. Other types are never converted into each other.
+//!
+//! Match a field with JSON by `?String` or `_`. It follows the rules of
+//! [values](crate::guide::values). A struct with `#[serde(flatten)]`, and a newtype around a single
+//! value, are tuples with one field.
 //!
 //! ```
 //! use bts_client::{from_tuple, to_tuple};
@@ -37,6 +41,7 @@
 //! # }
 //! ```
 
+mod nested;
 mod read;
 mod write;
 
@@ -66,13 +71,25 @@ pub(crate) fn type_of(field: &Field) -> FieldType {
     found.expect("each field has a type")
 }
 
+/// Returns whether `T` is [`Field`], or a reference to it. Its name in serde would not do, because
+/// a program may have the same one.
+pub(crate) fn is_untyped<T: ?Sized>() -> bool {
+    std::any::type_name::<T>().trim_start_matches('&') == std::any::type_name::<Field>()
+}
+
 /// The names of [`Field`] and its variants in serde. They distinguish a field from other enums.
 const FIELD: &str = "Field";
 const FIELD_VARIANTS: &[&str] = &["Int", "Float", "Bool", "Text", "Bytes"];
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::collections::BTreeMap;
+    use std::fmt::Debug;
+
     use proptest::prelude::*;
+    use serde::de::DeserializeOwned;
+    use serde::{Deserialize, Serialize};
+    use serde_json::json;
 
     use super::*;
 
@@ -86,6 +103,130 @@ pub(crate) mod tests {
             any::<String>().prop_map(Field::Text),
             prop::collection::vec(any::<u8>(), 0..40).prop_map(Field::Bytes),
         ]
+    }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Shape {
+        Empty,
+        Circle(f64),
+        Box { width: u8 },
+    }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Numbers(Vec<u32>),
+        Text(String),
+    }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Tagged {
+        Move { steps: i8 },
+    }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Name(String);
+
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+        let tuple = to_tuple(&value).expect("a tuple");
+        assert_eq!(from_tuple(tuple.clone()), Ok(value), "{tuple:?}");
+    }
+
+    #[test]
+    fn nested_fields_are_json_text() {
+        let map = BTreeMap::from([("a", 1)]);
+        let value = (
+            vec![1u32],
+            Vec::<u32>::new(),
+            Some("a"),
+            None::<u8>,
+            map,
+            Shape::Circle(0.5),
+        );
+        let texts = [
+            "[1]",
+            "[]",
+            "\"a\"",
+            "null",
+            "{\"a\":1}",
+            "{\"Circle\":0.5}",
+        ];
+        assert_eq!(to_tuple(&value), Ok(Tuple(texts.map(Field::from).into())));
+    }
+
+    #[test]
+    fn nested_fields_round_trip() {
+        assert_round_trip((
+            vec![1u32],
+            Vec::<String>::new(),
+            vec![vec![1u8]],
+            (1u8, "a".to_owned()),
+        ));
+        assert_round_trip((
+            Some(1),
+            None::<u8>,
+            Some(Name("a".into())),
+            (),
+            u128::MAX,
+            i128::MIN,
+        ));
+        assert_round_trip((Shape::Empty, Shape::Circle(0.1), Shape::Box { width: 2 }));
+        assert_round_trip((BTreeMap::from([(1, vec![2])]), Tagged::Move { steps: -1 }));
+        assert_round_trip((Untagged::Numbers(vec![1]), Untagged::Numbers(Vec::new())));
+        assert_round_trip((
+            json!(null),
+            json!([]),
+            json!({"a": [1]}),
+            json!(1),
+            json!(0.5),
+        ));
+    }
+
+    #[test]
+    fn strings_that_look_like_json_stay_strings() {
+        for text in ["[1]", "null", "{}", "\"a\"", "\"[1]\"", "[", "7"] {
+            let text = text.to_owned();
+            assert_eq!(to_tuple(&(&text,)), Ok(Tuple(vec![text.as_str().into()])));
+            assert_round_trip((text.clone(), Field::from(text.as_str()), json!(text)));
+            assert_round_trip((Name(text.clone()), Untagged::Text(text.clone()), Some(text)));
+        }
+    }
+
+    #[test]
+    fn structs_with_serde_attributes_round_trip() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Sparse {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            hint: Option<u8>,
+            #[serde(default, skip_serializing_if = "String::is_empty", alias = "old")]
+            text: String,
+            last: u8,
+        }
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(tag = "kind")]
+        struct Node {
+            depth: u8,
+        }
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Flattened {
+            #[serde(flatten)]
+            rest: BTreeMap<String, u8>,
+        }
+        let sparse = |hint, text: &str| Sparse {
+            hint,
+            text: text.into(),
+            last: 3,
+        };
+        assert_round_trip(sparse(None, ""));
+        assert_round_trip(sparse(None, "a"));
+        assert_round_trip(sparse(Some(1), "a"));
+        assert!(to_tuple(&sparse(None, nested::SKIPPED)).is_err());
+        assert_round_trip(Node { depth: 1 });
+        assert_round_trip(Flattened {
+            rest: [("a".into(), 1)].into(),
+        });
+        assert_round_trip(Name("[1]".into()));
     }
 
     proptest! {

@@ -1,14 +1,16 @@
 //! Converts tuples to Rust values: a serde deserializer without type coercion.
 
+use std::collections::VecDeque;
 use std::fmt::Display;
 
 use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, SeqAccess, Visitor,
-    value,
+    self, DeserializeOwned, DeserializeSeed, Deserializer, IgnoredAny, IntoDeserializer, MapAccess,
+    SeqAccess, Visitor, value,
 };
 use serde::forward_to_deserialize_any;
 use thiserror::Error;
 
+use super::nested::{is_skipped, looks_like_json, quotes_strings};
 use super::{FIELD, FIELD_VARIANTS, Field, Tuple, type_name, type_of};
 
 /// Converts a tuple to a Rust value. See [`crate::tuple`] for the types.
@@ -73,13 +75,45 @@ impl TupleReader {
             found => Err(FromTupleError::Arity { expected, found }),
         }
     }
+
+    /// Returns the reader for a value that is stored as a tuple with one field.
+    fn only_field(self) -> Result<FieldReader, FromTupleError> {
+        let found = self.0.arity();
+        let [field] = self
+            .0
+            .0
+            .try_into()
+            .map_err(|_| FromTupleError::Arity { expected: 1, found })?;
+        Ok(FieldReader {
+            index: 0,
+            field,
+            quotes_strings: true,
+        })
+    }
+
+    /// Reads a struct with skipped fields as a map from positions to values, so that serde supplies
+    /// the defaults.
+    fn read_sparse<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
+        let mut fields = Fields::of(self.0);
+        fields.left.retain(|(_, field)| !is_skipped(field));
+        visitor.visit_map(fields)
+    }
+}
+
+/// Defines methods that read the only field of a tuple.
+macro_rules! only_field {
+    ($($method:ident),*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
+            self.only_field()?.$method(visitor)
+        }
+    )*};
 }
 
 impl<'de> Deserializer<'de> for TupleReader {
     type Error = FromTupleError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
-        visitor.visit_seq(Fields(self.0.0.into_iter().enumerate()))
+        visitor.visit_seq(Fields::of(self.0))
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(
@@ -100,12 +134,36 @@ impl<'de> Deserializer<'de> for TupleReader {
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        fields: &'static [&'static str],
+        mut self,
+        name: &'static str,
+        names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, FromTupleError> {
-        self.exactly(fields.len(), visitor)
+        // `#[serde(tag)]` writes the name of the struct before its fields.
+        if self.0.arity() == names.len() + 1 && self.0.0[0] == name.into() {
+            self.0.0.remove(0);
+        }
+        let found = self.0.arity();
+        if found <= names.len() && self.0.fields().iter().any(is_skipped) {
+            return self.read_sparse(visitor);
+        }
+        // `names` includes aliases, so only the visitor knows the number of fields.
+        let mut fields = Fields::of(self.0);
+        let read = visitor.visit_seq(&mut fields);
+        if fields.is_exhausted || found > names.len() || (read.is_ok() && !fields.left.is_empty()) {
+            let expected = names.len();
+            return Err(FromTupleError::Arity { expected, found });
+        }
+        read
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, FromTupleError> {
+        self.only_field()?.deserialize_enum(name, variants, visitor)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -131,13 +189,31 @@ impl<'de> Deserializer<'de> for TupleReader {
         self.deserialize_unit(visitor)
     }
 
-    forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
-        seq map enum identifier ignored_any
+    only_field! {
+        deserialize_bool, deserialize_f32, deserialize_f64, deserialize_char, deserialize_str, deserialize_string,
+        deserialize_i8, deserialize_i16, deserialize_i32, deserialize_i64, deserialize_i128,
+        deserialize_u8, deserialize_u16, deserialize_u32, deserialize_u64, deserialize_u128,
+        deserialize_bytes, deserialize_byte_buf, deserialize_option, deserialize_map
     }
+
+    forward_to_deserialize_any! { seq identifier ignored_any }
 }
 
-struct Fields(std::iter::Enumerate<std::vec::IntoIter<Field>>);
+/// The fields that have not been read yet, with their positions.
+struct Fields {
+    left: VecDeque<(usize, Field)>,
+    /// Whether the reader has asked for more fields than the tuple has.
+    is_exhausted: bool,
+}
+
+impl Fields {
+    fn of(tuple: Tuple) -> Self {
+        Self {
+            left: tuple.0.into_iter().enumerate().collect(),
+            is_exhausted: false,
+        }
+    }
+}
 
 impl<'de> SeqAccess<'de> for Fields {
     type Error = FromTupleError;
@@ -146,21 +222,55 @@ impl<'de> SeqAccess<'de> for Fields {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, FromTupleError> {
-        let Some((index, field)) = self.0.next() else {
+        let Some((index, field)) = self.left.pop_front() else {
+            self.is_exhausted = true;
             return Ok(None);
         };
-        let read = seed.deserialize(FieldReader { index, field });
+        let is_quoted = matches!(&field, Field::Text(text) if text.starts_with('"'));
+        let quotes_strings = is_quoted && quotes_strings::<T::Value>();
+        let read = seed.deserialize(FieldReader {
+            index,
+            field,
+            quotes_strings,
+        });
         read.map(Some).map_err(|error| error.at(index))
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.0.len())
+        Some(self.left.len())
+    }
+}
+
+impl<'de> MapAccess<'de> for Fields {
+    type Error = FromTupleError;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, FromTupleError> {
+        let position = self
+            .left
+            .front()
+            .map(|(index, _)| index.into_deserializer());
+        position
+            .map(|position| seed.deserialize(position))
+            .transpose()
+    }
+
+    fn next_value_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<T::Value, FromTupleError> {
+        let value = self.next_element_seed(seed)?;
+        value.ok_or_else(|| de::Error::custom("a value was read without its key"))
     }
 }
 
 struct FieldReader {
     index: usize,
     field: Field,
+    /// Whether the Rust type stores a string that looks like JSON in quotes.
+    quotes_strings: bool,
 }
 
 impl FieldReader {
@@ -191,38 +301,62 @@ impl FieldReader {
     }
 }
 
+/// Passes the text of a field to a method of serde_json's deserializer.
+macro_rules! parse {
+    ($text:expr, $method:ident($($argument:ident),*), $visitor:ident) => {{
+        let mut parser = serde_json::Deserializer::from_reader($text.as_bytes());
+        let parsed = parser.$method($($argument,)* $visitor);
+        let parsed = parsed.and_then(|value| parser.end().map(|()| value));
+        parsed.map_err(de::Error::custom)
+    }};
+}
+
 /// Defines methods that accept one type of field.
 macro_rules! typed {
     ($($method:ident => $variant:ident, $expected:literal);* $(;)?) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
-            match self.field {
-                Field::$variant(_) => self.deserialize_any(visitor),
+            match &self.field {
+                Field::Text(text) if self.quotes_strings && text.starts_with('"') && looks_like_json(text) => {
+                    parse!(text, $method(), visitor)
+                }
+                Field::$variant(_) => visit_unchanged(self.field, visitor),
                 _ => self.refuse($expected),
             }
         }
     )*};
 }
 
-/// Defines methods that read a bytes field as a sequence of `u8`. They ignore the parameters in
-/// parentheses.
-macro_rules! sequences {
-    ($($method:ident($($ignored:ty),*) => $expected:literal);* $(;)?) => {$(
-        fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* visitor: V) -> Result<V::Value, FromTupleError> {
-            match self.field {
-                Field::Bytes(bytes) => value::SeqDeserializer::new(bytes.into_iter().map(Byte)).deserialize_any(visitor),
+/// Defines methods that read JSON text, or else a field that matches the pattern.
+macro_rules! nested {
+    ($($method:ident($($name:ident: $type:ty),*) $(or $other:pat)? => $expected:literal);* $(;)?) => {$(
+        fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, FromTupleError> {
+            match &self.field {
+                Field::Text(text) if serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+                    parse!(text, $method($($name),*), visitor)
+                }
+                $($other => self.deserialize_any(visitor),)?
                 _ => self.refuse($expected),
             }
         }
     )*};
 }
 
-/// Defines methods for the Rust types that no field can have.
-macro_rules! refused {
-    ($($method:ident($($ignored:ty),*) => $expected:literal);* $(;)?) => {$(
-        fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* _: V) -> Result<V::Value, FromTupleError> {
-            self.refuse($expected)
-        }
-    )*};
+type Name = &'static str;
+
+fn visit_unchanged<'de, V: Visitor<'de>>(
+    field: Field,
+    visitor: V,
+) -> Result<V::Value, FromTupleError> {
+    match field {
+        Field::Int(value) => match u64::try_from(value) {
+            Ok(value) => visitor.visit_u64(value),
+            Err(_) => visitor.visit_i64(value.try_into().expect("a negative Int fits an i64")),
+        },
+        Field::Float(value) => visitor.visit_f64(value.into()),
+        Field::Bool(value) => visitor.visit_bool(value),
+        Field::Text(value) => visitor.visit_string(value),
+        Field::Bytes(value) => visitor.visit_byte_buf(value),
+    }
 }
 
 impl<'de> Deserializer<'de> for FieldReader {
@@ -230,14 +364,11 @@ impl<'de> Deserializer<'de> for FieldReader {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
         match self.field {
-            Field::Int(value) => match u64::try_from(value) {
-                Ok(value) => visitor.visit_u64(value),
-                Err(_) => visitor.visit_i64(value.try_into().expect("a negative Int fits an i64")),
-            },
-            Field::Float(value) => visitor.visit_f64(value.into()),
-            Field::Bool(value) => visitor.visit_bool(value),
-            Field::Text(value) => visitor.visit_string(value),
-            Field::Bytes(value) => visitor.visit_byte_buf(value),
+            Field::Text(text) if looks_like_json(&text) => parse!(text, deserialize_any(), visitor),
+            Field::Bytes(bytes) => {
+                value::SeqDeserializer::new(bytes.into_iter().map(Byte)).deserialize_any(visitor)
+            }
+            field => visit_unchanged(field, visitor),
         }
     }
 
@@ -251,8 +382,6 @@ impl<'de> Deserializer<'de> for FieldReader {
         deserialize_u16 => Int, "int (u16)";
         deserialize_u32 => Int, "int (u32)";
         deserialize_u64 => Int, "int (u64)";
-        deserialize_i128 => Int, "int (i128)";
-        deserialize_u128 => Int, "int (u128)";
         deserialize_f64 => Float, "float (f64)";
         deserialize_char => Text, "string (char)";
         deserialize_str => Text, "string";
@@ -275,26 +404,31 @@ impl<'de> Deserializer<'de> for FieldReader {
         }
     }
 
-    sequences! {
-        deserialize_seq() => "bytes (a sequence)";
-        deserialize_tuple(usize) => "bytes (an array)";
-        deserialize_tuple_struct(&'static str, usize) => "bytes (an array)";
-    }
-
-    refused! {
-        deserialize_option() => "an Option (impossible in a tuple)";
-        deserialize_unit() => "a unit (impossible in a tuple)";
-        deserialize_unit_struct(&'static str) => "a unit (impossible in a tuple)";
-        deserialize_map() => "a map (impossible in a tuple)";
-        deserialize_struct(&'static str, &'static [&'static str]) => "a struct (impossible in a tuple)";
+    nested! {
+        deserialize_i128() or Field::Int(_) => "int (i128)";
+        deserialize_u128() or Field::Int(_) => "int (u128)";
+        deserialize_seq() or Field::Bytes(_) => "bytes or JSON (a sequence)";
+        deserialize_tuple(length: usize) or Field::Bytes(_) => "bytes or JSON (an array)";
+        deserialize_tuple_struct(name: Name, length: usize) or Field::Bytes(_) => "bytes or JSON (an array)";
+        deserialize_option() => "JSON (an Option)";
+        deserialize_unit() => "JSON (a unit)";
+        deserialize_unit_struct(name: Name) => "JSON (a unit)";
+        deserialize_map() => "JSON (a map)";
+        deserialize_struct(name: Name, fields: &'static [Name]) => "JSON (a struct)";
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: Name,
         visitor: V,
     ) -> Result<V::Value, FromTupleError> {
-        visitor.visit_newtype_struct(self)
+        match &self.field {
+            // `RawValue` asks for its text by such a name.
+            Field::Text(text) if name.starts_with("$serde_json") => {
+                parse!(text, deserialize_newtype_struct(name), visitor)
+            }
+            _ => visitor.visit_newtype_struct(self),
+        }
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -307,6 +441,9 @@ impl<'de> Deserializer<'de> for FieldReader {
             return self.read_field(visitor);
         }
         match self.field {
+            Field::Text(text) if looks_like_json(&text) => {
+                parse!(text, deserialize_enum(name, variants), visitor)
+            }
             Field::Text(variant) => visitor.visit_enum(variant.into_deserializer()),
             _ => self.refuse("string (the name of an enum's variant)"),
         }
@@ -431,7 +568,7 @@ mod tests {
             ),
             (
                 reason::<(Vec<u8>, u64, Vec<u8>)>(),
-                "field 0 is string, bytes (a sequence) was expected",
+                "field 0 is string, bytes or JSON (a sequence) was expected",
             ),
             (
                 reason::<(String, u64, [u8; 3])>(),
@@ -439,13 +576,13 @@ mod tests {
             ),
             (
                 reason::<(String, Option<u64>, Vec<u8>)>(),
-                "field 1 is int, an Option (impossible in a tuple)",
+                "field 1 is int, JSON (an Option) was expected",
             ),
             (
                 reason::<(bool, u64, Vec<u8>)>(),
                 "field 0 is string, bool was expected",
             ),
-            (reason::<u64>(), "invalid type: sequence, expected u64"),
+            (reason::<u64>(), "the tuple has 3 fields, 1 were expected"),
         ] {
             assert!(found.contains(message), "{found:?} should say {message:?}");
         }

@@ -1,5 +1,5 @@
 //! Converts Rust values to tuples: a serde serializer with three levels, which are the tuple, its
-//! fields, and the bytes of a field. It refuses deeper values.
+//! fields, and the bytes of a field. A field with deeper values becomes JSON text.
 
 use std::any::type_name;
 use std::fmt::Display;
@@ -9,18 +9,23 @@ use serde::Serialize;
 use serde::ser::{self, Impossible, Serializer};
 use thiserror::Error;
 
+use super::nested::{SKIPPED, is_skipped, looks_like_json, quotes_strings};
 use super::{FIELD, FIELD_VARIANTS, Field, Int, Tuple, TupleError};
+use crate::lossless;
 
 /// Converts a Rust value to a tuple. See [`crate::tuple`] for the types.
 ///
 /// # Errors
 ///
-/// Fails if the value does not have the shape of a tuple, has a field of an unsupported type, or
+/// Fails if the value does not have the shape of a tuple, has a field that JSON cannot hold, or
 /// has more than 64 fields.
 pub fn to_tuple<T: Serialize + ?Sized>(value: &T) -> Result<Tuple, ToTupleError> {
-    let tuple = match value.serialize(Writer::Top)? {
-        Written::Tuple(fields) => Tuple(fields),
-        Written::Field(_) | Written::Byte(_) => return Err(ToTupleError::Bare),
+    let tuple = match value.serialize(Writer::Top) {
+        Ok(Written::Tuple(fields)) => Tuple(fields),
+        Ok(Written::Field(_) | Written::Byte(_)) => return Err(ToTupleError::Bare),
+        // A struct with a flattened field is a map for serde.
+        Err(ToTupleError::NotATuple { what: MAP }) => Tuple(vec![to_field(0, value, || true)?]),
+        Err(error) => return Err(error),
     };
     tuple.check_arity()?;
     Ok(tuple)
@@ -36,6 +41,29 @@ pub(crate) fn to_simple_field<T: Serialize + ?Sized>(value: &T) -> Option<Field>
     }
 }
 
+/// Returns the field at this index of a tuple.
+fn to_field<T: Serialize + ?Sized>(
+    index: usize,
+    value: &T,
+    quotes_strings: fn() -> bool,
+) -> Result<Field, ToTupleError> {
+    let needs_quotes = |text: &str| looks_like_json(text) && quotes_strings();
+    let json = match value.serialize(Writer::Field) {
+        Ok(Written::Byte(byte)) => return Ok(byte.into()),
+        Ok(Written::Field(Field::Text(text))) if needs_quotes(&text) => {
+            serde_json::to_string(&text)
+        }
+        Ok(Written::Field(field)) => return Ok(field),
+        Ok(Written::Tuple(_)) | Err(_) => {
+            lossless::check(value).and_then(|()| serde_json::to_string(value))
+        }
+    };
+    json.map(Field::Text).map_err(|error| ToTupleError::Field {
+        index,
+        reason: error.to_string(),
+    })
+}
+
 /// Why a value cannot be converted to a tuple. Fields are counted from 0.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -47,16 +75,9 @@ pub enum ToTupleError {
     /// The value is neither a sequence of fields nor a struct.
     #[error("{what} is not a tuple; use a tuple, an array or a struct")]
     NotATuple { what: &'static str },
-    /// A field has a type that tuples do not support.
-    #[error("field {index} is {what}: {advice}")]
-    Field {
-        index: usize,
-        what: &'static str,
-        advice: &'static str,
-    },
-    /// A struct skips one of its fields, so the fields after it would get other positions.
-    #[error("the struct skips its field {0}, but fields are identified only by their position")]
-    LeftOut(&'static str),
+    /// A field cannot be stored without loss.
+    #[error("field {index}: {reason}")]
+    Field { index: usize, reason: String },
     /// The tuple has too many fields.
     #[error("the tuple is too large: {0}")]
     TooLarge(#[from] TupleError),
@@ -71,10 +92,7 @@ impl ser::Error for ToTupleError {
     }
 }
 
-const NESTED_ADVICE: &str =
-    "a field cannot contain several values; use one field for each, or encode them as bytes";
-const ABSENT_ADVICE: &str = "a field always has a value; use a tuple without this field instead";
-const RANGE_ADVICE: &str = "integers range from i64::MIN to u64::MAX; use bytes";
+const MAP: &str = "a map";
 
 enum Written {
     /// A `u8`, which becomes a field or a byte of a field.
@@ -87,8 +105,8 @@ enum Written {
 #[derive(Clone, Copy)]
 enum Writer {
     Top,
-    Field(usize),
-    Byte(usize),
+    Field,
+    Byte,
     /// See [`to_simple_field`].
     Simple,
 }
@@ -100,33 +118,23 @@ impl Writer {
         let name = type_name::<T>().trim_start_matches('&');
         let has_bytes = name == type_name::<std::slice::Iter<'_, u8>>() || name.starts_with("[u8;");
         match self {
-            Self::Simple if has_bytes => Self::Field(0),
+            Self::Simple if has_bytes => Self::Field,
             _ => self,
         }
     }
 
-    fn refuse<T>(self, what: &'static str, advice: &'static str) -> Result<T, ToTupleError> {
-        Err(match self {
-            Self::Top | Self::Simple => ToTupleError::NotATuple { what },
-            Self::Field(index) | Self::Byte(index) => ToTupleError::Field {
-                index,
-                what,
-                advice,
-            },
-        })
-    }
-
-    fn collect(self, what: &'static str) -> Result<SequenceParts, ToTupleError> {
+    fn collect(self) -> Result<SequenceParts, ToTupleError> {
         match self {
             Self::Top => Ok(SequenceParts::Fields(Vec::new())),
-            Self::Field(index) => Ok(SequenceParts::Bytes {
-                index,
-                what,
-                bytes: Vec::new(),
-            }),
-            Self::Byte(_) | Self::Simple => self.refuse("nested", NESTED_ADVICE),
+            Self::Field => Ok(SequenceParts::Bytes(Vec::new())),
+            Self::Byte | Self::Simple => refuse("nested"),
         }
     }
+}
+
+/// Within a field, this error makes the whole field JSON text.
+fn refuse<T>(what: &'static str) -> Result<T, ToTupleError> {
+    Err(ToTupleError::NotATuple { what })
 }
 
 macro_rules! fields {
@@ -173,7 +181,7 @@ impl Serializer for Writer {
     fn serialize_i128(self, value: i128) -> Result<Written, ToTupleError> {
         match Int::try_from(value) {
             Ok(value) => Ok(Written::Field(Field::Int(value))),
-            Err(_) => self.refuse("an integer out of range", RANGE_ADVICE),
+            Err(_) => refuse("an integer out of range"),
         }
     }
 
@@ -183,17 +191,17 @@ impl Serializer for Writer {
     }
 
     fn serialize_none(self) -> Result<Written, ToTupleError> {
-        self.refuse("an Option", ABSENT_ADVICE)
+        refuse("an Option")
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, _: &T) -> Result<Written, ToTupleError> {
-        self.refuse("an Option", ABSENT_ADVICE)
+        refuse("an Option")
     }
 
     fn serialize_unit(self) -> Result<Written, ToTupleError> {
         match self {
             Self::Top => Ok(Written::Tuple(Vec::new())),
-            Self::Field(_) | Self::Byte(_) | Self::Simple => self.refuse("a unit", ABSENT_ADVICE),
+            Self::Field | Self::Byte | Self::Simple => refuse("a unit"),
         }
     }
 
@@ -215,7 +223,13 @@ impl Serializer for Writer {
         _: &'static str,
         value: &T,
     ) -> Result<Written, ToTupleError> {
-        value.serialize(self.at::<T>())
+        match (self, value.serialize(self.at::<T>())) {
+            (
+                Self::Top,
+                Ok(Written::Field(_) | Written::Byte(_)) | Err(ToTupleError::NotATuple { .. }),
+            ) => Ok(Written::Tuple(vec![to_field(0, value, || true)?])),
+            (_, written) => written,
+        }
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -226,7 +240,7 @@ impl Serializer for Writer {
         value: &T,
     ) -> Result<Written, ToTupleError> {
         if matches!(self, Self::Simple) || name != FIELD || !FIELD_VARIANTS.contains(&variant) {
-            return self.refuse("an enum's variant with data", NESTED_ADVICE);
+            return refuse("an enum's variant with data");
         }
         match value.serialize(self)? {
             Written::Field(Field::Int(bits)) if variant == "Float" => {
@@ -239,13 +253,17 @@ impl Serializer for Writer {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<SequenceParts, ToTupleError> {
-        self.collect("a sequence of something other than bytes")
+        self.collect()
     }
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(
         self,
         items: I,
     ) -> Result<Written, ToTupleError> {
+        // Without this check, each empty list would become bytes.
+        if matches!(self, Self::Field) && type_name::<I::Item>().trim_start_matches('&') != "u8" {
+            return refuse("a list");
+        }
         let mut parts = self.at::<I::IntoIter>().serialize_seq(None)?;
         for item in items {
             parts.add(&item)?;
@@ -254,7 +272,7 @@ impl Serializer for Writer {
     }
 
     fn serialize_tuple(self, _: usize) -> Result<SequenceParts, ToTupleError> {
-        self.collect("a tuple or an array of something other than bytes")
+        self.collect()
     }
 
     fn serialize_tuple_struct(
@@ -262,13 +280,13 @@ impl Serializer for Writer {
         _: &'static str,
         _: usize,
     ) -> Result<SequenceParts, ToTupleError> {
-        self.collect("a struct")
+        self.collect()
     }
 
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<SequenceParts, ToTupleError> {
         match self {
-            Self::Top => self.collect("a struct"),
-            Self::Field(_) | Self::Byte(_) | Self::Simple => self.refuse("a struct", NESTED_ADVICE),
+            Self::Top => self.collect(),
+            Self::Field | Self::Byte | Self::Simple => refuse("a struct"),
         }
     }
 
@@ -279,11 +297,11 @@ impl Serializer for Writer {
         _: &'static str,
         _: usize,
     ) -> Result<Self::SerializeTupleVariant, ToTupleError> {
-        self.refuse("an enum's variant with data", NESTED_ADVICE)
+        refuse("an enum's variant with data")
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, ToTupleError> {
-        self.refuse("a map", NESTED_ADVICE)
+        refuse(MAP)
     }
 
     fn serialize_struct_variant(
@@ -293,38 +311,26 @@ impl Serializer for Writer {
         _: &'static str,
         _: usize,
     ) -> Result<Self::SerializeStructVariant, ToTupleError> {
-        self.refuse("an enum's variant with data", NESTED_ADVICE)
+        refuse("an enum's variant with data")
     }
 }
 
 /// The serialized parts of a sequence.
 enum SequenceParts {
     Fields(Vec<Field>),
-    Bytes {
-        index: usize,
-        what: &'static str,
-        bytes: Vec<u8>,
-    },
+    Bytes(Vec<u8>),
 }
 
 impl SequenceParts {
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), ToTupleError> {
         match self {
             Self::Fields(fields) => {
-                let writer = Writer::Field(fields.len());
-                fields.push(match value.serialize(writer)? {
-                    Written::Byte(byte) => byte.into(),
-                    Written::Field(field) => field,
-                    Written::Tuple(_) => return writer.refuse("nested", NESTED_ADVICE),
-                });
+                fields.push(to_field(fields.len(), value, quotes_strings::<T>)?)
             }
-            Self::Bytes { index, what, bytes } => {
-                let writer = Writer::Byte(*index);
-                match value.serialize(writer) {
-                    Ok(Written::Byte(byte)) => bytes.push(byte),
-                    Ok(_) | Err(_) => return writer.refuse(what, NESTED_ADVICE),
-                }
-            }
+            Self::Bytes(bytes) => match value.serialize(Writer::Byte)? {
+                Written::Byte(byte) => bytes.push(byte),
+                Written::Field(_) | Written::Tuple(_) => return refuse("nested"),
+            },
         }
         Ok(())
     }
@@ -332,7 +338,7 @@ impl SequenceParts {
     fn finish(self) -> Written {
         match self {
             Self::Fields(fields) => Written::Tuple(fields),
-            Self::Bytes { bytes, .. } => Written::Field(Field::Bytes(bytes)),
+            Self::Bytes(bytes) => Written::Field(Field::Bytes(bytes)),
         }
     }
 }
@@ -369,11 +375,22 @@ impl ser::SerializeStruct for SequenceParts {
         _: &'static str,
         value: &T,
     ) -> Result<(), ToTupleError> {
-        self.add(value)
+        self.add(value)?;
+        match self {
+            Self::Fields(fields) if fields.last().is_some_and(is_skipped) => {
+                Err(ToTupleError::Field {
+                    index: fields.len() - 1,
+                    reason: format!(
+                        "the text {SKIPPED:?} is reserved for the skipped fields of structs"
+                    ),
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
-    fn skip_field(&mut self, name: &'static str) -> Result<(), ToTupleError> {
-        Err(ToTupleError::LeftOut(name))
+    fn skip_field(&mut self, _: &'static str) -> Result<(), ToTupleError> {
+        self.add(SKIPPED)
     }
 
     fn end(self) -> Result<Written, ToTupleError> {
@@ -400,8 +417,6 @@ mod tests {
         #[derive(Serialize)]
         struct Meters(u32);
         let wrapped = serde_bytes::Bytes::new(b"c");
-        let tuple = to_tuple(&((-1i8, 2u8, 'x', "text", 0.5f32, true),));
-        assert!(tuple.is_err(), "nested");
         let tuple = to_tuple(&(
             -1i8,
             2u8,
@@ -449,48 +464,21 @@ mod tests {
 
     #[test]
     fn tuple_write_refusals_name_field_and_reason() {
-        #[derive(Serialize)]
-        struct Sparse {
-            #[serde(skip_serializing_if = "Option::is_none")]
-            hint: Option<u8>,
-        }
-        #[derive(Serialize)]
-        enum Shape {
-            Round(u8),
-        }
         for (found, message) in [
             (reason(17), "a single value is not a tuple"),
-            (reason(BTreeMap::from([("a", 1)])), "a map is not a tuple"),
+            (reason(Some((1, 2))), "an Option is not a tuple"),
             (
-                reason(("a", Some(1))),
-                "field 1 is an Option: a field always has a value",
-            ),
-            (reason(("a", 1, ())), "field 2 is a unit"),
-            (
-                reason((u128::MAX,)),
-                "field 0 is an integer out of range: integers range from i64::MIN",
+                reason(("a", vec![f64::NAN])),
+                "field 1: JSON has no number NaN",
             ),
             (
-                reason((i128::from(i64::MIN) - 1,)),
-                "field 0 is an integer out of range",
+                reason(("a", 1, Some(None::<u8>))),
+                "field 2: JSON cannot tell `Some(None)`",
             ),
             (
-                reason((0, vec!["a"])),
-                "field 1 is a sequence of something other than bytes",
+                reason((BTreeMap::from([((1, 2), 3)]),)),
+                "field 0: key must be a string",
             ),
-            (
-                reason((0, (1, 2))),
-                "field 1 is a tuple or an array of something other than bytes",
-            ),
-            (
-                reason((0, vec![vec![1u8]])),
-                "field 1 is a sequence of something other than bytes",
-            ),
-            (
-                reason((Shape::Round(1), 0)),
-                "field 0 is an enum's variant with data",
-            ),
-            (reason(Sparse { hint: None }), "skips its field hint"),
             (reason(vec![0u16; 65]), "65 fields, but at most 64"),
         ] {
             assert!(found.contains(message), "{found:?} should say {message:?}");

@@ -5,14 +5,12 @@
 //! all the same, because the shell and other languages want them so.
 
 mod compact;
-mod lossless;
 mod read;
 mod sorted;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-use std::any::type_name;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -20,7 +18,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::tuple::{Field, Tuple, from_tuple, to_simple_field, to_tuple};
+use crate::lossless;
+use crate::tuple::{Field, Tuple, from_tuple, is_untyped, to_simple_field, to_tuple};
 use sorted::Sorted;
 pub(crate) use stored::Value;
 
@@ -62,12 +61,6 @@ pub(crate) fn from_field<T: DeserializeOwned>(stored: &Field) -> Result<T, Strin
         return Ok(field);
     }
     read::read(Value::parse(stored)).map_err(|error| error.to_string())
-}
-
-/// Returns whether `T` is [`Field`], or a reference to it. Its name in serde would not do, because
-/// a program may have the same one.
-fn is_untyped<T: ?Sized>() -> bool {
-    type_name::<T>().trim_start_matches('&') == type_name::<Field>()
 }
 
 /// Returns a stored value as the shell and other languages get it.

@@ -9,6 +9,8 @@ use serde::{Deserialize, Deserializer};
 use serde_bytes::ByteBuf;
 use serde_json::json;
 
+use std::any::type_name;
+
 use super::*;
 use crate::tuple::tests::any_field;
 

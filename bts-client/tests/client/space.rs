@@ -394,12 +394,12 @@ async fn space_rd_all_and_tuples_of_any_type() {
         text::parse_template("(string, int, uint, float, bool)").expect("good");
     let listed = things.rd_all(&template).await.expect("a quorum");
     assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), written);
-    let wrong = things.take(template!["c"].of::<(u64,)>()).await;
+    let wrong = things.inp(template!["c"].of::<(u64,)>()).await;
     assert!(matches!(wrong, Err(Error::WrongType { tuple, .. }) if tuple.arity() == 1));
     let still = things.inp(template![?String]).await.expect("a quorum");
     assert_eq!(still, Some(("c".into(),)), "an unreadable tuple stays");
     assert!(matches!(
-        things.out((Some(1),)).await,
+        things.out((vec![f64::NAN],)).await,
         Err(Error::NotATuple(_))
     ));
     client.close().await;

@@ -11,7 +11,7 @@ use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Result};
 
 /// Fails if a part of the value would surely be lost in JSON.
-pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
+pub(crate) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
     if is_standard::<T>() {
         value.serialize(Check::Standard)
     } else {
@@ -20,7 +20,7 @@ pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
 }
 
 /// Returns whether a type and all its parameters belong to the standard library.
-fn is_standard<T: ?Sized>() -> bool {
+pub(crate) fn is_standard<T: ?Sized>() -> bool {
     let words = type_name::<T>().split(['<', '>', '(', ')', '[', ']', '&', ',', ';', ' ']);
     let mut paths = words.filter_map(|word| word.split_once("::"));
     paths.all(|(package, _)| matches!(package, "core" | "alloc" | "std"))
