@@ -88,9 +88,8 @@ pub(crate) struct Shared {
     pub(crate) sealed: Memo<SpaceName, bool>,
     /// The least place that the next task of this client may have in its queue.
     pub(crate) next_place: AtomicU64,
-    /// What this client could not read, each with its size limit and the state of its keyring at
-    /// that time.
-    pub(crate) unreadable: Memo<(Suspect, Limit, Option<[u8; 32]>), ()>,
+    /// What this client could not read.
+    pub(crate) unreadable: Memo<ReadAttempt, ()>,
     /// For each space and topic of a warning, the greatest number that the user has been told.
     pub(crate) warned: Memo<(SpaceName, &'static str), u64>,
     /// The hashes of the signatures of tasks that this client has made or verified, each with what
@@ -98,6 +97,9 @@ pub(crate) struct Shared {
     pub(crate) signatures: Arc<Memo<[u8; 32], ()>>,
     pub(crate) transfers: Transfers,
 }
+
+/// What a client has tried to read, with its size limit and the state of its keyring at that time.
+pub(crate) type ReadAttempt = (Suspect, Limit, Option<[u8; 32]>);
 
 /// The size limit of a reader, and the position of a field that it reads as a stream, whatever its
 /// size.

@@ -17,6 +17,7 @@ use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundVersion;
 use bts_core::rank;
+use bts_core::state::Scope;
 use bts_core::template::{Origin, Pattern};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
@@ -31,7 +32,7 @@ use crate::transfers::Progress;
 use crate::tuple::Tuple;
 
 /// How long a call that has waited in vain may take to undo its earlier steps.
-const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of changed entries that a listing reads at the same time.
 const READS_AT_ONCE: usize = 64;
@@ -53,8 +54,8 @@ pub(crate) struct Entries {
 pub(crate) enum TakeOutcome {
     /// Nothing matches.
     Absent,
-    /// The client has taken or replaced this entry.
-    Won(FoundVersion),
+    /// The client has taken this entry, or replaced it by a content with this hash.
+    Won(FoundVersion, Option<ContentHash>),
     /// The callback has declined this entry, so the client has not taken it.
     Declined(FoundVersion),
 }
@@ -185,7 +186,7 @@ impl Entries {
         }
     }
 
-    fn check_rights(&self, space: &SpaceName, rights: Rights) -> Result<(), Error> {
+    pub(crate) fn check_rights(&self, space: &SpaceName, rights: Rights) -> Result<(), Error> {
         let cluster = self.shared.cluster();
         let policy = cluster.configuration().policy();
         let me = self.shared.public_key();
@@ -254,7 +255,10 @@ impl Entries {
         };
         match self.run_write(op).await? {
             Outcome::None => Ok(TakeOutcome::Absent),
-            Outcome::Taken(found) | Outcome::Swapped(found, _) => Ok(TakeOutcome::Won(found)),
+            Outcome::Taken(found) => Ok(TakeOutcome::Won(found, None)),
+            Outcome::Swapped(found, hash) | Outcome::Claimed(found, hash) => {
+                Ok(TakeOutcome::Won(found, Some(hash)))
+            }
             Outcome::Declined(found) => Ok(TakeOutcome::Declined(found)),
             other => unexpected(&other),
         }
@@ -466,9 +470,7 @@ impl Entries {
         let belongs_here = |version: &FoundVersion| {
             let is_in_part =
                 after < Some(position(version)) && end.is_none_or(|end| position(version) <= end);
-            is_in_part
-                && template.matches(&version.tuple)
-                && template.origin.accepts(&version.id, version.author())
+            is_in_part && version.is_selected_by(&template)
         };
         found.extend(current.into_iter().flatten().filter(belongs_here));
         if found.len() > confirmed {
@@ -478,7 +480,7 @@ impl Entries {
     }
 
     /// Reads the current version of the entry to which `id` belongs, if it has this number of
-    /// fields. No other entry can hide it.
+    /// fields. The version may be in any state. No other entry can hide it.
     pub(crate) async fn find_entry(
         &self,
         id: &VersionId,
@@ -486,7 +488,8 @@ impl Entries {
     ) -> Result<Option<FoundVersion>, Error> {
         let any = Template::new(vec![Pattern::Any; arity]);
         let entry = Origin::Entry(Box::new(id.at(0)));
-        self.find(any.with_origin(entry), false).await
+        self.find(any.with_origin(entry).with_scope(Scope::All), false)
+            .await
     }
 
     /// Runs a write that must not be interrupted, and waits for it until the timeout. `write` gets

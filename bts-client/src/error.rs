@@ -41,7 +41,8 @@ use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 /// A search for one matching tuple fails like a [read](#reads), or with one of these errors. The
 /// tuple stays in the space.
 ///
-/// - [`WrongType`](Self::WrongType) if the match does not have the type of the query.
+/// - [`WrongType`](Self::WrongType) if no match has the type of the query. A search that waits
+///   logs a warning and keeps waiting, and returns this error instead of a timeout.
 /// - [`BadValue`](Self::BadValue) if the template names the value of a large or hidden field, and
 ///   the candidates differ only in that field. Use a wildcard there.
 /// - [`Contended`](Self::Contended) if skipping unreadable tuples uses up the timeout.
@@ -191,8 +192,8 @@ pub enum Error {
     /// had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
-    /// A [`Lease`](crate::Lease) was not renewed in time, or a process with the same client key
-    /// replaced it. Another client may hold it now.
+    /// A [`Lease`](crate::Lease) or a [`Claim`](crate::Claim) was not renewed in time, or a process
+    /// with the same client key replaced it. Another client may hold it now.
     #[error(
         "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
     )]
@@ -425,6 +426,34 @@ impl Error {
             | Self::NotSubmitter { .. }
             | Self::ClaimLost { .. } => {}
             _ => return Self::Incomplete(Box::new(self)),
+        }
+        self
+    }
+
+    /// Converts the timeout of a wait for the other users of `name`.
+    pub(crate) fn after_waiting_for(self, name: impl FnOnce() -> String) -> Self {
+        match self {
+            Self::Timeout {
+                after,
+                answers,
+                effect: Effect::None,
+            } if answers.refused.is_empty() => Self::WaitedTooLong {
+                name: name(),
+                after,
+            },
+            other => other,
+        }
+    }
+
+    /// Returns the same error with [`Effect::None`], for a caller whose writes nobody can ever see.
+    /// [`Excluded`](Self::Excluded) and [`Forgotten`](Self::Forgotten) keep their effect.
+    pub(crate) fn without_effect(mut self) -> Self {
+        match &mut self {
+            Self::NoQuorum { effect, .. }
+            | Self::Timeout { effect, .. }
+            | Self::ClosedDuringOperation(effect) => *effect = Effect::None,
+            Self::Incomplete(reason) => return Self::clone(reason),
+            _ => {}
         }
         self
     }

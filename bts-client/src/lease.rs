@@ -29,7 +29,7 @@ use crate::error::Error;
 use crate::shutdown::ShutdownGuard;
 
 /// Number of renewals within one TTL.
-const RENEWALS: u32 = 4;
+pub(crate) const RENEWALS: u32 = 4;
 /// Timers stop while the computer is suspended, so the renewal also reads the clock at this
 /// interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);

@@ -121,7 +121,9 @@ pub use large::transfer::FileUsage;
 pub use lease::Lease;
 #[cfg(feature = "seal")]
 pub use space::Sealed;
-pub use space::{Event, Mode, Plain, SIZE_LIMIT, Space, Streamed, TupleId};
+pub use space::{
+    COMMIT_TUPLES_MAX, Claim, Event, Mode, Plain, SIZE_LIMIT, Space, Streamed, TupleId,
+};
 pub use spaces::SpaceInfo;
 pub use stream::ResultStream;
 pub use template::{Authored, Query, Template, TypedTemplate};

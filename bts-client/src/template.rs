@@ -156,8 +156,8 @@ impl<T> TypedTemplate<T> {
         }
     }
 
-    /// Selects another type for the matches. If a matching tuple does not have this type, the
-    /// operation ends with [`Error::WrongType`], and the tuple stays in the space.
+    /// Selects another type for the matches. A search for one tuple skips the matches that do not
+    /// have this type, and leaves them in the space. See [`Error::WrongType`].
     ///
     /// [`Error::WrongType`]: crate::Error::WrongType
     ///

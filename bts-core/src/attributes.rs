@@ -6,6 +6,7 @@ use crate::configuration::Policy;
 use crate::expiry::{Expiry, Patch};
 use crate::ids::{PublicKey, SpaceName};
 use crate::rank::Rank;
+use crate::state::State;
 
 /// The access lists and the expiry of a content. A list that is `None` excludes nobody. Clients
 /// also need the rights that the policy gives for the space.
@@ -15,9 +16,8 @@ pub struct Attributes {
     pub take: Option<Vec<PublicKey>>,
     /// When the replicas remove the content, regardless of `take`.
     pub expiry: Option<Expiry>,
-    /// Whether the signer only passes on a tuple that another client may have chosen. Readers then
-    /// get no author (R-4.3b).
-    pub is_anonymous: bool,
+    /// Which templates see the content, and whether it has an author.
+    pub state: State,
     /// What replaces the content when it expires. Without a patch, the content is removed.
     pub patch: Option<Box<Patch>>,
     /// Where the content stands among the matches of a template.
@@ -31,7 +31,7 @@ impl Attributes {
         read: None,
         take: Some(Vec::new()),
         expiry: None,
-        is_anonymous: false,
+        state: State::Free,
         patch: None,
         rank: None,
     };
@@ -45,7 +45,7 @@ impl Attributes {
     }
 
     pub(crate) fn are_anonymous(attributes: Option<&Self>) -> bool {
-        attributes.is_some_and(|attributes| attributes.is_anonymous)
+        State::of(attributes).is_anonymous()
     }
 
     /// Returns whether a content is a *lease*: only its author may take it, and it disappears soon
@@ -66,6 +66,13 @@ impl Attributes {
 
     pub fn is_permanent(&self) -> bool {
         self.read.is_none() && self.take == Self::PERMANENT.take && self.expiry.is_none()
+    }
+}
+
+impl State {
+    /// Returns the state of a content with these attributes.
+    pub fn of(attributes: Option<&Attributes>) -> &Self {
+        attributes.map_or(&Self::Free, |attributes| &attributes.state)
     }
 }
 

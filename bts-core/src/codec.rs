@@ -13,7 +13,7 @@ use crate::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 
 /// The version of stored data: of data directories, backups and evidence. Raise it when an older
 /// program would misread them (docs/compatibility.md).
-pub const DATA_VERSION: u16 = 24;
+pub const DATA_VERSION: u16 = 25;
 
 /// The reason why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use crate::codec::DecodeError;
 use crate::ids::{PublicKey, ReplicaId};
-use crate::limits::{ACCESS_KEYS_MAX, PATCH_BYTES_MAX};
+use crate::limits::{ACCESS_KEYS_MAX, NOTE_BYTES_MAX, PATCH_BYTES_MAX};
 
 /// The reason why a received message does not verify.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -96,4 +96,8 @@ pub enum Malformed {
     PatchTooLong(usize),
     #[error("a key cannot have a patch, because its expiry deletes it")]
     KeyWithPatch,
+    #[error(
+        "only tuples can be hidden: a claim needs a swap, a patch and a short TTL, a staged tuple needs a parent, and a note has at most {NOTE_BYTES_MAX} bytes"
+    )]
+    BadState,
 }

@@ -27,6 +27,7 @@ pub mod reconfiguration;
 pub mod replica;
 pub mod replicator;
 mod slow_replicas;
+pub mod state;
 pub mod supervisor;
 pub mod template;
 pub mod time;

@@ -15,6 +15,8 @@ pub const FIELDS_MAX: usize = 64;
 pub const TUPLE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum length of the encoded fields of a patch, with their positions, in bytes.
 pub const PATCH_BYTES_MAX: usize = 4096;
+/// Maximum length of the note in a commit record, in bytes.
+pub const NOTE_BYTES_MAX: usize = 4096;
 /// Maximum number of client keys in an access list.
 pub const ACCESS_KEYS_MAX: usize = 64;
 /// Maximum length of a Merkle path. One signature covers at most 2^32 messages.
@@ -199,7 +201,7 @@ const _: () = assert!(PAGE_GROUPS_MAX * CONTENT_OVERHEAD_BYTES as usize <= REPLY
 /// prepared certificate with `n` votes, and two take requests of the largest size, in the longest
 /// encoding that the format allows.
 const PROPOSE_BYTES_MAX: usize = REPLICAS_MAX
-    * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + PATCH_BYTES_MAX + 40 * 1024)
+    * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + PATCH_BYTES_MAX + NOTE_BYTES_MAX + 40 * 1024)
         + REPLICAS_MAX * 1200);
 const _: () = assert!(PROPOSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 /// The longest list of contents in a message of anti-entropy. An id has a space, a public key and

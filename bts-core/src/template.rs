@@ -7,6 +7,7 @@ use crate::codec;
 use crate::ids::{PublicKey, VersionId};
 use crate::invalid::Malformed;
 use crate::limits::FIELDS_MAX;
+use crate::state::{Scope, State};
 use crate::tuple::{Field, FieldType, Tuple, TupleError, check_size};
 
 /// The condition on one field of a tuple.
@@ -44,17 +45,19 @@ pub enum Origin {
     Entry(Box<VersionId>),
 }
 
-/// Where a content comes from.
+/// Where a content comes from, and the narrowest scope that sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Provenance {
     pub(crate) id: VersionId,
     pub(crate) author: Option<PublicKey>,
+    pub(crate) scope: Scope,
 }
 
 impl Provenance {
     pub(crate) fn new(id: VersionId, signer: PublicKey, attributes: Option<&Attributes>) -> Self {
         let author = (!Attributes::are_anonymous(attributes)).then_some(signer);
-        Self { id, author }
+        let scope = State::of(attributes).scope();
+        Self { id, author, scope }
     }
 }
 
@@ -70,7 +73,7 @@ impl Origin {
     }
 }
 
-/// A list of patterns, and an origin. It matches a tuple of the same length if each field fulfils
+/// A list of patterns. It matches a tuple of the same length if each field fulfils
 /// its pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Template {
@@ -78,6 +81,8 @@ pub struct Template {
     pub patterns: Vec<Pattern>,
     #[doc(hidden)] // `bts-client` exports this type, and only its own code chooses an origin
     pub origin: Origin,
+    #[doc(hidden)]
+    pub scope: Scope,
 }
 
 impl Template {
@@ -86,6 +91,7 @@ impl Template {
         Self {
             patterns,
             origin: Origin::Any,
+            scope: Scope::Visible,
         }
     }
 
@@ -94,6 +100,13 @@ impl Template {
     #[must_use]
     pub fn with_origin(self, origin: Origin) -> Self {
         Self { origin, ..self }
+    }
+
+    /// Returns the same template for the versions in this scope.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_scope(self, scope: Scope) -> Self {
+        Self { scope, ..self }
     }
 
     pub fn patterns(&self) -> &[Pattern] {
@@ -111,9 +124,11 @@ impl Template {
         self.arity() == tuple.arity() && pairs.all(|(pattern, field)| pattern.accepts(field))
     }
 
-    /// Returns whether a content fulfils the patterns and the origin.
+    /// Returns whether a content fulfils the patterns, the origin and the scope.
     pub(crate) fn selects(&self, tuple: &Tuple, from: &Provenance) -> bool {
-        self.origin.accepts(&from.id, from.author) && self.matches(tuple)
+        from.scope <= self.scope
+            && self.origin.accepts(&from.id, from.author)
+            && self.matches(tuple)
     }
 
     /// Checks the limits on the number of fields and on the encoded length.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
 use bts_core::codec;
 use bts_core::ids::{ReplicaId, Session};
-use bts_core::message::{ClientRequest, FoundVersion, Refused, Reply, ReplyBody};
+use bts_core::message::{ClientRequest, Refused, Reply, ReplyBody};
 use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -225,7 +225,7 @@ impl Driver {
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
-            Command::PutBack(taken) => self.put_back(taken),
+            Command::PutBack(op) => self.input(Input::Background(op)),
             Command::Explain(work, after, answer) => {
                 let step = self
                     .calls
@@ -525,15 +525,12 @@ impl Driver {
         let Some(waiting) = self.remove_call(handle, &ended) else {
             return;
         };
-        if let Err(Completion::Outcome(Outcome::Taken(taken))) = waiting.answer.send(ended) {
-            self.put_back(taken);
+        // `space/take.rs` lists the other cases in which a tuple goes back.
+        if let Err(Completion::Outcome(undelivered)) = waiting.answer.send(ended)
+            && let Some(op) = Op::put_back(undelivered)
+        {
+            self.input(Input::Background(op));
         }
-    }
-
-    /// Writes a taken tuple again, because its caller dropped the future before it received the
-    /// tuple. `space/take.rs` lists the other cases in which a tuple goes back.
-    fn put_back(&mut self, taken: FoundVersion) {
-        self.input(Input::Background(Op::put_back(taken)));
     }
 
     fn remove_call(&mut self, handle: Handle, ended: &Completion) -> Option<Waiting> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
 use bts_core::ids::ReplicaId;
-use bts_core::message::{FoundVersion, Refused};
+use bts_core::message::Refused;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::calls::CallState;
@@ -24,8 +24,9 @@ pub(crate) enum Command {
     Cancel(Handle),
     /// Confirms that the caller has consumed this many events of a watch.
     Consumed(Handle, usize),
-    /// Puts a tuple back, because the caller dropped the future before it received the tuple.
-    PutBack(FoundVersion),
+    /// Runs an operation that puts a tuple back, because the caller dropped the future before it
+    /// received the tuple.
+    PutBack(Op),
     /// Asks why work in the background has not ended within this time. The work continues.
     Explain(CallState, Duration, oneshot::Sender<Overdue>),
     /// Waits for the connections to a quorum, at most for the time `within`, or for `in_a_pause`
@@ -211,11 +212,13 @@ impl Drop for Operation {
         // be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Completion::Outcome(Outcome::Taken(found))) => Command::PutBack(found),
-            Ok(_) => return,
-            Err(_) => Command::Cancel(self.handle),
+            Ok(Completion::Outcome(undelivered)) => Op::put_back(undelivered).map(Command::PutBack),
+            Ok(_) => None,
+            Err(_) => Some(Command::Cancel(self.handle)),
         };
-        let _ = self.commands.send(command);
+        if let Some(command) = command {
+            let _ = self.commands.send(command);
+        }
     }
 }
 
@@ -224,6 +227,8 @@ mod tests {
     use bts_core::client::TakeCallback;
     use bts_core::content::Attributes;
     use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
+    use bts_core::message::FoundVersion;
+    use bts_core::state::State;
     use bts_core::template::Template;
     use bts_core::tuple::Tuple;
     use tokio::sync::mpsc::error::TryRecvError;
@@ -299,14 +304,15 @@ mod tests {
         assert!(answer.send(found()).is_ok());
         drop(call);
         match commands.try_recv() {
-            Ok(Command::PutBack(taken)) => {
+            Ok(Command::PutBack(Op::Out { space, new })) => {
+                assert_eq!((space.as_str(), new.tuple.arity()), ("jobs", 1));
+                let state = State::Anonymous { deliveries: 0 };
                 assert_eq!(
-                    (taken.id.space().as_str(), taken.tuple.arity()),
-                    ("jobs", 1)
-                );
-                assert_eq!(
-                    taken.attributes,
-                    Some(attributes()),
+                    new.attributes,
+                    Some(Attributes {
+                        state,
+                        ..attributes()
+                    }),
                     "the access lists are unchanged"
                 );
             }

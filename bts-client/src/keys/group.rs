@@ -17,7 +17,7 @@ use crate::calls::{self, CallState};
 use crate::combining::{Queue, Queues};
 use crate::config::Timeout;
 use crate::entries::{Entries, Rights};
-use crate::error::{Effect, Error};
+use crate::error::Error;
 use crate::lease::Lease;
 use crate::template::Authored;
 use crate::value::{from_field, to_field};
@@ -197,17 +197,7 @@ impl KeyGroup {
 
     /// Converts the timeout of a wait for other clients.
     pub(super) fn after_waiting(&self, error: Error) -> Error {
-        match error {
-            Error::Timeout {
-                after,
-                answers,
-                effect: Effect::None,
-            } if answers.refused.is_empty() => {
-                let name = self.describe();
-                Error::WaitedTooLong { name, after }
-            }
-            other => other,
-        }
+        error.after_waiting_for(|| self.describe())
     }
 
     /// Converts the timeout of a write that has lost to other clients.

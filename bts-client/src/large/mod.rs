@@ -245,7 +245,20 @@ pub(crate) async fn write(
     if uploads.is_empty() {
         return Ok(entries.write(new).await?.0);
     }
-    write_through_placeholder(entries, uploads, |entry| (new, entry.next())).await
+    let written = write_through_placeholder(entries, uploads, |entry| (new, entry.next()));
+    Ok(written.await?.0)
+}
+
+/// Works like [`write`], but the files stay as long as the version that reveals this staged tuple.
+pub(crate) async fn write_staged(
+    entries: &Entries,
+    new: NewTuple,
+    uploads: Vec<Upload>,
+) -> Result<(VersionId, ContentHash), Error> {
+    if uploads.is_empty() {
+        return entries.write(new).await;
+    }
+    write_through_placeholder(entries, uploads, |entry| (new, entry.next().next())).await
 }
 
 /// Works like [`write`], but the files stay as long as the entry, because the steps of a task keep
@@ -259,7 +272,7 @@ pub(crate) async fn write_task(
         return Ok(entries.write_draft(draft).await?.0);
     }
     let finish = |entry: &VersionId| ((draft.finish)(entry), entry.at(u64::MAX));
-    write_through_placeholder(entries, uploads, finish).await
+    Ok(write_through_placeholder(entries, uploads, finish).await?.0)
 }
 
 /// The anchors need a parent before the tuple exists. So a placeholder creates the entry, and
@@ -269,7 +282,7 @@ async fn write_through_placeholder(
     entries: &Entries,
     uploads: Vec<Upload>,
     finish: impl FnOnce(&VersionId) -> (NewTuple, VersionId),
-) -> Result<VersionId, Error> {
+) -> Result<(VersionId, ContentHash), Error> {
     let me = Some(vec![entries.shared.public_key()]);
     let options = WriteOptions {
         access: Access {
@@ -281,15 +294,13 @@ async fn write_through_placeholder(
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
     let (new, parent) = finish(&id);
-    if Box::pin(swap(entries, &id, hash, new, uploads, parent)).await? {
-        Ok(id.next())
-    } else {
-        Err(Error::UploadStalled)
-    }
+    let written = Box::pin(swap(entries, &id, hash, new, uploads, parent)).await?;
+    Ok((id.next(), written.ok_or(Error::UploadStalled)?))
 }
 
 /// Replaces a version by a tuple that refers to these uploads. Their files then stay until the
-/// version `parent` is removed. Returns false if another client was faster.
+/// version `parent` is removed. Returns the hash of the tuple, or `None` if another client was
+/// faster.
 pub(crate) async fn swap(
     entries: &Entries,
     id: &VersionId,
@@ -297,16 +308,13 @@ pub(crate) async fn swap(
     new: NewTuple,
     uploads: Vec<Upload>,
     parent: VersionId,
-) -> Result<bool, Error> {
+) -> Result<Option<ContentHash>, Error> {
     let attached = attach_all(uploads, &parent).await?;
-    let has_won = entries
-        .compare_and_swap(id, hash, Some(new))
-        .await?
-        .is_some();
-    if !has_won {
+    let written = entries.compare_and_swap(id, hash, Some(new)).await?;
+    if written.is_none() {
         Box::pin(stream::iter(attached).for_each(Attached::discard)).await;
     }
-    Ok(has_won)
+    Ok(written)
 }
 
 /// Keeps these files until this version of an entry is removed.

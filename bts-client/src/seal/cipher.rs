@@ -114,7 +114,10 @@ impl Cipher<'_> {
             }
         }
         stored.push(Pattern::Typed(FieldType::Bytes));
-        Ok(Template::new(stored).with_origin(template.origin.clone()))
+        Ok(Template {
+            patterns: stored,
+            ..template.clone()
+        })
     }
 
     /// Returns the tuple, unless it was altered, or was not sealed by this author with one of the

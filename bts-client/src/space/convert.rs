@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 
+use super::encoding::Encoding;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::template::Query;
@@ -26,6 +27,14 @@ pub(super) fn read_tuple<Q: Query>(
         tuple: tuple.clone(),
         source,
     })
+}
+
+/// Fails with [`Error::WrongType`] unless a decoded tuple has the caller's type.
+pub(super) type TypeCheck = fn(&FoundVersion) -> Result<(), Error>;
+
+/// The [`TypeCheck`] of a query.
+pub(super) fn check_type<Q: Query>(found: &FoundVersion) -> Result<(), Error> {
+    read_tuple::<Q>(&found.tuple, found.author()).map(drop)
 }
 
 /// Why the caller's code cannot use a tuple. The operation then declines the tuple, so that nothing
@@ -51,6 +60,18 @@ impl CallbackFailure {
         };
         *lock(&self.0) = failure;
         value
+    }
+
+    /// Returns whether a stored tuple needs no decoding, and has the caller's type.
+    pub(super) fn accepts(
+        &self,
+        found: &FoundVersion,
+        encoding: &Encoding,
+        check_type: TypeCheck,
+    ) -> bool {
+        let is_plain = encoding.leaves_unchanged(&found.tuple);
+        self.catch(|| is_plain.then(|| check_type(found)).transpose())
+            .is_some()
     }
 
     /// Returns the error of the last attempt, or resumes its panic.

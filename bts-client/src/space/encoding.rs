@@ -5,17 +5,15 @@
 //! The futures of these rare steps are boxed. Otherwise the futures of all operations would be
 //! large, and could overflow the stack.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
-use futures_util::TryStreamExt;
 use tokio::time::Instant;
 
 use super::{Mode, Space};
-use crate::client::Suspect;
+use crate::client::{ReadAttempt, Suspect};
 use crate::config::Timeout;
 use crate::error::{Error, Unusable};
 use crate::large::reference::{Reference, has_foreign_reference, is_reference};
@@ -28,7 +26,6 @@ use crate::seal::keyring::Keyring;
 use crate::seal::update_keyring;
 use crate::template::Template;
 use crate::tuple::{Field, Tuple};
-use crate::watch::{Watch, WatchOptions};
 
 /// How a handle converts the tuples of the caller to those that replicas store.
 #[derive(Clone, Debug)]
@@ -83,87 +80,6 @@ impl<M: Mode> Space<M> {
         large::write(&self.entries, new, uploads).await
     }
 
-    pub(super) async fn find_and_decode(
-        &self,
-        template: Template,
-        wait: bool,
-    ) -> Result<Option<FoundVersion>, Error> {
-        match self
-            .entries
-            .find(self.encode_template(&template)?, wait)
-            .await?
-        {
-            Some(found) if self.encoding.leaves_unchanged(&found.tuple) => Ok(Some(found)),
-            Some(found) => Box::pin(self.decode_any(found, &template, wait, false)).await,
-            None => Ok(None),
-        }
-    }
-
-    /// Decodes a match that the replicas have chosen. If it cannot be read, searches another one,
-    /// because otherwise one malicious tuple could hide all others. With `to_take`, the other one
-    /// is a tuple that this client may take.
-    pub(super) async fn decode_any(
-        &self,
-        found: FoundVersion,
-        template: &Template,
-        wait: bool,
-        to_take: bool,
-    ) -> Result<Option<FoundVersion>, Error> {
-        let began = Instant::now();
-        let first_readable = || self.first_readable(template, to_take, began, wait);
-        match self.decode_or_skip(found, template).await {
-            Ok(None) => {}
-            Err(mismatch @ Error::BadValue { .. }) => {
-                return first_readable().await?.ok_or(mismatch).map(Some);
-            }
-            decoded => return decoded,
-        }
-        let mut watch = None;
-        loop {
-            if let Some(found) = first_readable().await? {
-                return Ok(Some(found));
-            }
-            self.check_member().await?;
-            match &mut watch {
-                _ if !wait => return Ok(None),
-                // A match may arrive before the watch starts, so the client lists again.
-                None => {
-                    let stored = self.encode_template(template)?;
-                    watch =
-                        Some(Watch::start(&self.entries, stored, WatchOptions::default()).await?);
-                }
-                Some(watch) => {
-                    watch.next().await?;
-                    while watch.has_event() {
-                        watch.next().await?;
-                    }
-                    self.entries.note_wait();
-                }
-            }
-        }
-    }
-
-    async fn first_readable(
-        &self,
-        template: &Template,
-        to_take: bool,
-        began: Instant,
-        wait: bool,
-    ) -> Result<Option<FoundVersion>, Error> {
-        let mut all = pin!(self.entries.list(self.encode_template(template)?));
-        while let Some(found) = all.try_next().await? {
-            self.check_timeout(began, wait)?;
-            if to_take && !self.entries.may_take(&found) {
-                continue;
-            }
-            match self.decode_or_skip(found, template).await {
-                Ok(None) | Err(Error::BadValue { .. }) => {}
-                decoded => return decoded,
-            }
-        }
-        Ok(None)
-    }
-
     /// Fails if an operation of several steps has used up its time.
     pub(super) fn check_timeout(&self, began: Instant, wait: bool) -> Result<(), Error> {
         let after = match self.entries.timeout {
@@ -207,17 +123,7 @@ impl<M: Mode> Space<M> {
             .into_iter()
             .chain(uploads)
             .collect();
-        let limit = (self.size_limit(), self.streamed);
-        let attempt = |suspect: &Suspect| match &self.encoding {
-            Encoding::Raw | Encoding::Plain => (*suspect, limit, None),
-            #[cfg(feature = "seal")]
-            Encoding::Sealed(keyring) => (*suspect, limit, Some(keyring.last_hash())),
-        };
-        let unreadable = &self.entries.shared.unreadable;
-        if suspects
-            .iter()
-            .any(|suspect| unreadable.get(&attempt(suspect)).is_some())
-        {
+        if suspects.iter().any(|suspect| self.is_skipped(*suspect)) {
             return Ok(None);
         }
         let signer = found.signer;
@@ -238,13 +144,33 @@ impl<M: Mode> Space<M> {
         } else {
             suspects.len()
         };
-        suspects[..blamed]
-            .iter()
-            .for_each(|suspect| unreadable.set(attempt(suspect), ()));
+        self.skip(&suspects[..blamed], signer, &defect);
+        Ok(None)
+    }
+
+    /// Remembers that this handle cannot read a tuple, and logs a warning.
+    pub(super) fn skip(&self, suspects: &[Suspect], signer: PublicKey, defect: &Defect) {
+        let unreadable = &self.entries.shared.unreadable;
+        for suspect in suspects {
+            unreadable.set(self.attempt_at(*suspect), ());
+        }
         let reason = defect.to_string();
         let error = Error::Unreadable { signer, reason };
         tracing::warn!("{error}. Operations skip it, and `bts purge` removes damaged tuples");
-        Ok(None)
+    }
+
+    pub(super) fn is_skipped(&self, suspect: Suspect) -> bool {
+        let unreadable = &self.entries.shared.unreadable;
+        unreadable.get(&self.attempt_at(suspect)).is_some()
+    }
+
+    fn attempt_at(&self, suspect: Suspect) -> ReadAttempt {
+        let limit = (self.size_limit(), self.streamed);
+        match &self.encoding {
+            Encoding::Raw | Encoding::Plain => (suspect, limit, None),
+            #[cfg(feature = "seal")]
+            Encoding::Sealed(keyring) => (suspect, limit, Some(keyring.last_hash())),
+        }
     }
 
     /// Returns the tuple that replicas store, and the uploads of the values that it refers to.
@@ -396,6 +322,22 @@ impl<M: Mode> Space<M> {
         signer: PublicKey,
         template: &Template,
     ) -> Result<Decoded, Error> {
+        match self.decode_stored(id, stored, signer).await? {
+            // Replicas cannot match hidden fields or large values, so the client does.
+            Decoded::Tuple(tuple) if !template.matches(&tuple) => Err(Error::BadValue {
+                name: "a hidden or large field".into(),
+                reason: "it does not match the template, which replicas cannot check: use a wildcard for this field".into(),
+            }),
+            decoded => Ok(decoded),
+        }
+    }
+
+    pub(super) async fn decode_stored(
+        &self,
+        id: &VersionId,
+        stored: Tuple,
+        signer: PublicKey,
+    ) -> Result<Decoded, Error> {
         if self.encoding.leaves_unchanged(&stored) {
             return Ok(Decoded::Tuple(stored));
         }
@@ -429,14 +371,6 @@ impl<M: Mode> Space<M> {
                 Decoded::Unreadable(defect)
             });
         }
-        // Replicas cannot match hidden fields or large values, so the client does.
-        if template.matches(&tuple) {
-            Ok(Decoded::Tuple(tuple))
-        } else {
-            Err(Error::BadValue {
-                name: "a hidden or large field".into(),
-                reason: "it does not match the template, which replicas cannot check: use a wildcard for this field".into(),
-            })
-        }
+        Ok(Decoded::Tuple(tuple))
     }
 }

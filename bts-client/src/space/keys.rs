@@ -1,7 +1,5 @@
 //! The methods that return leases, keys, and the primitives that are built on keys.
 
-use std::time::Duration;
-
 use serde::Serialize;
 
 use super::Space;
@@ -115,15 +113,6 @@ impl Space {
     /// ```
     pub fn election(&self, name: &str) -> Election {
         Election::new(&self.entries, name)
-    }
-
-    /// Returns the same space with another TTL for leases. The TTL is clamped to [`Lease::TTL_MIN`]
-    /// and [`Lease::TTL_MAX`].
-    #[must_use]
-    pub fn with_lease_ttl(&self, ttl: Duration) -> Self {
-        let mut space = self.clone();
-        space.entries.lease_ttl = Some(ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX));
-        space
     }
 
     /// Writes a tuple that stays in the space while the returned [`Lease`] is held, for example to

@@ -2,12 +2,14 @@
 //! that replicas store.
 
 mod batch;
+mod claim;
 mod convert;
 mod encoding;
 mod keys;
 mod own;
 #[cfg(feature = "seal")]
 mod sealed;
+mod search;
 mod streams;
 mod take;
 
@@ -22,6 +24,7 @@ use std::time::Duration;
 use bts_core::ids::{SpaceName, VersionId};
 use serde::Serialize;
 
+pub use claim::{COMMIT_TUPLES_MAX, Claim};
 pub use watch::Event;
 
 use crate::access::{Access, WriteOptions};
@@ -30,6 +33,7 @@ use crate::client::Client;
 use crate::config::Timeout;
 use crate::entries::Entries;
 use crate::error::Error;
+use crate::lease::Lease;
 use crate::template::Query;
 use crate::tuple::to_tuple;
 use convert::read;
@@ -49,6 +53,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// | [`take`](Self::take) | `in` | takes a matching tuple, waiting for one |
 /// | [`swapp`](Self::swapp) | | replaces a matching tuple, if there is one |
 /// | [`swap`](Self::swap) | | replaces a matching tuple, waiting for one |
+/// | [`claim`](Self::claim) | | hides a matching tuple until a commit replaces it, or its holder dies |
+/// | [`wait_none`](Self::wait_none) | | waits until no tuple matches, including claimed ones |
 /// | [`rd_all`](Self::rd_all) | | reads all matching tuples |
 /// | [`rd_all_stream`](Self::rd_all_stream) | | reads all matching tuples, as a stream |
 /// | [`count`](Self::count) | | counts the matching tuples |
@@ -58,8 +64,9 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 ///
 /// Linda's `in` is called `take`, because `in` is a keyword in Rust.
 ///
-/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take), [`swap`](Self::swap) and watches wait for a
-/// match for as long as a quorum can be reached. The other operations in the table fail after the
+/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take), [`swap`](Self::swap),
+/// [`claim`](Self::claim), [`wait_none`](Self::wait_none) and watches wait
+/// for as long as a quorum can be reached. The other operations in the table fail after the
 /// timeout in the client's settings. [`with_timeout`] also limits the wait for a match, and
 /// [`without_timeout`] removes all limits.
 ///
@@ -241,6 +248,15 @@ impl<M: Mode> Space<M> {
         space
     }
 
+    /// Returns the same space with another TTL for leases and claims. The TTL is clamped to [`Lease::TTL_MIN`]
+    /// and [`Lease::TTL_MAX`].
+    #[must_use]
+    pub fn with_lease_ttl(&self, ttl: Duration) -> Self {
+        let mut space = self.clone();
+        space.entries.lease_ttl = Some(ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX));
+        space
+    }
+
     /// Returns the same space with a limit on the size of the large values in one tuple. The limit
     /// also applies to all large tuples of one `rd_all` together. The default is 1 GiB. The limit
     /// keeps a malicious writer from filling the memory of readers.
@@ -328,7 +344,7 @@ impl<M: Mode> Space<M> {
     ///
     /// Dropping the future has no effect.
     pub async fn rdp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
-        let found = calls::run(self.find_and_decode(query.template(), false)).await?;
+        let found = calls::run(self.find_and_decode::<Q>(query.template(), false)).await?;
         found.map(read::<Q>).transpose()
     }
 
@@ -344,7 +360,7 @@ impl<M: Mode> Space<M> {
     /// Dropping the future has no effect.
     pub async fn rd<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(
-            calls::run(self.find_and_decode(query.template(), true)).await?,
+            calls::run(self.find_and_decode::<Q>(query.template(), true)).await?,
         ))
     }
 
@@ -367,7 +383,8 @@ impl<M: Mode> Space<M> {
     }
 
     /// Takes a matching tuple, waiting for one. No other take gets this tuple. If the process
-    /// crashes during the call, one tuple may be lost.
+    /// crashes during the call or before it has used the tuple, the tuple is lost.
+    /// [`claim`](Self::claim) loses nothing.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -391,8 +408,8 @@ impl<M: Mode> Space<M> {
     }
 
     /// Replaces a matching tuple by another one in a single atomic step, waiting for a match.
-    /// Returns the old tuple. For example, a worker can mark a task as claimed, so that the task
-    /// stays in the space if the worker crashes.
+    /// Returns the old tuple. For example, a swap can increment a counter without losing a
+    /// concurrent increment.
     ///
     /// The function gets the matching tuple and returns the tuple that replaces it. If another
     /// client takes the tuple first, the function is called again with another match. The function

@@ -1,6 +1,6 @@
 //! Frees everything that a client key is charged for in a space.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -11,9 +11,11 @@ use bts_core::ids::VersionId;
 use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundVersion;
+use bts_core::state::{Scope, State};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Space;
+use super::claim::parent_for_claim_of;
 use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
@@ -27,8 +29,8 @@ const REMOVALS_AT_ONCE: usize = 64;
 impl Space {
     /// Removes all tuples, tasks, results and large values that this client key has written last,
     /// and deletes the values of such keys. Tasks that others have written since lose this client's
-    /// files. Permanent data stays, and so do locks and other leases, on which running processes
-    /// may rely. Returns the number of removed items.
+    /// files. Permanent data stays, and so do locks, other leases and claims, on which running processes
+    /// may rely. The tuples of others that this client has claimed and returned also stay. Returns the number of removed items.
     ///
     /// Use this if [`Client::spaces`](crate::Client::spaces) shows that the space fills the
     /// client's quota. The call needs the rights to read and to take, and reads the whole space.
@@ -48,19 +50,21 @@ impl Space {
             // The anchors come first, because the listing of tuples may lack the tuple of a later
             // upload.
             let anchors = of(name.files());
-            let mut parents = HashMap::new();
+            let mut listed = HashSet::new();
+            // The version of each parent's entry, with its signer.
+            let mut current = HashMap::new();
             let mut all = pin!(
                 anchors.list_including_partial(Template::new(vec![Pattern::Any; Anchor::FIELDS]))
             );
             while let Some(anchor) = all.try_next().await? {
-                let parent = parent_of(&anchor).filter(|_| anchor.signer == me);
-                parents.extend(parent.map(|parent| (parent, false)));
+                if let Some(parent) = parent_of(&anchor).filter(|_| anchor.signer == me) {
+                    current.insert(parent.at(0), None);
+                    listed.insert(anchor.id);
+                }
             }
             let note_uploads = |found: &FoundVersion| {
-                // Only this client's own data keeps a file. Otherwise another client could keep it
-                // for good, by a swap.
-                if let Some(is_needed) = parents.get_mut(&found.id.at(0)) {
-                    *is_needed = found.signer == me;
+                if let Some(version) = current.get_mut(&found.id.at(0)) {
+                    *version = Some((found.id.clone(), found.signer));
                 }
                 false
             };
@@ -71,9 +75,17 @@ impl Space {
                     .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
             };
             let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
+            // Only this client's own data keeps a file, or its claim that may still win. Otherwise
+            // another client could keep the file for good, by a swap.
+            let keeps_file = |parent: &VersionId| {
+                let version = current.get(&parent.at(0)).and_then(Option::as_ref);
+                version
+                    .is_some_and(|(id, signer)| *signer == me || *parent == parent_for_claim_of(id))
+            };
             // A needed anchor disappears with its tuple.
             let is_needed = |anchor: &FoundVersion| {
-                parent_of(anchor).is_some_and(|parent| parents.get(&parent) != Some(&false))
+                parent_of(anchor)
+                    .is_some_and(|parent| !listed.contains(&anchor.id) || keeps_file(parent))
             };
             let lengths = Anchor::FIELDS..=Anchor::FIELDS;
             Ok(tuples + keys + remove_own(anchors, lengths, is_needed).await?)
@@ -92,13 +104,16 @@ async fn remove_own(
     let entries = &entries;
     let list = |length| {
         entries
-            .list_including_partial(Template::new(vec![Pattern::Any; length]))
+            .list_including_partial(
+                Template::new(vec![Pattern::Any; length]).with_scope(Scope::All),
+            )
             .boxed()
     };
     let is_own = |found: &FoundVersion| {
         ready(
             !is_kept(found)
                 && !is_lease(found)
+                && !is_work_in_progress(found)
                 && found.signer == entries.shared.public_key()
                 && entries.may_take(found),
         )
@@ -114,9 +129,19 @@ async fn remove_own(
         .await
 }
 
-fn parent_of(anchor: &FoundVersion) -> Option<VersionId> {
+fn parent_of(anchor: &FoundVersion) -> Option<&VersionId> {
     let expiry = anchor.attributes.as_ref()?.expiry.as_ref()?;
-    expiry.parent.as_ref().map(|parent| parent.at(0))
+    expiry.parent.as_deref()
+}
+
+/// Returns whether a version is a claim, a commit record, or another client's tuple that its signer
+/// has returned or revealed. Removing such a version would lose the work of others.
+fn is_work_in_progress(found: &FoundVersion) -> bool {
+    match found.state() {
+        State::Free | State::Staged { .. } => false,
+        State::Anonymous { .. } => found.id.creator() != Some(&found.signer),
+        State::Claimed { .. } | State::Committed(_) | State::Unfinished(_) => true,
+    }
 }
 
 /// Returns whether only its signer may take a version, which expires soon unless the signer renews

@@ -131,7 +131,8 @@ impl<M: Mode> Space<M> {
         wait: bool,
     ) -> Result<Option<Streamed>, Error> {
         let (space, template) = self.streaming(query, position)?;
-        let Some(found) = calls::run(space.find_and_decode(template, wait)).await? else {
+        let Some(found) = calls::run(space.find_and_decode::<Template>(template, wait)).await?
+        else {
             return Ok(None);
         };
         let reference = space

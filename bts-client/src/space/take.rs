@@ -13,7 +13,7 @@
 //! | state of the take | holder of the tuple | function |
 //! |---|---|---|
 //! | not decided yet | the state machine, if the take wins | `Op::put_back` |
-//! | won, but the caller's task has not received the tuple | the driver | `Driver::put_back` |
+//! | won, but the caller's task has not received the tuple | the driver | `Driver::answer` |
 //! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
 
 use std::sync::{Arc, Mutex};
@@ -25,8 +25,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::convert::{CallbackFailure, read_tuple};
+use super::convert::{CallbackFailure, TypeCheck, check_type, read_tuple};
 use super::encoding::Stream;
+use super::search::{Purpose, Search};
 use super::{Mode, Space};
 use crate::calls;
 use crate::entries::{Entries, TakeOutcome};
@@ -50,10 +51,9 @@ pub(super) struct Taken<M: Mode> {
 
 /// The attempts of one take or swap. A further attempt is needed if the callback declines a tuple,
 /// and another client takes this tuple before the caller's task does.
-struct Attempts<'a, M: Mode> {
+pub(super) struct Attempts<'a, M: Mode> {
     space: &'a Space<M>,
-    template: Template,
-    wait: bool,
+    search: Search,
     /// When the first attempt began.
     began: Option<Instant>,
 }
@@ -116,7 +116,7 @@ impl<M: Mode> Space<M> {
         mut with: impl FnMut(Q::Found) -> Result<P, E>,
     ) -> Result<Option<Result<Q::Found, E>>, Error> {
         calls::run(async {
-            let mut attempts = self.attempts(query.template(), wait);
+            let mut attempts = self.attempts(query.template(), wait, check_type::<Q>);
             let decline = |_| TakeCallback::Check(Box::new(|_| false));
             while let TakeOutcome::Declined(old) = attempts.next(decline).await? {
                 let tuple = read_tuple::<Q>(&old.tuple, old.author())?;
@@ -142,25 +142,15 @@ impl<M: Mode> Space<M> {
         let callback = |failure: CallbackFailure| {
             let encoding = self.encoding.clone();
             TakeCallback::Check(Box::new(move |found| {
-                let check = || {
-                    if encoding.leaves_unchanged(&found.tuple) {
-                        read_tuple::<Q>(&found.tuple, found.author()).map(|_| Some(()))
-                    } else {
-                        Ok(None)
-                    }
-                };
-                failure.catch(check).is_some()
+                failure.accepts(found, &encoding, check_type::<Q>)
             }))
         };
-        let mut attempts = self.attempts(template, wait);
+        let mut attempts = self.attempts(template, wait, check_type::<Q>);
         loop {
             let taken = match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
-                TakeOutcome::Won(found) => Some(Taken::new(self.clone(), found, None)),
-                TakeOutcome::Declined(found) => {
-                    read_tuple::<Q>(&found.tuple, found.author())?;
-                    Box::pin(self.take_version(found)).await?
-                }
+                TakeOutcome::Won(found, _) => Some(Taken::new(self.clone(), found, None)),
+                TakeOutcome::Declined(found) => Box::pin(self.take_version(found)).await?,
             };
             if taken.is_some() {
                 return Ok(taken);
@@ -196,11 +186,11 @@ impl<M: Mode> Space<M> {
                 })
             }))
         };
-        let mut attempts = self.attempts(template, wait);
+        let mut attempts = self.attempts(template, wait, check_type::<Q>);
         loop {
             match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
-                TakeOutcome::Won(old) => return Ok(Some(old)),
+                TakeOutcome::Won(old, _) => return Ok(Some(old)),
                 TakeOutcome::Declined(old) => {
                     if Box::pin(self.swap_version(&old, replace(&old)?)).await? {
                         return Ok(Some(old));
@@ -210,27 +200,35 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    fn attempts(&self, template: Template, wait: bool) -> Attempts<'_, M> {
-        Attempts {
-            space: self,
+    pub(super) fn attempts(
+        &self,
+        template: Template,
+        wait: bool,
+        check_type: TypeCheck,
+    ) -> Attempts<'_, M> {
+        let search = Search {
             template,
             wait,
+            purpose: Purpose::Take,
+            check_type,
+        };
+        Attempts {
+            space: self,
+            search,
             began: None,
         }
     }
 
     /// Replaces exactly this version of an entry. Returns `false` if another client was faster.
-    async fn swap_version(&self, old: &FoundVersion, new: NewTuple) -> Result<bool, Error> {
+    pub(super) async fn swap_version(
+        &self,
+        old: &FoundVersion,
+        new: NewTuple,
+    ) -> Result<bool, Error> {
         let (new, uploads) = self.encode(new, None).await?;
-        large::swap(
-            &self.entries,
-            &old.id,
-            old.hash,
-            new,
-            uploads,
-            old.id.next(),
-        )
-        .await
+        let parent = old.id.next();
+        let swap = large::swap(&self.entries, &old.id, old.hash, new, uploads, parent);
+        Ok(swap.await?.is_some())
     }
 
     /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the
@@ -261,24 +259,27 @@ impl<M: Mode> Space<M> {
 }
 
 impl<M: Mode> Attempts<'_, M> {
-    /// Runs one take or swap in the driver. If the callback declines a tuple, returns its decoded
-    /// form.
-    async fn next(
+    /// Runs one take or swap in the driver. If the callback declines a tuple, returns the decoded
+    /// form of a match that has the caller's type.
+    pub(super) async fn next(
         &mut self,
         callback: impl Fn(CallbackFailure) -> TakeCallback,
     ) -> Result<TakeOutcome, Error> {
         self.check_timeout()?;
         let (space, failure) = (self.space, CallbackFailure::default());
-        let stored = space.encode_template(&self.template)?;
+        let stored = space.encode_template(&self.search.template)?;
         let with = callback(failure.clone());
-        let outcome = space.entries.take(stored, self.wait, with).await;
+        let outcome = space.entries.take(stored, self.search.wait, with).await;
         let checked = failure.check();
         let found = match outcome? {
             TakeOutcome::Declined(found) => found,
             done => return Ok(done),
         };
-        checked?;
-        let decoded = Box::pin(space.decode_any(found, &self.template, self.wait, true)).await?;
+        match checked {
+            Ok(()) | Err(Error::WrongType { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let decoded = Box::pin(space.decode_any(found, &self.search)).await?;
         Ok(decoded.map_or(TakeOutcome::Absent, TakeOutcome::Declined))
     }
 
@@ -288,7 +289,7 @@ impl<M: Mode> Attempts<'_, M> {
             self.began = Some(Instant::now());
             return Ok(());
         };
-        self.space.check_timeout(began, self.wait)
+        self.space.check_timeout(began, self.search.wait)
     }
 }
 

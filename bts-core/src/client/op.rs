@@ -161,10 +161,22 @@ pub struct Wanted {
 }
 
 impl Op {
-    /// Returns the `out` that puts a tuple back after a cancelled take has won it.
-    pub fn put_back(taken: FoundVersion) -> Self {
-        let (space, new) = (taken.id.space().clone(), taken.into_put_back());
-        Self::Out { space, new }
+    /// Returns the operation that puts a tuple back after a take or a claim whose caller will never
+    /// receive this outcome. Other outcomes need none.
+    pub fn put_back(undelivered: Outcome) -> Option<Self> {
+        match undelivered {
+            Outcome::Taken(taken) => Some(Self::Out {
+                space: taken.id.space().clone(),
+                new: taken.into_put_back(),
+            }),
+            Outcome::Claimed(free, hash) => Some(Self::CompareAndSwap {
+                id: free.id.next(),
+                hash,
+                replacement: Some(free.into_put_back()),
+                partial_content: None,
+            }),
+            _ => None,
+        }
     }
 
     /// Returns whether the operation waits for matching tuples to appear.
@@ -241,6 +253,8 @@ pub enum Outcome {
     Taken(FoundVersion),
     /// The tuple that a swap has replaced, and the hash of its replacement.
     Swapped(FoundVersion, ContentHash),
+    /// Like `Swapped`, for a swap whose replacement is a claim.
+    Claimed(FoundVersion, ContentHash),
     /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some
     /// instant during the operation.
     Declined(FoundVersion),
@@ -276,8 +290,8 @@ pub enum Outcome {
     /// The operation was cancelled before it had an effect that others can see.
     Cancelled,
     /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap
-    /// may replace a tuple. The client finishes an `in` or `inp` in the background, and puts the
-    /// tuple back if it has won.
+    /// may replace a tuple. The client finishes an `in`, an `inp` or a claim in the background, and
+    /// puts the tuple back if it has won.
     Unknown,
 }
 

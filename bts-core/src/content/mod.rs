@@ -1,6 +1,7 @@
 //! Entries, take requests and decisions. A *content* is the tuple of one version of
 //! an entry, with its attributes. Replicas and clients can relay contents, but cannot forge them.
 
+mod claim;
 mod held;
 mod patch;
 
@@ -21,6 +22,7 @@ use crate::ids::{ClientId, ContentHash, PublicKey, Session, TakeHash, TakeNumber
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::ACCESS_KEYS_MAX;
 use crate::rank::Rank;
+use crate::state::State;
 use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
 use crate::{codec, key};
@@ -89,6 +91,7 @@ impl EntryPayload {
             return Err(Malformed::TupleAmongKeys);
         }
         key::check_author(self.id.space(), signer, &self.tuple)?;
+        claim::check_state(&self.id, self.attributes.as_ref())?;
         check_body(&self.tuple, self.attributes.as_ref())
     }
 }
@@ -105,7 +108,10 @@ impl NewTuple {
     /// Marks the tuple as one that its signer only passes on, so that readers get no author.
     #[must_use]
     pub fn anonymous(mut self) -> Self {
-        self.attributes.get_or_insert_default().is_anonymous = true;
+        let state = &mut self.attributes.get_or_insert_default().state;
+        *state = State::Anonymous {
+            deliveries: state.deliveries(),
+        };
         self
     }
 }
@@ -186,6 +192,7 @@ impl TakeRequest {
         };
         key::check(&self.id, tuple, attributes.as_ref())?;
         key::check_author(self.id.space(), &self.client, tuple)?;
+        claim::check_state(&self.id.next(), attributes.as_ref())?;
         check_body(tuple, attributes.as_ref())
     }
 

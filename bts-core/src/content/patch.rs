@@ -8,7 +8,8 @@ use crate::tuple::Tuple;
 
 impl NewTuple {
     /// Returns the replacement that the expiry of this tuple writes. It has the fields,
-    /// the expiry and the rank that the patch names, and no patch. Everything else stays the same.
+    /// the expiry and the rank that the patch names, and no patch. A claim ends, and a commit becomes
+    /// unfinished. Everything else stays the same.
     ///
     /// Returns `None` if there is no patch, or if the patch names a position outside the tuple.
     /// Replicas refuse such a patch.
@@ -28,7 +29,7 @@ pub(super) fn apply(tuple: &Tuple, attributes: &Attributes) -> Option<NewTuple> 
         read: attributes.read.clone(),
         take: attributes.take.clone(),
         expiry: patch.expiry.clone(),
-        is_anonymous: attributes.is_anonymous,
+        state: attributes.state.after_expiry(),
         patch: None,
         rank: patch.rank,
     });

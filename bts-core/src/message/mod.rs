@@ -26,7 +26,8 @@ use crate::ids::{
     TakeNumber, VersionId,
 };
 use crate::limits::{CANDIDATES_MAX, RESERVED_AT_ONCE_MAX};
-use crate::template::Template;
+use crate::state::State;
+use crate::template::{Provenance, Template};
 use crate::tuple::Tuple;
 use crate::wal_history::KnownWal;
 
@@ -447,6 +448,16 @@ impl FoundVersion {
     /// Returns the signer, unless the tuple is anonymous.
     pub fn author(&self) -> Option<PublicKey> {
         (!Attributes::are_anonymous(self.attributes.as_ref())).then_some(self.signer)
+    }
+
+    pub fn state(&self) -> &State {
+        State::of(self.attributes.as_ref())
+    }
+
+    /// Returns whether the version fulfils the patterns, the origin and the scope of a template.
+    pub fn is_selected_by(&self, template: &Template) -> bool {
+        let from = Provenance::new(self.id.clone(), self.signer, self.attributes.as_ref());
+        template.selects(&self.tuple, &from)
     }
 
     /// Returns the content that puts this tuple back after a take. It is anonymous, because the

@@ -54,7 +54,7 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
     assert_ne!(written.id, entry.id);
     let attributes = written.attributes.as_ref();
     assert!(
-        attributes.is_some_and(|attributes| attributes.is_anonymous),
+        attributes.is_some_and(|attributes| attributes.state.is_anonymous()),
         "R-4.3b"
     );
     assert!(!harness.client.is_idle());

@@ -12,6 +12,7 @@ use bts_core::message::JournalChange;
 use bts_core::message::{
     ClientBody, Cursor, Disclosed, JournalEvent, JournalPage, Position, ReplyBody, WatchRequest,
 };
+use bts_core::state::State;
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
 use bts_core::{codec, key};
@@ -21,7 +22,7 @@ use crate::samples::{Named, Samples};
 use crate::support::{entry_payload, id_in, signed, take_payload, verify_entry, verify_take};
 
 const EXPIRING: Attributes = Attributes {
-    is_anonymous: false,
+    state: State::Free,
     patch: None,
     rank: None,
     read: None,

@@ -20,6 +20,7 @@ mod samples_reconfiguration;
 mod samples_spaces;
 mod signatures;
 mod signed_statements;
+mod states;
 mod support;
 mod tally;
 mod votes;

@@ -6,6 +6,7 @@ use bts_core::expiry::{Expiry, Patch};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::{FIELDS_MAX, PATCH_BYTES_MAX, TUPLE_BYTES_MAX};
 use bts_core::rank::Rank;
+use bts_core::state::State;
 use bts_core::tuple::{Field, Tuple};
 use bts_core::verified::Verified;
 use bts_core::{codec, key};
@@ -34,7 +35,7 @@ fn with_patch(fields: Vec<(u8, Field)>) -> NewTuple {
             read: Some(vec![WRITER]),
             take: Some(Vec::new()),
             expiry: after(1),
-            is_anonymous: true,
+            state: State::Anonymous { deliveries: 0 },
             patch: Some(Box::new(patch)),
             rank: Some(Rank { tier: 1, place: 1 }),
         }),
@@ -60,7 +61,7 @@ fn patch_r810_changes_only_what_it_names() {
             read: Some(vec![WRITER]),
             take: Some(Vec::new()),
             expiry: after(2),
-            is_anonymous: true,
+            state: State::Anonymous { deliveries: 0 },
             patch: None,
             rank: Some(Rank { tier: 2, place: 2 }),
         }),

@@ -14,6 +14,7 @@ use bts_core::message::{
 };
 use bts_core::rank::Rank;
 use bts_core::replica::{DiskState, Input, Record};
+use bts_core::state::State;
 use bts_core::tuple::Tuple;
 
 use crate::expiry::{expiry_of, say_expired};
@@ -63,7 +64,7 @@ fn forgeries(world: &World, target: &Target) -> Vec<SignedBytes> {
         |take| attributes(take).read = Some(Vec::new()),
         |take| attributes(take).take = Some(Vec::new()),
         |take| attributes(take).expiry = Some(after(0, None)),
-        |take| attributes(take).is_anonymous = true,
+        |take| attributes(take).state = State::Anonymous { deliveries: 0 },
         |take| attributes(take).rank = Some(Rank { tier: 0, place: 0 }),
     ];
     let forge = |edit: fn(&mut TakeRequest)| {

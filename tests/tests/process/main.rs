@@ -4,6 +4,7 @@
 mod backups;
 mod calls;
 mod changes;
+mod claims;
 mod clients;
 mod crash;
 mod damage;

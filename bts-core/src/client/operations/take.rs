@@ -16,6 +16,7 @@ use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, SpaceName, VersionId};
 use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, FoundVersion, ReadMode, Refused, Reply};
+use crate::state::State;
 use crate::template::Template;
 
 /// An `inp`, `in` or swap.
@@ -115,7 +116,7 @@ impl Take {
     /// failure may still erase the entry.
     fn decline(&mut self, step: &mut Step<'_>, choice: &FoundVersion) {
         let space = choice.id.space().clone();
-        let template = Template::from(choice.tuple.clone());
+        let template = Template::from(choice.tuple.clone()).with_scope(choice.state().scope());
         let reading = Reading::begin(step, space, template, ReadMode::Rdp);
         self.stage = Stage::Declining(Box::new(reading));
     }
@@ -167,14 +168,16 @@ impl Take {
             self.prefetch
                 .on_won(step, unused, attempt, keeps_replacement);
         }
-        if self.is_swap() {
-            return self.finish(step, Outcome::Swapped(choice, attempt.replacement_hash()));
-        }
+        let hash = attempt.replacement_hash();
+        let outcome = match State::of(attempt.take().replacement_attributes()) {
+            State::Claimed { .. } => Outcome::Claimed(choice, hash),
+            _ if self.is_swap() => Outcome::Swapped(choice, hash),
+            _ => Outcome::Taken(choice),
+        };
         if self.is_cancelled {
-            let out = Op::put_back(choice.clone());
-            step.shared.background.push(out);
+            step.shared.background.extend(Op::put_back(outcome.clone()));
         }
-        self.finish(step, Outcome::Taken(choice))
+        self.finish(step, outcome)
     }
 
     fn finish(&mut self, step: &mut Step<'_>, outcome: Outcome) -> Option<Outcome> {

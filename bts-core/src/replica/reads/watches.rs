@@ -120,9 +120,7 @@ fn read_journal(
             page.events.push(JournalEvent {
                 id: if stands_for_lease { id.at(0) } else { id },
                 signer: item.held.author(),
-                is_anonymous: attributes
-                    .as_ref()
-                    .is_some_and(|attributes| attributes.is_anonymous),
+                is_anonymous: Attributes::are_anonymous(attributes.as_ref()),
                 tuple: tuple.clone(),
                 change,
                 leased_at_ms: Attributes::leased_at_ms(item.held.author(), attributes.as_ref()),

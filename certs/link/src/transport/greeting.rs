@@ -19,8 +19,8 @@ pub struct Versions {
 impl Versions {
     /// The versions of this program. A release keeps the newest version of its predecessor.
     pub const OURS: Self = Self {
-        oldest: 24,
-        newest: 24,
+        oldest: 25,
+        newest: 25,
     };
 
     /// Returns the greeting that names these versions.

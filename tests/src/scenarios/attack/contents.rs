@@ -3,6 +3,7 @@
 use bts_core::codec;
 use bts_core::content::{Attributes, EntryPayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::state::State;
 
 use super::attacker::{Attacker, answered, space_name};
 use super::correct_client;
@@ -20,7 +21,7 @@ pub(super) async fn contents(attacker: &Attacker) {
         read: None,
         take: Some(vec![attacker.key()]),
         expiry: None,
-        is_anonymous: false,
+        state: State::Free,
         patch: None,
         rank: None,
     });

@@ -9,6 +9,7 @@ use bts_core::content::{Attributes, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::replica::Record;
+use bts_core::state::State;
 
 #[derive(Debug)]
 pub(crate) struct Contents {
@@ -39,7 +40,7 @@ impl Stored {
         self.new
             .attributes
             .as_ref()
-            .is_some_and(|attributes| attributes.is_anonymous)
+            .is_some_and(|attributes| attributes.state.is_anonymous())
     }
 
     /// Returns whether an expiry request of this content has the right author and replacement.
@@ -56,6 +57,11 @@ impl Stored {
                 tuple.0[usize::from(position)] = value;
             }
             let attributes = Some(Attributes {
+                state: match attributes.state.clone() {
+                    State::Claimed { deliveries } => State::Anonymous { deliveries },
+                    State::Committed(note) => State::Unfinished(note),
+                    other => other,
+                },
                 expiry: patch.expiry,
                 rank: patch.rank,
                 ..attributes

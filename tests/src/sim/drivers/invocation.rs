@@ -82,7 +82,7 @@ impl Invocation {
         match outcome {
             Outcome::Written(id, _) => Answer::Written(id.clone()),
             Outcome::Found(found) | Outcome::Taken(found) => Answer::Found(found.into()),
-            Outcome::Swapped(taken, _) => {
+            Outcome::Swapped(taken, _) | Outcome::Claimed(taken, _) => {
                 let replacement = self
                     .replacement_for(&taken.tuple)
                     .map(|replacement| TupleVersion::new(taken.id.next(), replacement.tuple));

@@ -14,6 +14,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ClientId, ContentHash, Lsn, PublicKey, VersionId};
 use bts_core::message::{Candidate, ClientBody, PeerMessage, ReadRequest, Reply, ReplyBody, Since};
 use bts_core::replica::Outgoing;
+use bts_core::state::State;
 
 use super::history::{Take, decode};
 use super::view::{Checked, View, require};
@@ -320,7 +321,7 @@ impl Reader<'_> {
     fn matches(self, view: &View, id: &VersionId, signer: PublicKey, new: &NewTuple) -> bool {
         let Self { client, read } = self;
         let attributes = new.attributes.as_ref();
-        let is_anonymous = attributes.is_some_and(|attributes| attributes.is_anonymous);
+        let state = State::of(attributes);
         // A light change may have added rights since the check began.
         let policy = view.own.first.policy();
         *id.space() == read.space
@@ -328,7 +329,8 @@ impl Reader<'_> {
             && read
                 .template
                 .origin
-                .accepts(id, (!is_anonymous).then_some(signer))
+                .accepts(id, (!state.is_anonymous()).then_some(signer))
+            && state.scope() <= read.template.scope
             && policy.may(&client.key, &read.space, attributes, read.mode.is_take())
     }
 }

@@ -16,6 +16,7 @@ use bts_core::message::{
     ClientBody, ClientRequest, CountRequest, Cursor, ReadMode, ReadRequest, ReplyBody, WatchRequest,
 };
 use bts_core::replica::Input;
+use bts_core::state::State;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 use bts_core::{codec, key};
@@ -469,7 +470,7 @@ impl Attack {
                 read,
                 take,
                 expiry,
-                is_anonymous: false,
+                state: State::Free,
                 patch,
                 rank: draw_rank(&mut self.rng),
             }),

@@ -215,6 +215,7 @@ mod tests {
     use super::*;
     use crate::crypto::sign::{Kind, Signer, SigningContext};
     use crate::ids::{ClusterId, PublicKey, Session, SpaceName};
+    use crate::state::State;
 
     fn signer() -> Signer {
         let context = SigningContext {
@@ -271,7 +272,7 @@ mod tests {
             read: keys,
             take: Some(Vec::new()),
             expiry: None,
-            is_anonymous: false,
+            state: State::Free,
             patch: None,
             rank: None,
         };

@@ -1,5 +1,5 @@
 //! Indexes that find matching tuples and templates. Templates are grouped by *shape*: which fields
-//! have a value, a type or a wildcard, and which kind of origin they name. The *projection* of a
+//! have a value, a type or a wildcard, their kind of origin, and their scope. The *projection* of a
 //! template is the hash of its length, its origin and its values. The projection of a tuple on a
 //! shape hashes the same parts. A template matches a tuple if the tuple fits the shape and both
 //! have the same projection. So each shape needs only one lookup.
@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
+use crate::state::Scope;
 use crate::template::{Origin, Pattern, Provenance, Template};
 use crate::tuple::{Field, FieldType, Tuple};
 
@@ -30,6 +31,7 @@ pub(in crate::replica) use spaces::{Indexes, Wanted, named_version};
 pub(in crate::replica) struct Shape {
     kinds: Vec<PatternKind>,
     origin: OriginKind,
+    scope: Scope,
     /// The positions by which a count groups the matches. Only the shapes of counts have them (see
     /// `counts.rs`).
     by: Option<Box<[u8]>>,
@@ -75,6 +77,7 @@ impl Shape {
         Self {
             kinds,
             origin,
+            scope: template.scope,
             by: None,
         }
     }
@@ -244,7 +247,7 @@ impl<'a> Projections<'a> {
 
     /// Returns the projection on a shape, or `None` if no template of this shape matches the tuple.
     fn on(&mut self, shape: &Shape) -> Option<Digest> {
-        if !shape.fits(self.tuple) {
+        if self.from.scope > shape.scope || !shape.fits(self.tuple) {
             return None;
         }
         if let Some(known) = self.known.get(shape) {

@@ -12,6 +12,7 @@ use crate::content::{Attributes, NewTuple};
 use crate::ids::{ContentHash, PublicKey, Seq, Session, SpaceName, VersionId};
 use crate::limits::{INDEX_CHUNK, INDEX_UNUSED_MS, SHAPES_MAX};
 use crate::rank::UNRANKED;
+use crate::state::{Note, State};
 use crate::time::{Span, Time};
 
 /// Returns a policy that lists the keys of [`Random::key`].
@@ -53,6 +54,8 @@ impl Random {
             _ => Pattern::Any,
         };
         let template: Template = (0..3).map(|_| pattern()).collect();
+        let scopes = [Scope::Visible, Scope::Claimable, Scope::Pending, Scope::All];
+        let template = template.with_scope(scopes[self.below(4) as usize]);
         template.with_origin(match self.below(8) {
             0 => Origin::Creator(self.key()),
             1 => Origin::Author(self.key()),
@@ -76,11 +79,17 @@ impl Random {
             count => Some((0..count).map(|_| self.key()).collect()),
         };
         let (read, take) = (list(), list());
+        let state = match self.below(6) {
+            0 => State::Unfinished(Note::default()),
+            1 => State::Claimed { deliveries: 1 },
+            2 => State::Staged { ttl_ms: None },
+            _ => State::Free,
+        };
         (self.below(2) == 0).then_some(Attributes {
             read,
             take,
             expiry: None,
-            is_anonymous: false,
+            state,
             patch: None,
             rank: None,
         })

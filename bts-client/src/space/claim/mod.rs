@@ -1,0 +1,459 @@
+//! Claims, commits and termination detection (R-8.24).
+//!
+//! A claim is a lease that hides a tuple, like the visibility timeout of a message queue. A commit of
+//! several tuples is a two-phase commit that the client coordinates, with the claimed entry as its
+//! primary record, as in Percolator (Peng and Dabek, OSDI 2010).
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `mod.rs` | the API, and the choice between the kinds of commits |
+//! | `holder.rs` | owns the claimed version: renews it, returns it, and decides its commit |
+//! | `staging.rs` | stages the new tuples, reveals them, and finishes the commits of other clients |
+
+mod holder;
+mod staging;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bts_core::client::TakeCallback;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
+use bts_core::state::Scope;
+use serde::Serialize;
+
+use super::convert::{CallbackFailure, TypeCheck, check_type, read};
+use super::encoding::Encoding;
+use super::{Mode, Plain, Space};
+use crate::access::millis;
+use crate::calls::{self, CallState};
+use crate::config::Timeout;
+use crate::entries::{Entries, TakeOutcome};
+use crate::error::Error;
+use crate::large;
+use crate::lease::Lease;
+use crate::template::{Query, Template};
+use crate::tuple::{Tuple, to_tuple};
+use holder::{Commit, Holder};
+
+/// The maximum number of tuples that one [commit](Claim::commit) writes.
+pub const COMMIT_TUPLES_MAX: usize = 256;
+
+/// The first and the longest delay between two polls of `wait_none`.
+const POLL_DELAY_MIN: Duration = Duration::from_millis(10);
+const POLL_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// A claimed tuple, returned by [`Space::claim`]. Other operations do not see the tuple while the
+/// client renews the claim in the background.
+///
+/// A claim ends with a [`commit`](Self::commit). Dropping the claim or closing the client returns the
+/// tuple instead. If the process dies, the tuple returns after the [TTL of the
+/// claim](Space::with_lease_ttl), by default 15 seconds. A returned tuple has the same fields and
+/// access lists, but no [author](crate::Authored).
+///
+/// A claim does not exclude concurrent work: a holder that is cut off may still be working when the
+/// next holder begins. At most one of their commits takes effect, so make all other side effects
+/// idempotent.
+#[derive(Debug)]
+#[must_use = "dropping a claim returns its tuple"]
+pub struct Claim<T, M: Mode = Plain> {
+    tuple: T,
+    held: Held<M>,
+}
+
+/// The part of a claim that does not depend on the type of its tuple.
+#[derive(Debug)]
+struct Held<M: Mode> {
+    space: Space<M>,
+    holder: Holder,
+    /// The claimed entry, as the parent of staged tuples and files.
+    entry: VersionId,
+    deliveries: u32,
+    /// The clients that may take the tuple, if its access lists restrict them.
+    takers: Option<Vec<PublicKey>>,
+    /// Whether staged tuples or files may depend on the entry. Only the removal of the entry deletes
+    /// them, so a commit should not keep the entry.
+    may_have_dependents: AtomicBool,
+}
+
+impl<M: Mode> Space<M> {
+    /// Claims a matching tuple, waiting for one. Unlike [`take`](Self::take), a claim loses no tuple
+    /// if the process dies.
+    ///
+    /// ```
+    /// use bts_client::template;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// space.out(("number", 12u64)).await?;
+    /// let claim = space.claim(template!["number", ?u64]).await?;
+    /// let number = claim.tuple().1;
+    /// claim.commit([("half", number / 2), ("square", number * number)]).await?;
+    ///
+    /// space.wait_none(template!["number", ?u64]).await?;
+    /// assert_eq!(space.rd(template!["square", ?u64]).await?.1, 144);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The call also finishes the matching commits whose holders have died. It needs the rights to
+    /// read, take and insert. The claimed tuple counts against this client's quota, also after its
+    /// return. To claim a large tuple, the client uploads its own copy.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`swap`](Self::swap), or with [`Error::Invalid`] on a [raw](Self::raw) handle. If
+    /// the call still wins a claim after an error, the client returns the tuple.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future holds nothing: if the client still wins a claim, it returns the tuple.
+    pub async fn claim<Q: Query>(&self, query: Q) -> Result<Claim<Q::Found, M>, Error> {
+        let (found, held) = calls::run(self.claim_one(query.template(), check_type::<Q>)).await?;
+        let tuple = read::<Q>(found)?;
+        Ok(Claim { tuple, held })
+    }
+
+    /// Waits until no tuple that this client may read matches. Claimed tuples count until all tuples
+    /// of their commit have appeared. The call therefore detects the end of a computation in which
+    /// matching tuples spawn further matching tuples.
+    ///
+    /// Write the first tuple before you wait. If tuples of one shape spawn tuples of another shape,
+    /// wait for the parents first. If they spawn each other, one template must match both shapes.
+    /// Tuples that this client cannot decode or convert also count.
+    ///
+    /// The call polls, at least once a second. If this client has the rights, it also finishes the
+    /// matching commits whose holders have died.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [read](crate::Error#reads). If tuples still match after the time of
+    /// [`with_timeout`](Self::with_timeout), the error is [`Error::WaitedTooLong`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn wait_none<Q: Query>(&self, query: Q) -> Result<(), Error> {
+        calls::run(self.poll_until_none(query.template())).await
+    }
+
+    async fn claim_one(
+        &self,
+        template: Template,
+        check_type: TypeCheck,
+    ) -> Result<(FoundVersion, Held<M>), Error> {
+        if matches!(self.encoding, Encoding::Raw) {
+            let reason =
+                "a raw handle would damage large and sealed tuples: use an ordinary handle";
+            return Err(Error::invalid("claim")(reason.into()));
+        }
+        let ttl_ms = self.claim_ttl_ms();
+        let callback = |failure: CallbackFailure| {
+            let encoding = self.encoding.clone();
+            TakeCallback::Swap(Box::new(move |found| {
+                let is_free = found.state().scope() == Scope::Visible;
+                let is_accepted = is_free && failure.accepts(found, &encoding, check_type);
+                is_accepted.then(|| content_of(found).claimed(ttl_ms))
+            }))
+        };
+        let mut attempts = self.attempts(template.with_scope(Scope::Claimable), true, check_type);
+        loop {
+            match attempts.next(callback).await? {
+                TakeOutcome::Won(free, Some(hash)) => {
+                    let claimed = content_of(&free).claimed(ttl_ms);
+                    let holder = Holder::start(self, free.id.next(), hash, claimed)?;
+                    let held = Held::new(self, &free, holder);
+                    return Ok((free, held));
+                }
+                TakeOutcome::Declined(record) if record.state().scope() > Scope::Visible => {
+                    Box::pin(self.finish_abandoned(record)).await?;
+                }
+                TakeOutcome::Declined(free) => {
+                    if let Some(held) = Box::pin(self.claim_version(&free)).await? {
+                        return Ok((free, held));
+                    }
+                }
+                TakeOutcome::Won(_, None) | TakeOutcome::Absent => {
+                    unreachable!("a swap that waits ends with a replacement")
+                }
+            }
+        }
+    }
+
+    /// Claims exactly this decoded version. Returns `None` if another client was faster.
+    ///
+    /// The seal and the files of a version belong to its signer, so the client encodes the tuple
+    /// again. The new files stay as long as the entry, because each renewal writes another version.
+    async fn claim_version(&self, free: &FoundVersion) -> Result<Option<Held<M>>, Error> {
+        let (content, uploads) = self.encode(content_of(free), None).await?;
+        let claimed = content.claimed(self.claim_ttl_ms());
+        let files = large::attach_all(uploads, &parent_for_claim_of(&free.id)).await?;
+        let has_files = !files.is_empty();
+        let space = self.clone();
+        let (id, hash) = (free.id.clone(), free.hash);
+        let shutdown = self.entries.shared.shutdown.guard();
+        let swap = |entries: Entries| async move {
+            let _shutdown = shutdown;
+            let won = entries.compare_and_swap(&id, hash, Some(claimed.clone()));
+            let Some(hash) = won.await? else {
+                files
+                    .into_iter()
+                    .for_each(large::Attached::discard_in_background);
+                return Ok(None);
+            };
+            Holder::start(&space, id.next(), hash, claimed).map(Some)
+        };
+        let Some(holder) = self.entries.write_in_background(swap).await? else {
+            return Ok(None);
+        };
+        let held = Held::new(self, free, holder);
+        held.may_have_dependents
+            .fetch_or(has_files, Ordering::Relaxed);
+        Ok(Some(held))
+    }
+
+    fn claim_ttl_ms(&self) -> u64 {
+        millis(self.entries.lease_ttl.unwrap_or(Lease::TTL_DEFAULT))
+    }
+
+    async fn poll_until_none(&self, template: Template) -> Result<(), Error> {
+        let pending = self.encode_template(&template.with_scope(Scope::Pending))?;
+        let mut delay = POLL_DELAY_MIN;
+        // One read must see free, claimed and committed tuples, because a tuple can change its state
+        // between two reads.
+        let poll = || self.entries.find(pending.clone(), false);
+        let mut polled = poll().await?;
+        while let Some(found) = polled {
+            if self.can_finish(&found) {
+                Box::pin(self.finish_abandoned(found)).await?;
+                delay = POLL_DELAY_MIN;
+            }
+            self.sleep_between_polls(delay).await;
+            delay = POLL_DELAY_MAX.min(2 * delay);
+            let name = || format!("the matching tuples in {}", self.name());
+            polled = poll()
+                .await
+                .map_err(|error| error.after_waiting_for(name))?;
+        }
+        Ok(())
+    }
+
+    /// Sleeps for `delay`, or less if the next poll would otherwise have no time left.
+    async fn sleep_between_polls(&self, delay: Duration) {
+        let entries = &self.entries;
+        let left = match entries.timeout {
+            Timeout::Total(total) => CallState::current().left_of(total),
+            _ => Duration::MAX,
+        };
+        entries
+            .shared
+            .sleep(delay.min(left / 2).max(POLL_DELAY_MIN))
+            .await;
+        entries.note_wait();
+    }
+}
+
+impl<T, M: Mode> Claim<T, M> {
+    /// Returns the claimed tuple.
+    pub fn tuple(&self) -> &T {
+        &self.tuple
+    }
+
+    /// Returns how often the tuple has been claimed, including this claim. Use it to give up on a
+    /// tuple that crashes its workers. A client that may take the tuple can forge the number.
+    pub fn deliveries(&self) -> u32 {
+        self.held.deliveries
+    }
+
+    /// Waits until the claim is lost: the replicas have returned the tuple, or the client is closed.
+    /// A holder that reaches no quorum learns of the loss when it reconnects. After a commit, the
+    /// future never ends.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub fn lost(&self) -> impl Future<Output = ()> + Send + use<T, M> {
+        self.held.holder.lost()
+    }
+
+    /// Removes the claimed tuple, and writes up to [256](COMMIT_TUPLES_MAX) tuples. At most one commit
+    /// of a tuple takes effect. Each of its tuples then appears exactly once, even if this process
+    /// dies, and no tuple of another commit ever appears. The tuples appear one by one, and all have
+    /// appeared when the call succeeds.
+    ///
+    /// The tuples get the access lists and the TTL of the handle that claimed. If another client
+    /// finishes the commit, they have no [author](crate::Authored). To write different shapes,
+    /// convert each with [`to_tuple`]. To write nothing, use [`remove`](Self::remove).
+    ///
+    /// ```
+    /// use bts_client::{template, to_tuple};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// space.out(("page", "/")).await?;
+    /// let claim = space.claim(template!["page", ?String]).await?;
+    /// claim.commit([to_tuple(&("page", "/faq"))?, to_tuple(&("words", "/", 120))?]).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::LeaseLost`] if the claim is lost. The commit had no effect, and another worker gets
+    ///   the tuple, so a worker can continue with its next claim.
+    /// - [`Error::Invalid`] if there are too many tuples, or if the claim was already committed. Also
+    ///   if there are several tuples, and their access lists exclude a client that may take the
+    ///   claimed tuple: this client may have to finish the commit.
+    /// - The errors of [`out`](Space::out), such as a timeout at a full quota. After
+    ///   [`Effect::None`](crate::Effect::None), the claim is still held, and you can commit again.
+    ///   After [`Effect::Possible`](crate::Effect::Possible), the commit takes effect completely or
+    ///   not at all.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, completely and at most once.
+    pub fn commit<P: Serialize, I: IntoIterator<Item = P>>(
+        &self,
+        tuples: I,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<'_, T, M, P, I> {
+        let tuples = tuples.into_iter().take(COMMIT_TUPLES_MAX + 1);
+        let tuples: Result<Vec<_>, _> = tuples.map(|tuple| to_tuple(&tuple)).collect();
+        let held = &self.held;
+        calls::run(async move { held.commit(tuples?).await })
+    }
+
+    /// Removes the claimed tuple. This is a [`commit`](Self::commit) without new tuples.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`commit`](Self::commit).
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
+    pub async fn remove(&self) -> Result<(), Error> {
+        calls::run(self.held.commit(Vec::new())).await
+    }
+
+    /// Returns the tuple to the space, and waits until other clients can see it. Does nothing after
+    /// a commit.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::LeaseLost`] if the claim was already lost. Otherwise fails like a
+    /// [write](crate::Error#writes), and the tuple returns after the TTL at the latest.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the call has begun, it finishes in the background if the future is dropped.
+    pub async fn release(&self) -> Result<(), Error> {
+        calls::run(self.held.holder.release(&self.held.space.entries)).await
+    }
+}
+
+impl<M: Mode> Held<M> {
+    fn new(space: &Space<M>, free: &FoundVersion, holder: Holder) -> Self {
+        let earlier_deliveries = free.state().deliveries();
+        Self {
+            space: space.clone(),
+            holder,
+            entry: free.id.at(u64::MAX),
+            deliveries: earlier_deliveries.saturating_add(1),
+            takers: free.attributes.as_ref().and_then(takers_of),
+            may_have_dependents: AtomicBool::new(earlier_deliveries > 0),
+        }
+    }
+
+    async fn commit(&self, tuples: Vec<Tuple>) -> Result<(), Error> {
+        let entries = &self.space.entries;
+        entries.shared.check_process()?;
+        self.holder.check_held()?;
+        // Nothing that the preparation writes is visible, so its errors have no effect.
+        let preparing = CallState::begin().scope(Box::pin(self.prepare(tuples)));
+        let commit = tokio::select! {
+            biased;
+            prepared = preparing => prepared.map_err(Error::without_effect)?,
+            () = self.holder.lost() => return Err(Error::LeaseLost),
+        };
+        calls::note_progress();
+        self.holder.commit(entries, commit).await
+    }
+
+    /// Uploads and stages all that the commit needs before its decision.
+    async fn prepare(&self, mut tuples: Vec<Tuple>) -> Result<Commit, Error> {
+        let invalid = Error::invalid("commit");
+        let can_be_finished = self.lists_include_all_takers();
+        match tuples.as_slice() {
+            [] => return Ok(Commit::Remove),
+            [only] if !can_be_finished || self.leaves_no_dependents(only) => {
+                return self.prepare_swap(tuples.remove(0)).await;
+            }
+            _ => {}
+        }
+        if tuples.len() > COMMIT_TUPLES_MAX {
+            let reason = format!("it has more than {COMMIT_TUPLES_MAX} tuples: split the work");
+            return Err(invalid(reason));
+        }
+        if !can_be_finished {
+            let reason = "the access lists of its tuples exclude a client that may take the claimed tuple: widen these lists, restrict the claimed tuple, or commit only one tuple";
+            return Err(invalid(reason.into()));
+        }
+        self.may_have_dependents.store(true, Ordering::Relaxed);
+        let staged = self.space.stage(tuples, &self.entry).await?;
+        Ok(Commit::Reveal(staged))
+    }
+
+    async fn prepare_swap(&self, tuple: Tuple) -> Result<Commit, Error> {
+        self.space.entries.check_not_sealed().await?;
+        let new = self.space.entries.options.apply(tuple);
+        let (new, uploads) = self.space.encode(new, None).await?;
+        let has_files = !uploads.is_empty();
+        self.may_have_dependents
+            .fetch_or(has_files, Ordering::Relaxed);
+        large::attach_all(uploads, &self.entry).await?;
+        Ok(Commit::Replace(new))
+    }
+
+    /// Returns whether the entry can become this tuple without keeping anything else alive.
+    fn leaves_no_dependents(&self, tuple: &Tuple) -> bool {
+        !self.may_have_dependents.load(Ordering::Relaxed) && Encoding::Plain.leaves_unchanged(tuple)
+    }
+
+    /// Returns whether each client that may finish the commit may also reveal its tuples.
+    fn lists_include_all_takers(&self) -> bool {
+        let includes_takers = |list: &Vec<PublicKey>| {
+            let takers = self.takers.as_ref();
+            takers.is_some_and(|takers| takers.iter().all(|taker| list.contains(taker)))
+        };
+        let access = &self.space.entries.options.access;
+        access.read.iter().chain(&access.take).all(includes_takers)
+    }
+}
+
+/// Returns the parent of the files that a claim of this version refers to. No entry reaches such a
+/// high version, so the files stay as long as the entry. The parent also identifies the claimed
+/// version, so that a purge can spare the files of a claim that is still undecided.
+pub(super) fn parent_for_claim_of(free: &VersionId) -> VersionId {
+    free.at(free.version() | 1 << 63)
+}
+
+fn content_of(found: &FoundVersion) -> NewTuple {
+    NewTuple {
+        tuple: found.tuple.clone(),
+        attributes: found.attributes.clone(),
+    }
+}
+
+/// Returns the clients that are on both access lists, or `None` if there is no list.
+fn takers_of(attributes: &Attributes) -> Option<Vec<PublicKey>> {
+    let mut takers = attributes
+        .take
+        .clone()
+        .or_else(|| attributes.read.clone())?;
+    takers.retain(|taker| {
+        attributes
+            .read
+            .iter()
+            .all(|readers| readers.contains(taker))
+    });
+    Some(takers)
+}

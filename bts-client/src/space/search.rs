@@ -1,0 +1,162 @@
+//! Finds a match that the caller can use. The replicas choose a match without knowing whether the
+//! client can decode and convert it. If the client cannot, it lists the other matches, because
+//! otherwise one tuple could hide all others.
+
+use std::pin::pin;
+
+use bts_core::message::FoundVersion;
+use bts_core::state::State;
+use futures_util::TryStreamExt;
+use tokio::time::Instant;
+
+use super::convert::{TypeCheck, check_type};
+use super::{Mode, Space};
+use crate::error::Error;
+use crate::template::{Query, Template};
+use crate::watch::{Watch, WatchOptions};
+
+/// A search for one tuple.
+pub(super) struct Search {
+    pub(super) template: Template,
+    /// Whether the search waits for a usable match.
+    pub(super) wait: bool,
+    pub(super) purpose: Purpose,
+    pub(super) check_type: TypeCheck,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Read,
+    /// The search skips the tuples that this client may not take.
+    Take,
+}
+
+impl<M: Mode> Space<M> {
+    pub(super) async fn find_and_decode<Q: Query>(
+        &self,
+        template: Template,
+        wait: bool,
+    ) -> Result<Option<FoundVersion>, Error> {
+        let stored = self.encode_template(&template)?;
+        let Some(found) = self.entries.find(stored, wait).await? else {
+            return Ok(None);
+        };
+        if self.encoding.leaves_unchanged(&found.tuple) && check_type::<Q>(&found).is_ok() {
+            return Ok(Some(found));
+        }
+        let search = Search {
+            template,
+            wait,
+            purpose: Purpose::Read,
+            check_type: check_type::<Q>,
+        };
+        Box::pin(self.decode_any(found, &search)).await
+    }
+
+    /// Decodes the match that the replicas have chosen, or else another one. Returns a commit record
+    /// as it is stored.
+    pub(super) async fn decode_any(
+        &self,
+        found: FoundVersion,
+        search: &Search,
+    ) -> Result<Option<FoundVersion>, Error> {
+        let began = Instant::now();
+        let wrong_type = match self.decode_usable(found, search).await {
+            Ok(None) => None,
+            Err(mismatch @ Error::BadValue { .. }) => {
+                let other = self.first_usable(search, began).await?;
+                return other.ok_or(mismatch).map(Some);
+            }
+            Err(wrong_type @ Error::WrongType { .. }) => Some(wrong_type),
+            decoded => return decoded,
+        };
+        let other = self.search_by_listing(search, began).await;
+        match (other, wrong_type) {
+            (Ok(None), Some(wrong_type)) => Err(wrong_type),
+            (Err(Error::Timeout { .. } | Error::Contended { .. }), Some(wrong_type)) => {
+                Err(wrong_type)
+            }
+            (other, _) => other,
+        }
+    }
+
+    async fn search_by_listing(
+        &self,
+        search: &Search,
+        began: Instant,
+    ) -> Result<Option<FoundVersion>, Error> {
+        let mut watch = None;
+        loop {
+            if let Some(found) = self.first_usable(search, began).await? {
+                return Ok(Some(found));
+            }
+            self.check_member().await?;
+            match &mut watch {
+                _ if !search.wait => return Ok(None),
+                // A match may arrive before the watch starts, so the client lists again.
+                None => {
+                    let stored = self.encode_template(&search.template)?;
+                    let options = WatchOptions::default();
+                    watch = Some(Watch::start(&self.entries, stored, options).await?);
+                }
+                Some(watch) => {
+                    watch.next().await?;
+                    while watch.has_event() {
+                        watch.next().await?;
+                    }
+                    self.entries.note_wait();
+                }
+            }
+        }
+    }
+
+    async fn first_usable(
+        &self,
+        search: &Search,
+        began: Instant,
+    ) -> Result<Option<FoundVersion>, Error> {
+        let mut all = pin!(self.entries.list(self.encode_template(&search.template)?));
+        while let Some(found) = all.try_next().await? {
+            self.check_timeout(began, search.wait)?;
+            match self.decode_usable(found, search).await {
+                Ok(None) | Err(Error::BadValue { .. } | Error::WrongType { .. }) => {}
+                decoded => return decoded,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Decodes a match, and checks its type. Returns `None` if it is unreadable, removed, or
+    /// reserved for other takers.
+    async fn decode_usable(
+        &self,
+        found: FoundVersion,
+        search: &Search,
+    ) -> Result<Option<FoundVersion>, Error> {
+        if search.purpose == Purpose::Take && !self.entries.may_take(&found) {
+            return Ok(None);
+        }
+        if let State::Unfinished(_) = found.state() {
+            return Ok(self.can_finish(&found).then_some(found));
+        }
+        let Some(found) = self.decode_or_skip(found, &search.template).await? else {
+            return Ok(None);
+        };
+        let checked = (search.check_type)(&found);
+        if let Err(error) = &checked {
+            self.warn_of_wrong_type(error);
+        }
+        checked.map(|()| Some(found))
+    }
+
+    /// Logs at most one warning a minute for each space.
+    fn warn_of_wrong_type(&self, error: &Error) {
+        let minute = crate::clock::uptime().as_secs() / 60;
+        if self.entries.is_news("wrong type", minute) {
+            let space = self.name();
+            tracing::warn!(
+                "{error}. The tuple stays in the space {space}, and the search skips it"
+            );
+        }
+    }
+}

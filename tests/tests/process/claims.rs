@@ -1,0 +1,95 @@
+//! Claims and commits beside a lying replica: full quotas, sealed spaces and purges.
+
+use std::time::Duration;
+
+use bts_client::seal::Protection::Open;
+use bts_client::{Effect, ErrorKind, Query, template};
+use bts_tests::faulty::Behavior;
+use bts_tests::process::{Cluster, Deployment, until};
+
+use crate::NODE;
+use crate::large::{Outcome, random, with_faulty_replica};
+
+/// No claim of these tests expires, however busy the machine is.
+const LONG_TTL: Duration = Duration::from_secs(600);
+
+/// Replicas postpone the staged tuples of the first commit, and the swap of the second one.
+#[tokio::test]
+async fn commit_beyond_the_quota_keeps_the_claim() -> Outcome {
+    let deployment = Deployment::new(4, 1, 1).with_limits("stored_bytes_per_client = 30000");
+    let cluster = Cluster::start(NODE, deployment, &[(3, Behavior::Liar)]).await;
+    let space = cluster.space(0, "jobs").await.with_lease_ttl(LONG_TTL);
+    for sizes in [&[10, 60_000][..], &[60_000]] {
+        space.out(("job",)).await?;
+        // A busy machine may miss a short timeout at any step.
+        for seconds in [2, 8, 32, 128] {
+            let impatient = space.with_timeout(Duration::from_secs(seconds));
+            let Ok(claim) = impatient.claim(template!["job"]).await else {
+                continue;
+            };
+            let results = sizes.iter().map(|size| ("result", random(*size)));
+            let error = claim.commit(results).await.expect_err("it does not fit");
+            if error.effect() == Effect::Possible || !error.to_string().contains("may store") {
+                assert!(seconds < 128, "{error}");
+                continue;
+            }
+            assert_eq!(error.kind(), ErrorKind::Timeout);
+            assert_eq!(
+                space.rdp(template!["job"]).await?,
+                None,
+                "it is still claimed"
+            );
+            claim.remove().await?;
+            break;
+        }
+        space.wait_none(template!["job"]).await?;
+        assert_eq!(space.count(template!["result", _]).await?, 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn sealed_large_tuple_outlasts_its_writer_and_a_purge() -> Outcome {
+    let (_cluster, [alice, bob, _]) = with_faulty_replica(Behavior::Liar).await;
+    let plain = alice
+        .space("scans")?
+        .with_lease_ttl(Duration::from_secs(10));
+    let key = plain
+        .create_sealing_key(&[Open], &[bob.public_key()])
+        .await?;
+    let of_alice = plain.sealed(&key);
+    let plain_of_bob = bob.space("scans")?.with_lease_ttl(LONG_TTL);
+    let of_bob = plain_of_bob.sealed(&plain_of_bob.load_sealing_key(alice.public_key()).await?);
+    let scan = random(100_000);
+    let scans = template!["scan", ?Vec<u8>];
+    of_alice.out(("scan", &scan)).await?;
+
+    let claim = of_bob.claim(&scans).await?;
+    assert_eq!(plain_of_bob.purge_own().await?, 0, "a claim keeps its file");
+    claim.release().await?;
+    assert_eq!(
+        plain_of_bob.purge_own().await?,
+        0,
+        "so does a returned tuple"
+    );
+    until("the writer's file is deleted", async || {
+        let usage = alice.file_usage().await.ok()?;
+        usage
+            .clients
+            .values()
+            .all(|bytes| *bytes == 0)
+            .then_some(())
+    })
+    .await;
+    let returned = of_alice.rd((&scans).with_author()).await?;
+    assert!(returned.author.is_none() && returned.value.1 == scan);
+
+    of_bob
+        .claim(&scans)
+        .await?
+        .commit([("copy", &scan); 2])
+        .await?;
+    let copies = of_alice.rd_all(template!["copy", ?Vec<u8>]).await?;
+    assert!(copies.len() == 2 && copies.iter().all(|copy| copy.1 == scan));
+    Ok(())
+}
