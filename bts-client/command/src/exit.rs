@@ -77,6 +77,10 @@ impl Failure {
         }
     }
 
+    pub(crate) fn interrupted() -> Self {
+        Self::new(Exit::Interrupted, "interrupted")
+    }
+
     /// Returns the failure to `verb` a file that the user has named.
     pub(crate) fn cannot(verb: &str, path: &Path, why: impl Display) -> Self {
         let path = path.display();

@@ -175,7 +175,7 @@ async fn connect_and_execute(
     let done = tokio::select! {
         done = execute(args, &client, output) => done,
         () = interrupted(), if !args.command.handles_interruption() => {
-            Err(Failure::new(Exit::Interrupted, "interrupted"))
+            Err(Failure::interrupted())
         }
     };
     // Finishes interrupted operations. If one of them has taken a tuple, the client puts it back.

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Tuples",
-        "out rd rdp in inp swap swapp count watch load dump purge seal",
+        "out rd rdp in inp swap swapp claim wait-none count watch load dump purge seal",
     ),
     (
         "Running a cluster",
@@ -52,8 +52,8 @@ Exit codes:
   130  interrupted; a tuple that was being taken is put back;
      tasks work exits with 0 after Ctrl-C or SIGTERM
   141  tasks map, wait: the reader has closed the pipe before the last result
-  lock, semaphore, hold and elect return their program's exit code, or 6 if the
-  lease is lost"#;
+  claim, lock, semaphore, hold and elect return their program's exit code, or 6
+  if the claim or the lease is lost"#;
 
 /// Returns the definition of the command line, with its help text.
 pub(crate) fn command() -> Command {

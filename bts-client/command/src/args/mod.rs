@@ -24,7 +24,7 @@ use crate::cluster::join::{self, Found, Join};
 use crate::cluster::rescue::Rescue;
 use crate::cluster::restore::Restore;
 use crate::exit::{Exit, Failure};
-use crate::keys::hold::{Lock, Program, Semaphore};
+use crate::keys::hold::{LeaseTtl, Lock, Program, Semaphore};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::seal::{self, SealCommand};
 use crate::tasks;
@@ -36,6 +36,10 @@ use crate::web::console::ConsoleOptions;
 /// How long `status` and `evidence` wait for a replica. Exceeds the 5 s after which an attempt to
 /// connect fails with a reason.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
+
+const CLAIM_EXAMPLE: &str = r#"Example: replace each ("number", N) by ("square", N, N*N)
+  while bts claim '("number", int)' --field 1 -- \
+      sh -c 'read n; echo "(\"square\", $n, $((n * n)))"'; do :; done"#;
 
 /// Byzantine fault-tolerant task queues, keys, locks and tuples, from the shell.
 #[derive(Debug, Parser)]
@@ -55,8 +59,8 @@ pub(crate) struct Args {
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) space: Option<String>,
-    /// Time limit for each call, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and
-    /// `tasks wait` wait indefinitely. `tasks work` and `tasks map` ignore this limit
+    /// Time limit for each call, in seconds, or `none`. Without this option, `rd`, `in`, `swap`,
+    /// `claim`, `wait-none` and `tasks wait` wait indefinitely. `tasks work` and `tasks map` ignore this limit
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Seal and open tuples with the sealing key that the client FOUNDER has created (see
@@ -258,6 +262,19 @@ pub(crate) enum TupleCommand {
     Swap(Swap),
     /// Replace a matching tuple, if there is one, and print the old one
     Swapp(Swap),
+    /// Run a program on a matching tuple, and replace the tuple by those that the program prints
+    ///
+    /// The command waits for a match, hides it, and passes it on stdin. If the program exits with
+    /// 0, the command commits its output: up to 256 tuples, one on each line. They replace the
+    /// claimed tuple exactly once. If the program fails or bts dies, the tuple returns, so the
+    /// program may run more than once for one tuple. --json passes the tuple as JSON.
+    #[command(after_help = CLAIM_EXAMPLE)]
+    Claim(ClaimOptions),
+    /// Wait until no tuple matches, including claimed ones
+    WaitNone {
+        #[arg(value_parser = template)]
+        template: Template,
+    },
     /// Print the number of matching tuples
     Count {
         #[arg(value_parser = template)]
@@ -310,7 +327,9 @@ impl Command {
             Self::Tuples(TupleCommand::Out { tuples, file, .. }) => {
                 tuples.len() == 1 && file.is_none()
             }
-            Self::Tuples(TupleCommand::Load { .. } | TupleCommand::Dump { .. }) => false,
+            Self::Tuples(
+                TupleCommand::Load { .. } | TupleCommand::Dump { .. } | TupleCommand::Claim(_),
+            ) => false,
             Self::Tasks(command) => matches!(
                 command,
                 tasks::Command::Wait { .. } | tasks::Command::Show { .. }
@@ -342,11 +361,29 @@ impl Command {
             Self::Lock(_)
                 | Self::Semaphore(_)
                 | Self::Hold(_)
+                | Self::Tuples(TupleCommand::Claim(_))
                 | Self::Elect(_)
                 | Self::Serve(_)
                 | Self::Tasks(tasks::Command::Work(_))
         )
     }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ClaimOptions {
+    #[arg(value_parser = template)]
+    pub(crate) template: Template,
+    /// Pass only this field, counted from 0. Text and bytes are passed unchanged
+    #[arg(long, value_name = "POSITION")]
+    pub(crate) field: Option<usize>,
+    #[command(flatten)]
+    pub(crate) lease_ttl: LeaseTtl,
+    #[command(flatten)]
+    pub(crate) ttl: Ttl,
+    /// The program and its arguments, after `--`. The program is killed if the claim is lost, or if
+    /// bts dies. BTS_DELIVERIES says how often the tuple has been claimed, including this claim
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    pub(crate) words: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]

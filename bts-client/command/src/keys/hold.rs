@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use std::time::Duration;
 
-use bts_client::{Error, Lease, Space};
+use bts_client::{Error, Lease, Mode, Space};
 use clap::value_parser;
 use tokio::process::Command;
 
@@ -45,10 +45,26 @@ pub(crate) struct Semaphore {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Program {
-    /// Time after which the lease expires if this process dies, in whole seconds
+pub(crate) struct LeaseTtl {
+    /// Time after which the lease or claim expires if this process dies, in whole seconds
     #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
     lease_ttl: u64,
+}
+
+impl LeaseTtl {
+    pub(crate) fn apply<M: Mode>(&self, space: &Space<M>) -> Space<M> {
+        space.with_lease_ttl(self.duration())
+    }
+
+    fn duration(&self) -> Duration {
+        Duration::from_secs(self.lease_ttl)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Program {
+    #[command(flatten)]
+    lease_ttl: LeaseTtl,
     /// The program and its arguments, after `--`. The program is killed if the lease is lost, or if
     /// bts dies. With an exclusive lock, an election or a key, the program gets the fencing token
     /// in BTS_FENCING_TOKEN
@@ -99,11 +115,11 @@ impl Program {
         space: &Space,
         acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
     ) -> Result<Exit, Failure> {
-        let space = space.with_lease_ttl(Duration::from_secs(self.lease_ttl));
+        let space = self.lease_ttl.apply(space);
         let mut interrupted = pin!(interrupted());
         let lease = tokio::select! {
             lease = acquire(space) => lease.map_err(Into::into)?,
-            () = &mut interrupted => return Err(Failure::new(Exit::Interrupted, "interrupted")),
+            () = &mut interrupted => return Err(Failure::interrupted()),
         };
         let name = &self.words[0];
         let mut command = Command::new(name);
@@ -132,7 +148,7 @@ impl Program {
         // The release would wait for the end of a pause.
         let released = tokio::select! {
             released = lease.release() => released,
-            () = tokio::time::sleep(Duration::from_secs(self.lease_ttl)) => Err(Error::LeaseLost),
+            () = tokio::time::sleep(self.lease_ttl.duration()) => Err(Error::LeaseLost),
             () = crate::interrupted() => Err(Error::LeaseLost),
         };
         released.or_else(|error| if was_held { Ok(()) } else { Err(error) })?;

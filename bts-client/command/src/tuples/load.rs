@@ -45,6 +45,11 @@ fn parse(text: &str) -> Result<Vec<Tuple>, String> {
     if text.trim_start().starts_with('[') {
         return parse_tuples(text).map_err(|error| error.to_string());
     }
+    parse_lines(text)
+}
+
+/// Parses a tuple on each line, and skips empty lines.
+pub(super) fn parse_lines(text: &str) -> Result<Vec<Tuple>, String> {
     let lines = (1..).zip(text.lines());
     let lines = lines.filter(|(_, line)| !line.trim().is_empty());
     let tuple =

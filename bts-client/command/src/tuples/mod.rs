@@ -1,5 +1,6 @@
 //! The commands that write, read and take tuples.
 
+mod claim;
 pub(crate) mod dump;
 pub(crate) mod load;
 pub(crate) mod watch;
@@ -8,7 +9,7 @@ use std::io::{Write, stdin, stdout};
 use std::path::Path;
 use std::sync::OnceLock;
 
-use bts_client::{Authored, Client, Field, Mode, Query, Space, Tuple};
+use bts_client::{Authored, Client, Field, Mode, Query, Space, Template, Tuple};
 
 use crate::args::{Read, Swap, TupleCommand};
 use crate::authors::ShowAuthors;
@@ -71,6 +72,11 @@ pub(crate) async fn run<M: Mode>(
             printed.map_err(|failure| {
                 taker.with_tuples(failure, "the swap stays in effect", old.as_slice())
             })
+        }
+        TupleCommand::Claim(options) => options.run(space, output).await,
+        TupleCommand::WaitNone { template } => {
+            space.wait_none(template).await?;
+            Ok(Exit::Done)
         }
         TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
         TupleCommand::Purge { template, .. } => {
@@ -251,17 +257,21 @@ impl Printer<'_> {
     }
 }
 
-/// Returns the query of a read. Matching tuples are as long as the template, so this can check
-/// `--field` before anything is taken.
 fn query(read: &Read) -> Result<impl Query<Found = Authored<Tuple>> + use<>, Failure> {
-    let arity = read.template.arity();
-    if let Some(position) = read.field.filter(|position| *position >= arity) {
+    check_field(read.field, &read.template)?;
+    Ok(read.template.clone().with_author())
+}
+
+/// Checks `--field` before anything is taken. Matching tuples are as long as the template.
+fn check_field(field: Option<usize>, template: &Template) -> Result<(), Failure> {
+    let arity = template.arity();
+    if let Some(position) = field.filter(|position| *position >= arity) {
         let message = format!(
             "there is no field {position}: the template has {arity} fields, counted from 0"
         );
         return Err(Failure::new(Exit::Usage, message));
     }
-    Ok(read.template.clone().with_author())
+    Ok(())
 }
 
 /// Returns the function that computes the new tuple from the old one. Fails if a `$N` names a field

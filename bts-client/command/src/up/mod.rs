@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::web::console::{Console, ConsoleOptions};
-use directory::{Directory, USER};
+use directory::{Directory, REPLICAS, USER};
 pub(crate) use playground::LIAR_COMMAND;
 use playground::Playground;
 
@@ -33,6 +33,10 @@ pub(crate) struct Up {
     /// Also start workers and give them tasks, so that there is activity to see
     #[arg(long)]
     demo: bool,
+    /// Let one replica lie from the start. It tells clients that no tuple matches, and signs
+    /// conflicting votes
+    #[arg(long)]
+    liar: bool,
     #[command(flatten)]
     console: ConsoleOptions,
 }
@@ -46,7 +50,8 @@ pub(crate) async fn run(
     let mut interrupted = pin!(interrupted);
     let console = Console::bind(options.console).await?;
     let directory = Directory::open(&options.dir)?;
-    let (mut playground, controls) = Playground::start(&directory)?;
+    let liar = options.liar.then_some(REPLICAS - 1);
+    let (mut playground, controls) = Playground::start(&directory, liar)?;
     let client = Client::start(directory.config(USER)?)?;
     let serve = async {
         playground.wait_until_ready(&client).await?;

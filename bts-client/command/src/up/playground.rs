@@ -49,14 +49,24 @@ enum Worker {
 }
 
 impl<'a> Playground<'a> {
-    /// Starts the replicas.
-    pub(super) fn start(directory: &'a Directory) -> Result<(Self, Controls), Failure> {
+    /// Starts the replicas. The one with the index `liar` lies.
+    pub(super) fn start(
+        directory: &'a Directory,
+        liar: Option<u32>,
+    ) -> Result<(Self, Controls), Failure> {
         let (buttons, pressed) = mpsc::channel(1);
         let (state, shown) = watch::channel(Value::Null);
+        let command = |index| {
+            if liar == Some(index) {
+                program::command(&[LIAR_COMMAND])
+            } else {
+                program::replica()
+            }
+        };
         let playground = Self {
             directory,
-            replicas: Processes::start(&directory.path, 0..REPLICAS, |_| program::replica())?,
-            liar: None,
+            replicas: Processes::start(&directory.path, 0..REPLICAS, command)?,
+            liar,
             producer: None,
             workers: Vec::new(),
             worker_lies: false,

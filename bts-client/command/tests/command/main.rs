@@ -15,6 +15,7 @@ mod power_cuts;
 mod procedures;
 mod sandbox;
 mod shell;
+mod shell_claims;
 mod shell_data;
 mod shell_files;
 mod shell_ids;
