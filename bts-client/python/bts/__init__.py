@@ -11,7 +11,7 @@
 Operations release the GIL while they wait, and Ctrl-C cancels them. Only `Executor` uses pickles, and it signs them.
 """
 
-from ._blocking import Client, Handle, Key, Lease, Log, Map, Queue, Space, SealingKey, Stream, TaskSet, connect
+from ._blocking import Claim, Client, Handle, Key, Lease, Log, Map, Queue, Space, SealingKey, Stream, TaskSet, connect
 from ._checked import verify
 from ._child import Attempt, Declined, GiveUp, RetryAfter, current_attempt
 from ._executor import Executor
@@ -42,4 +42,5 @@ __all__ = [
     "QueueInfo", "RefusedError", "Space", "SealingKey", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
     "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_attempt",
     "KeyInfo", "LockInfo", "LogPart", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter", "JobPlan", "TaskSet",
+    "Claim",
 ]  # fmt: skip

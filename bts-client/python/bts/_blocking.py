@@ -18,10 +18,11 @@ from ._values import JobPlan, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, f
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, MissedEventsError
 
-__all__ = ["Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "TaskSet", "connect"]
+__all__ = ["Claim", "Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "TaskSet", "connect"]
 
 _T = TypeVar("_T")
 _Names = tuple[list[str], list[str], list[str]]
+_Claimed = tuple[Tuple, _native.Claim]
 _FIELDS = Codec()
 # A map reads at most this many inputs at once, for at most this many seconds.
 _CHUNK, _CHUNK_TIME = 1024, 0.01
@@ -237,6 +238,29 @@ class Space:
             Exception: any that `replace` raises. The tuple stays.
         """
         return _maybe(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), False)))
+
+    def claim(self, *template: Pattern, lease: float = 15) -> Claim:
+        """Return a claim of a matching tuple, to enter with ``with``. Entering waits for a match, and hides it.
+
+        Unlike `take`, a claim loses no tuple: leaving the block without a `Claim.commit` returns the tuple.
+
+        lease: the seconds after which the tuple returns if this process dies, between 1 and 600.
+
+        Raises:
+            bts.Error: when you enter or leave the block, see `Claim`.
+        """
+        return Claim(lambda: self._native.claim(template, lease))
+
+    def wait_none(self, *template: Pattern) -> None:
+        """Wait until no tuple matches. A claimed tuple counts until all tuples of its commit have appeared.
+
+        This detects the end of a computation in which matching tuples spawn further ones. Write the first tuple before you wait.
+
+        Raises:
+            TimeoutError: tuples still matched after the `timeout` of the space.
+            bts.Error: as for any read.
+        """
+        wait(self._native.wait_none(template))
 
     def take_up_to(self, limit: int, *template: Pattern) -> list[Tuple]:
         """Remove and return up to `limit` matching tuples, without waiting for matches.
@@ -1154,6 +1178,66 @@ class Log:
             bts.Error: from the stream, see `Stream`.
         """
         return Stream(lambda: self._native.read(start, follow), found)._begin()
+
+
+class Claim:
+    """A tuple that this process hides from others during ``with``. Get it from `Space.claim`.
+
+    A background thread renews the claim. If the process dies, the tuple returns without its author. The work on a tuple may therefore
+    run more than once, even at the same time, but at most one commit takes effect.
+
+    Raises:
+        ValueError: on entering, if `lease` is out of range.
+        TimeoutError: on entering, if nothing matched within the `timeout` of the space.
+        bts.Error: as for any write. The tuple then returns after `lease` seconds at the latest.
+    """
+
+    def __init__(self, acquire: Callable[[], _native.Call]) -> None:
+        self._acquire = acquire
+        self._held: _Claimed | None = None
+
+    def commit(self, tuples: Iterable[Sequence[Field]] = ()) -> None:
+        """Remove the claimed tuple, and write up to 256 others. Each appears exactly once, even if this process dies.
+
+        Raises:
+            LeaseLostError: the claim is lost. The commit had no effect, and another worker gets the tuple.
+            MalformedError: there are too many tuples, or the claim is already committed. Or there are several tuples, and the `readers`
+                or `takers` of the space exclude a client that may take the claimed tuple.
+            bts.Error: as for any write. Without `may_take_effect`, the claim is still held. Otherwise the commit takes effect completely
+                or not at all.
+        """
+        wait(self._entered()[1].commit([items(it) for it in tuples]))
+
+    def lost(self) -> None:
+        """Wait until the claim is lost or its tuple is returned. After a commit, this waits forever.
+
+        Raises:
+            ForkedError: the client belongs to the parent process. The loss of the claim raises nothing here.
+        """
+        wait(self._entered()[1].lost())
+
+    def __enter__(self) -> Claim:
+        claimed, native = wait(self._acquire())
+        self._held = found(claimed), native
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        wait(self._entered()[1].release())
+
+    def _entered(self) -> _Claimed:
+        if not self._held:
+            raise ClosedError("nothing is claimed yet: use the claim in `with`")
+        return self._held
+
+    @property
+    def deliveries(self) -> int:
+        """How often the tuple has been claimed, including this claim. Use it to give up on a tuple that crashes its workers."""
+        return self._entered()[1].deliveries
+
+    @property
+    def tuple(self) -> Tuple:
+        """The claimed tuple."""
+        return self._entered()[0]
 
 
 class Lease:

@@ -77,7 +77,7 @@ class UnreadableError(Error):
 
 
 class LeaseLostError(Error):
-    """A lease is lost, for example because it was not renewed in time."""
+    """A lease or a claim is lost, for example because it was not renewed in time."""
 
 
 class ClosedError(Error):

@@ -4,6 +4,7 @@
 mod call;
 mod capture;
 mod child;
+mod claim;
 mod client;
 mod convert;
 mod errors;
@@ -33,6 +34,7 @@ mod _native {
             Guard, pack_declined, pack_failure, pack_log, pack_outdated, pack_report, pack_result,
             unpack_request,
         },
+        claim::Claim,
         client::Client,
         command, default_settings,
         feed::{Feed, Part},

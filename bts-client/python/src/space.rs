@@ -14,8 +14,9 @@ use pyo3::pybacked::PyBackedBytes;
 use std::io;
 
 use crate::call::{Call, Runtime};
+use crate::claim::Claim;
 use crate::client::Client;
-use crate::convert::{Condition, Seconds, Ttl, Value, template, tuple};
+use crate::convert::{Condition, LeaseTtl, Seconds, Ttl, Value, template, tuple};
 use crate::keys::Keys;
 use crate::tasks::{self, Queue};
 
@@ -239,6 +240,21 @@ impl Space {
             let old = space.try_swap(query, wait, replace).await?;
             old.transpose()?.map(|tuple| client.found(tuple))
         })
+    }
+
+    /// The call returns the tuple and its claim.
+    fn claim(&self, conditions: Vec<Condition>, ttl: LeaseTtl) -> Call {
+        let query = template(conditions).with_author();
+        call!(self, |client, space| {
+            let claim = space.with_lease_ttl(ttl.0).claim(query).await?;
+            let found = client.found(claim.tuple().clone());
+            (found, Claim::new(client.runtime, claim))
+        })
+    }
+
+    fn wait_none(&self, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions);
+        call!(self, |_client, space| space.wait_none(query).await?)
     }
 
     fn take_up_to(&self, limit: usize, conditions: Vec<Condition>) -> Call {
