@@ -27,6 +27,8 @@ pub(crate) enum Tag {
     Work,
     /// Written, taken and replaced by the workload `mixed`.
     Mixed,
+    /// Claimed and committed by the workload `tree`.
+    Node,
 }
 
 impl Tag {
@@ -39,6 +41,7 @@ impl Tag {
             Self::Hot => "bench-lock",
             Self::Work => "bench-work",
             Self::Mixed => "bench-mixed",
+            Self::Node => "bench-node",
         }
     }
 }

@@ -5,6 +5,7 @@ mod exchange;
 mod farm;
 mod hand_off;
 mod plain;
+mod tree;
 
 use bts_client::Template;
 use clap::ValueEnum;
@@ -41,6 +42,8 @@ pub(crate) enum Workload {
     Queue,
     /// Take tuples from 32 queues that other workers fill
     Queues,
+    /// Claim a node of a binary tree, and commit its children
+    Tree,
     /// Push a task, claim one, and deliver its result, all in one task queue
     Tasks,
     /// Push many tasks, run them on workers (4x8 is 4 workers with 8 slots), and read and remove
@@ -92,7 +95,13 @@ impl Workload {
     pub(super) fn do_workers_compete(self) -> bool {
         matches!(
             self,
-            Self::Hot | Self::Queue | Self::Tasks | Self::Counter | Self::Log | Self::Mutex
+            Self::Hot
+                | Self::Queue
+                | Self::Tree
+                | Self::Tasks
+                | Self::Counter
+                | Self::Log
+                | Self::Mutex
         )
     }
 
@@ -137,7 +146,9 @@ impl Workload {
                 Ok(worker.space.rdp(&any_of(Tag::Live, 0)).await.map(drop)?)
             }
             Self::Mutex => Ok(worker.space.mutex(KEY).lock().await?.release().await?),
-            Self::Out | Self::Tasks | Self::Backlog | Self::Counter | Self::Log => Ok(()),
+            Self::Out | Self::Tree | Self::Tasks | Self::Backlog | Self::Counter | Self::Log => {
+                Ok(())
+            }
         }
     }
 
@@ -158,6 +169,7 @@ impl Workload {
             Self::Swap => plain::swaps(worker, own).await?,
             Self::Hot => worker.repeat(|| plain::hot(worker)).await?,
             Self::Queue | Self::Queues => return exchange::exchange(worker, assignment).await,
+            Self::Tree => tree::search(worker).await?,
             Self::Tasks => farm::tasks(worker, assignment.claimer).await?,
             Self::Backlog => unreachable!("a backlog is measured as a whole"),
             Self::Counter => {
@@ -180,8 +192,10 @@ impl Workload {
 
     /// Removes tuples that would disturb the next load.
     pub(super) async fn clean(self, worker: &Worker) -> Result<(), BenchError> {
-        if self == Self::Hot {
-            worker.space.inp(&hot_template()).await?;
+        match self {
+            Self::Hot => drop(worker.space.inp(&hot_template()).await?),
+            Self::Tree => tree::clean(worker).await?,
+            _ => {}
         }
         Ok(())
     }
