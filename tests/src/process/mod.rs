@@ -21,6 +21,7 @@ mod recorder;
 mod rights;
 mod scripted;
 mod take_steps;
+pub(crate) mod tree_worker;
 pub(crate) mod usage;
 mod workers;
 

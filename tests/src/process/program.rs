@@ -8,7 +8,7 @@ use bts_replica::command::{end_with_stdin, log_to_stderr};
 use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
 
-use super::farm_worker;
+use super::{farm_worker, tree_worker};
 use crate::faulty::{self, Behavior};
 
 /// The role of a process that tests start.
@@ -38,6 +38,13 @@ pub enum ProcessRole {
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
+    /// Runs a worker of the scenario `tree`.
+    #[command(hide = true)]
+    TreeWorker {
+        /// The settings of the client.
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
 }
 
 impl ProcessRole {
@@ -49,6 +56,10 @@ impl ProcessRole {
             Self::Worker { config } => {
                 end_with_stdin();
                 farm_worker::run(config)
+            }
+            Self::TreeWorker { config } => {
+                end_with_stdin();
+                tree_worker::run(config)
             }
         }
     }

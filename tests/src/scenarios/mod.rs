@@ -10,6 +10,7 @@ pub mod live;
 mod load;
 mod mixed;
 mod soak;
+mod tree;
 mod unread;
 
 use std::path::Path;
@@ -36,6 +37,7 @@ pub enum LongRun {
     Mixed(mixed::Mixed),
     PowerCuts(crash::power_cuts::PowerCuts),
     Soak(soak::Soak),
+    Tree(tree::Tree),
     Unread(unread::Unread),
 }
 
@@ -52,6 +54,7 @@ impl LongRun {
             Self::Mixed(options) => run(options, program).await,
             Self::PowerCuts(options) => run(options, program).await,
             Self::Soak(options) => run(options, program).await,
+            Self::Tree(options) => run(options, program).await,
             Self::Unread(options) => run(options, program).await,
         }
     }

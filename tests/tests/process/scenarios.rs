@@ -45,6 +45,12 @@ fn farm_every_task_has_one_outcome_although_workers_and_replicas_fail() {
 }
 
 #[test]
+fn tree_is_counted_exactly_although_workers_die() {
+    let shown = run("tree --nodes 400 --workers 4 --checkpoints 0");
+    assert!(shown.contains("each of 400 nodes"), "{shown}");
+}
+
+#[test]
 fn live_entries_survive_a_restart() {
     run("live --entries 500");
 }
