@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::codec;
 use bts_core::content::{Attributes, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::ids::{ContentHash, PublicKey, VersionId};
+use bts_core::ids::{ContentHash, Lsn, PublicKey, VersionId};
 use bts_core::replica::Record;
 use bts_core::state::State;
 
@@ -19,6 +19,8 @@ pub(crate) struct Contents {
     pub(crate) removed: BTreeMap<VersionId, (ContentHash, u64)>,
     /// The removed versions that have no replacement.
     ended: BTreeSet<VersionId>,
+    /// The versions that were removed before a restore, or by it.
+    inherited: BTreeSet<VersionId>,
     /// The floor of each generation, and when it began.
     pub(crate) floors: Vec<(u64, u64)>,
     context: SigningContext,
@@ -78,10 +80,39 @@ impl Contents {
             stored: BTreeMap::new(),
             removed: BTreeMap::new(),
             ended: BTreeSet::new(),
+            inherited: BTreeSet::new(),
             floors: Vec::new(),
             context,
             skew_per_mille,
         }
+    }
+
+    /// Notes a restored state. The TTLs of its expiries have run in another cluster, and it may have
+    /// forgotten the removal of a parent.
+    pub(crate) fn inherit(&mut self, records: &[(Lsn, Record)]) -> Result<(), String> {
+        for (_, record) in records {
+            if let Record::Decided(decision) = record {
+                let take: TakeRequest =
+                    codec::decode_payload(&decision.take.payload).expect("a logged take request");
+                self.inherited.insert(take.id);
+            }
+            self.on_record(0, record)?;
+        }
+        for (hash, child) in &self.stored {
+            let expiry = child
+                .new
+                .attributes
+                .as_ref()
+                .and_then(|all| all.expiry.as_ref());
+            let Some(parent) = expiry.and_then(|expiry| expiry.parent.as_deref()) else {
+                continue;
+            };
+            let is_parent = |stored: &Stored| (&parent.at(0)..=parent).contains(&&stored.id);
+            if !self.stored.values().any(is_parent) {
+                self.removed.entry(parent.clone()).or_insert((*hash, 0));
+            }
+        }
+        Ok(())
     }
 
     /// Notes and checks a record of a correct replica.
@@ -197,7 +228,7 @@ impl Contents {
         if is_expiry && stored.is_some_and(|stored| !stored.permits(&take)) {
             return Err(format!("logs a forged expiry request: {take:?}"));
         }
-        if is_expiry && !ttl.is_some_and(is_over) {
+        if is_expiry && !ttl.is_some_and(is_over) && !self.inherited.contains(&take.id) {
             Err(format!("lets {} expire before its TTL is over", take.id))
         } else {
             Ok(take)

@@ -58,6 +58,8 @@ pub struct Observer {
     sent_entries: Vec<SentEntry>,
     contents: BTreeMap<ContentHash, (Tuple, Option<Attributes>)>,
     decided: BTreeMap<VersionId, TakeHash>,
+    /// The expiries in a restored state. Their contents are gone, so the policy cannot be checked.
+    inherited: BTreeSet<VersionId>,
     votes: BTreeMap<(ReplicaId, VoteKind, VersionId, Ballot), TakeHash>,
     /// The promises that correct replicas sent.
     promised: HashSet<Mark>,
@@ -79,6 +81,7 @@ impl Observer {
             sent_entries: Vec::new(),
             contents: BTreeMap::new(),
             decided: BTreeMap::new(),
+            inherited: BTreeSet::new(),
             votes: BTreeMap::new(),
             promised: HashSet::new(),
             violations: Vec::new(),
@@ -196,6 +199,20 @@ impl Observer {
                 | Record::PrepareVote(..)
                 | Record::CommitVote(..)
                 | Record::Decided(_) => {}
+            }
+        }
+    }
+
+    /// Notes the entries and the expiries of a restored state, which no message has shown.
+    pub fn inherit(&mut self, moment: Moment, id: ReplicaId, records: &[(Lsn, Record)]) {
+        for (_, record) in records {
+            if let Record::Entry(entry, ..) = record {
+                self.on_entry(moment, Node::Replica(id), entry);
+            } else if let Record::Decided(decision) = record
+                && decision.take.signer == SignedBytes::NOBODY
+                && let Ok(take) = codec::decode_payload::<TakeRequest>(&decision.take.payload)
+            {
+                self.inherited.insert(take.id);
             }
         }
     }
@@ -382,7 +399,7 @@ impl Observer {
         let attributes = self.attributes_of(take).cloned();
         self.coverage
             .note_winner(take, attributes.as_ref(), statement.ballot);
-        if !self.policy.allows(take, attributes.as_ref()) {
+        if !self.policy.allows(take, attributes.as_ref()) && !self.inherited.contains(&take.id) {
             self.violations.push(format!(
                 "{from} decides {statement}, which the policy forbids"
             ));

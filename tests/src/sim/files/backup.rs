@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bts_core::configuration::Configuration;
+use bts_core::configuration::{Configuration, Genesis};
 use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest};
 use bts_core::ids::{Lsn, ReplicaId, VersionId};
 use bts_core::reconfiguration::{SavedState, Selection, restore};
@@ -18,6 +18,8 @@ use super::stage::{Asker, RETRY_US, Stage};
 use super::writers::{self, Content, next_block};
 use crate::adversary::scripted_replica::ScriptedReplica;
 use crate::sim::environment::file_disk::FileDisk;
+use crate::sim::process::file_hosts::FileSetup;
+use crate::sim::setup::Setup;
 use crate::sim::world::World;
 
 /// The time from which restored generations count the minutes, in milliseconds since 1970.
@@ -33,6 +35,14 @@ pub(super) struct Saved {
     files: BTreeMap<FileRef, Option<Vec<Block>>>,
     /// The anchors that the backup must have.
     kept: BTreeMap<VersionId, Kept>,
+}
+
+/// A backup for the simulation of the library. It has copies of the disks instead of pinned files.
+#[derive(Debug)]
+pub(crate) struct Backup {
+    configuration: Arc<Configuration>,
+    archive: MemoryFiles,
+    disks: BTreeMap<ReplicaId, FileDisk>,
 }
 
 /// Makes a backup, during which no replica crashes.
@@ -108,10 +118,7 @@ pub(super) async fn check_deletion_beside_pins(stage: &Stage) {
 async fn begin(stage: &Stage) -> (Asker, Arc<Configuration>, MemoryFiles) {
     let asker = pin(stage).await;
     let ending = stage.configuration();
-    let generation = ending.generation().number;
-    stage.world().changes.check.hard.insert(generation);
-    stage.world().changes.backup = None;
-    stage.world().keep_asking_for_backup(ending.id());
+    stage.world().ask_for_backup();
     let replicas = ending.size().replicas();
     let is_saved = |world: &World| {
         let backup = world.changes.backup.as_ref();
@@ -188,8 +195,7 @@ impl Saved {
     pub(super) fn restore(self, plan: &Plan) -> (World, Ledger) {
         let mut ledger = Ledger::default();
         let setup = plan.setup();
-        let minutes = self.configuration.generation().number + 10;
-        let now = Span::from_millis(EPOCH_MS + minutes * MINUTE_MS);
+        let now = time_of_restore(&self.configuration);
         let lost = self.files.iter().filter(|(_, blocks)| blocks.is_none());
         let omitted: Vec<_> = lost.map(|(file, _)| Selection::File(file.name())).collect();
         let archive = MemoryFiles::default();
@@ -219,13 +225,60 @@ impl Saved {
     }
 }
 
+impl Backup {
+    /// Starts a cluster from the backup. Returns it with its genesis.
+    pub(crate) fn restore(&self, setup: Setup, files: FileSetup) -> (World, Genesis) {
+        let (now, archive) = (time_of_restore(&self.configuration), MemoryFiles::default());
+        let genesis = restore(&self.configuration, now, &[], &self.archive, &archive);
+        let genesis = genesis.expect("a complete backup");
+        let first = Arc::new(setup.configuration().after_checkpoint(Some(genesis)));
+        let mut world = World::starting_in(first, setup);
+        for id in self.disks.keys() {
+            world.add_restored_replica(*id, &archive);
+        }
+        world.add_replicators(files, self.disks.clone());
+        (world, genesis)
+    }
+}
+
+fn time_of_restore(saved: &Configuration) -> Span {
+    Span::from_millis(EPOCH_MS + (saved.generation().number + 10) * MINUTE_MS)
+}
+
 impl World {
+    /// Lets the replicas end their generation, and save their snapshots.
+    pub(crate) fn ask_for_backup(&mut self) {
+        let ending = Arc::clone(&self.configuration);
+        self.changes.check.hard.insert(ending.generation().number);
+        self.changes.backup = None;
+        self.keep_asking_for_backup(ending.id());
+    }
+
+    /// Returns the backup once all replicas have saved their snapshots.
+    pub(crate) fn complete_backup(&mut self) -> Option<Backup> {
+        let replicas = self.configuration.size().replicas();
+        let saved = &mut self.changes.backup;
+        let saved = saved.take_if(|saved| saved.snapshots.len() == replicas)?;
+        let mut rng = self.rng.fork();
+        let genesis = self.merge_backup(&saved, &mut rng);
+        let genesis = genesis.expect("the snapshots of all replicas suffice");
+        let with_disk = |id: &ReplicaId| (*id, self.disk_of(*id).clone());
+        Some(Backup {
+            configuration: Arc::new(saved.next.after_checkpoint(Some(genesis))),
+            disks: saved.snapshots.keys().map(with_disk).collect(),
+            archive: saved.files,
+        })
+    }
+
     /// Adds a correct replica that is about to start with the initial state in this archive.
     fn add_restored_replica(&mut self, id: ReplicaId, archive: &MemoryFiles) {
         self.add_replica_machine(id.0, Box::new(ScriptedReplica::mute().0), true);
         let records = archive.initial_records(&self.configuration);
         let records: Vec<_> = (1..).map(Lsn).zip(records).collect();
-        self.note_contents(id, &records);
+        if let Err(why) = self.contents.inherit(&records) {
+            self.violation(format!("{id} {why}"));
+        }
+        self.observer.inherit(self.moment, id, &records);
         self.observer.on_records(self.moment, id, &records);
         let node = self.node(id);
         node.disk.append(records);

@@ -29,6 +29,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
+pub(crate) use backup::Backup;
+
 use super::seeds::catch_panic;
 use super::world::World;
 use crate::kit::runs::{Detail, Report};

@@ -51,6 +51,12 @@ impl Setup {
         self.policy.operators = keys.collect();
         self.policy.approvals = NonZeroU16::new(2);
     }
+
+    /// Adds the operator that asks for backups.
+    pub(crate) fn add_backup_operator(&mut self) {
+        let key = public(&self.operator_key(THIEF));
+        self.policy.operators.insert(key);
+    }
 }
 
 impl Run {
