@@ -31,6 +31,8 @@ enum Command {
     Pauses(runs::Arguments),
     /// Simulates only the runs of the library in which tasks need cores and memory
     Sizes(runs::Arguments),
+    /// Simulates only the runs of the library in which workers claim and commit tuples
+    Claims(runs::Arguments),
     Model(model::Arguments),
     Mutants(mutants::Arguments),
     #[command(subcommand)]
@@ -53,6 +55,7 @@ fn main() -> std::io::Result<ExitCode> {
         }
         Command::Pauses(options) => runs::run("pauses", options, bts_tests::library::run_pauses),
         Command::Sizes(options) => runs::run("sizes", options, bts_tests::library::run_sizes),
+        Command::Claims(options) => runs::run("claims", options, bts_tests::library::run_claims),
         Command::Library(options) => runs::run("library", options, bts_tests::library::run),
         Command::Model(options) => model::run(options),
         Command::Mutants(options) => mutants::run(options),

@@ -62,7 +62,7 @@ async fn cause_one(lab: &Lab) {
     }
 }
 
-fn note(lab: &Lab, fault: &'static str, process: Option<&Process>, time: Duration) {
+pub(super) fn note(lab: &Lab, fault: &'static str, process: Option<&Process>, time: Duration) {
     let mut ledger = lab.ledger();
     let number = process.map(|process| process.number);
     ledger.trace(|| format!("FAULT {fault} of {number:?} for {time:?}"));
@@ -70,7 +70,7 @@ fn note(lab: &Lab, fault: &'static str, process: Option<&Process>, time: Duratio
     ledger.note_silence(number, time.saturating_add(RECOVERY));
 }
 
-async fn sleep_for(lab: &Lab, process: &Process, time: Duration) {
+pub(super) async fn sleep_for(lab: &Lab, process: &Process, time: Duration) {
     note(lab, "sleep", Some(process), time);
     process.fall_asleep();
     if time > IDLE_TIMEOUT {
@@ -81,7 +81,7 @@ async fn sleep_for(lab: &Lab, process: &Process, time: Duration) {
 }
 
 /// Restarts replicas. Even one counts as an outage, because another one may be down or faulty.
-async fn restart(lab: &Lab, mut replicas: Vec<u16>, time: Duration) {
+pub(super) async fn restart(lab: &Lab, mut replicas: Vec<u16>, time: Duration) {
     note(lab, "restart of replicas", None, time);
     replicas.retain(|replica| *replica != LIAR || lab.plan.liar.is_none());
     for number in replicas {

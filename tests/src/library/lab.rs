@@ -1,7 +1,6 @@
 //! What the programs of a run share: the plan, the ledger, random numbers, and the means to start
 //! processes.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::path::Path;
 use std::pin::pin;
@@ -10,17 +9,19 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bts_client::tasks::Tasks;
-use bts_client::{Client, Config, PublicKey, Space};
+use bts_client::{Client, PublicKey, Space};
 use tempfile::TempDir;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ledger::Ledger;
-use super::network::Order;
+use super::network::{Action, Configs, Order};
 use super::plan::{Plan, WORKERS};
 use super::process::Process;
+use super::tree::{Checked, Tree};
 use super::warnings::Warnings;
 use crate::kit::rng::Rng;
+use crate::sim::world::World;
 
 /// The names of the queue of ordinary tasks, and of that of checked ones.
 pub(super) const ORDINARY: &str = "ordinary";
@@ -36,10 +37,11 @@ pub(super) struct Lab {
     pub(super) is_over: watch::Sender<bool>,
     pub(super) warnings: Warnings,
     began: Instant,
-    configs: BTreeMap<&'static str, Config>,
+    configs: Mutex<Configs>,
     orders: mpsc::UnboundedSender<Order>,
     rng: Mutex<Rng>,
     ledger: Mutex<Ledger>,
+    tree: Mutex<Tree>,
     processes: Mutex<Vec<(Arc<Process>, Faults)>>,
     scratch: TempDir,
 }
@@ -64,7 +66,7 @@ pub(super) struct Program {
 impl Lab {
     pub(super) fn new(
         plan: Plan,
-        configs: BTreeMap<&'static str, Config>,
+        configs: Configs,
         orders: mpsc::UnboundedSender<Order>,
         prints: bool,
     ) -> Self {
@@ -72,11 +74,12 @@ impl Lab {
         ledger.trace(|| format!("{plan:?}"));
         Self {
             rng: Mutex::new(Rng::new(plan.seed ^ 0x1ab)),
+            tree: Mutex::new(Tree::draw(Rng::new(plan.seed ^ 0x7ee))),
             plan,
             is_over: watch::Sender::new(false),
             warnings: Warnings::default(),
             began: Instant::now(),
-            configs,
+            configs: Mutex::new(configs),
             orders,
             ledger: Mutex::new(ledger),
             processes: Mutex::default(),
@@ -97,6 +100,17 @@ impl Lab {
         self.ledger.lock().expect("not poisoned")
     }
 
+    pub(super) fn tree(&self) -> MutexGuard<'_, Tree> {
+        self.tree.lock().expect("not poisoned")
+    }
+
+    /// Records the violation that a check has found.
+    pub(super) fn check(&self, checked: Checked) {
+        if let Err(broken) = checked {
+            self.ledger().violate(broken);
+        }
+    }
+
     /// Returns a new generator of random numbers.
     pub(super) fn rng(&self) -> Rng {
         self.rng.lock().expect("not poisoned").fork()
@@ -107,8 +121,38 @@ impl Lab {
         let _ = self.orders.send(order);
     }
 
+    /// Lets the network run a function on its world.
+    pub(super) async fn in_world<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut World) -> T + Send + 'static,
+    ) -> T {
+        let (reply, output) = oneshot::channel();
+        let action = Box::new(|world: &mut World| drop(reply.send(act(world))));
+        self.order(Order::Act(Action(action)));
+        output.await.expect("the network ends last")
+    }
+
+    /// Replaces the cluster by one that starts from its backup. All processes must have ended.
+    pub(super) async fn restore(&self) {
+        // Their last requests arrive meanwhile.
+        sleep(Duration::from_secs(1)).await;
+        let (reply, configs) = oneshot::channel();
+        self.order(Order::Restore(reply));
+        let configs = configs.await.expect("the network ends last");
+        *self.configs() = configs;
+        let mut ledger = self.ledger();
+        ledger.trace(|| "FAULT restore".into());
+        ledger.mark("restore after a step");
+    }
+
+    pub(super) fn crash_all(&self) {
+        for (process, _) in self.processes.lock().expect("not poisoned").iter() {
+            process.crash();
+        }
+    }
+
     pub(super) fn key_of(&self, name: &str) -> PublicKey {
-        PublicKey(self.configs[name].identity().key)
+        PublicKey(self.configs()[name].identity().key)
     }
 
     /// Returns the processes that are awake, and that faults may hit.
@@ -160,7 +204,8 @@ impl Lab {
         let lab = Arc::clone(self);
         let own = Arc::clone(&process);
         let running = async move {
-            let client = Client::start(lab.configs[name].clone()).expect("a simulated client");
+            let config = lab.configs()[name].clone();
+            let client = Client::start(config).expect("a simulated client");
             let space = client.space("lab").expect("a good name");
             let output = program(Program {
                 lab,
@@ -218,6 +263,10 @@ impl Lab {
             self.ledger().mark("call cancelled");
         }
         output
+    }
+
+    fn configs(&self) -> MutexGuard<'_, Configs> {
+        self.configs.lock().expect("not poisoned")
     }
 
     fn add_process(&self, name: &'static str, faults: Faults) -> Arc<Process> {

@@ -11,7 +11,8 @@
 //! 3. *Tidying*: all programs end. Only what was asked to stay may remain in the space.
 //!
 //! Each eighth run is different: one program holds a lock and another waits for it, while the
-//! replicas pause in many ways. Another eighth has tasks and workers of different sizes.
+//! replicas pause in many ways. Another eighth has tasks and workers of different sizes, and
+//! a third one claims and commits tuples.
 //!
 //! | module | contents |
 //! |---|---|
@@ -22,8 +23,10 @@
 //! | `faults`, `stages` | the course of a run |
 //! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
 //! | `sizes` | the programs of a run about cores and memory |
+//! | `claims`, `tree` | the programs and the faults of a run about claims, and its ledger |
 
 mod checked;
+mod claims;
 mod dropped;
 mod faults;
 mod files;
@@ -40,6 +43,7 @@ mod process;
 mod pushes;
 mod sizes;
 mod stages;
+mod tree;
 mod warnings;
 mod workers;
 
@@ -50,7 +54,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::kit::runs::{Detail, Report};
 use crate::sim::seeds::catch_panic;
 use lab::Lab;
-use network::Network;
+use network::{Network, Notice};
 use plan::{Plan, Subject};
 
 /// Whether a seed always produces the same run. This needs `--cfg tokio_unstable`, which
@@ -70,6 +74,16 @@ pub fn run_pauses(seed: u64, detail: Detail) -> Report {
 /// Works like [`run`], but each run is about cores and memory.
 pub fn run_sizes(seed: u64, detail: Detail) -> Report {
     execute(Plan::of_sizes(seed), detail)
+}
+
+/// Works like [`run`], but each run is about claims and commits.
+pub fn run_claims(seed: u64, detail: Detail) -> Report {
+    execute(Plan::of_claims(seed), detail)
+}
+
+/// Checks how many round trips a claim and its commit take without competition.
+pub fn run_round_trips() -> Report {
+    execute(Plan::of_round_trips(), Detail::Nothing)
 }
 
 /// Works like [`run`], but in each run a worker drops results.
@@ -106,13 +120,22 @@ async fn simulate(plan: Plan, detail: Detail) -> Report {
         detail != Detail::Nothing,
     ));
     let _collecting = lab.warnings.collect();
+    let notify = |notice: Notice<'_>| match notice {
+        _ if lab.plan.subject != Subject::Claims => {}
+        Notice::Progress(world) => {
+            let checked = lab.tree().observe(world);
+            lab.check(checked);
+        }
+        Notice::Restore => lab.tree().on_restore(),
+    };
     let violation = tokio::select! {
         biased;
         violation = lab.violation() => Some(violation),
-        violation = network.run() => Some(violation),
+        violation = network.run(notify) => Some(violation),
         () = stages::run(&lab), if lab.plan.subject == Subject::Work => None,
         () = pauses::run(&lab), if lab.plan.subject == Subject::Pauses => None,
         () = sizes::run(&lab), if lab.plan.subject == Subject::Sizes => None,
+        () = claims::run(&lab), if lab.plan.subject == Subject::Claims => None,
     };
     let ledger = lab.ledger();
     Report {

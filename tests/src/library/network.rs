@@ -2,6 +2,7 @@
 //! equal to tokio's.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,19 +18,23 @@ use bts_core::replicator::Limits;
 use bts_core::time::{Span, Time};
 use bts_link::Exchange;
 use bts_link::cluster::Cluster;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::pause_faults::{self, PausePlan, Questioner};
-use super::plan::{CLIENTS, EPOCH, LIAR, Plan, REPLICAS, Subject, micros};
+use super::plan::{CLIENTS, EPOCH, LIAR, Plan, REPLICAS, SPARE, Scene, Subject, micros};
 use crate::adversary::Adversaries;
 use crate::adversary::file_liar::FileLiar;
 use crate::kit::machine::ClientMachine;
 use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
+use crate::sim::files::Backup;
 use crate::sim::process::file_hosts::FileSetup;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
+
+/// The settings of each client, by its name.
+pub(super) type Configs = BTreeMap<&'static str, Config>;
 
 /// Something that the network is to do. The numbers name processes.
 #[derive(Debug)]
@@ -39,12 +44,35 @@ pub(super) enum Order {
     File(usize, ReplicaId, Box<Exchange>),
     /// Ends the connections of a process, and allows no new ones for this time.
     CutOff(usize, Duration),
+    /// Delays the messages of a process in one direction until this time is over.
+    Delay(usize, Direction, Duration),
     Crash(usize),
     /// Crashes a replica, and restarts it after this time.
     Restart(ReplicaId, Duration),
     Checkpoint,
     /// Makes the replicas pause, while this process holds a lock.
     Pause(usize, PausePlan),
+    BackUp,
+    /// Starts a new cluster from the backup.
+    Restore(oneshot::Sender<Configs>),
+    Act(Action),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Direction {
+    Requests,
+    Replies,
+}
+
+pub(super) struct Action(pub(super) Box<dyn FnOnce(&mut World) + Send>);
+
+/// What the network tells the checks of a run.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Notice<'a> {
+    /// Time has passed in this world.
+    Progress(&'a World),
+    /// The next world starts from a backup.
+    Restore,
 }
 
 #[derive(Debug)]
@@ -58,6 +86,7 @@ pub(super) struct Network {
     clients: BTreeMap<usize, usize>,
     /// The client key of each process.
     keys: BTreeMap<usize, PublicKey>,
+    backup: Option<Backup>,
 }
 
 /// Stands for a client of the library in the world, and passes its inputs on.
@@ -86,10 +115,12 @@ impl Network {
             world.add_change_liar(number, kind);
         }
         match plan.subject {
-            Subject::Work | Subject::Sizes => {
-                world.add_replicators(file_setup(plan), BTreeMap::new())
+            _ if plan.has_pauses() => pause_faults::prepare(&mut world),
+            Subject::Claims if plan.claims.scene == Scene::Tree => {
+                world.add_spare(SPARE);
+                world.add_replicators(file_setup(plan), BTreeMap::new());
             }
-            Subject::Pauses => pause_faults::prepare(&mut world),
+            _ => world.add_replicators(file_setup(plan), BTreeMap::new()),
         }
         if plan.liar.is_some() {
             world.add_file_liar(ReplicaId(LIAR), FileLiar::draw(&mut Rng::new(plan.seed)));
@@ -104,12 +135,12 @@ impl Network {
             orders,
             clients: BTreeMap::new(),
             keys: BTreeMap::new(),
+            backup: None,
         };
         (network, sender)
     }
 
-    /// Returns the settings of each client, by its name.
-    pub(super) fn configs(&self) -> BTreeMap<&'static str, Config> {
+    pub(super) fn configs(&self) -> Configs {
         let config = |(number, name)| {
             let key = PrivateKey(self.world.setup.client_key(number));
             let config = Config::new(self.cluster.clone(), key.identity(name));
@@ -123,7 +154,7 @@ impl Network {
     }
 
     /// Runs until a check of the world finds a violation, and returns it.
-    pub(super) async fn run(&mut self) -> String {
+    pub(super) async fn run(&mut self, mut notify: impl FnMut(Notice<'_>)) -> String {
         loop {
             let next_us = self.world.next_event_us();
             let next = self.began + Duration::from_micros(next_us.unwrap_or(0));
@@ -134,7 +165,14 @@ impl Network {
             };
             self.world
                 .run_for(micros(self.began.elapsed()) - self.world.now_us());
+            notify(Notice::Progress(&self.world));
+            if self.backup.is_none() && self.plan.claims.scene == Scene::Restore {
+                self.backup = self.world.complete_backup();
+            }
             if let Some(order) = order {
+                if let Order::Restore(_) = order {
+                    notify(Notice::Restore);
+                }
                 self.execute(order);
             }
             if let Some(violation) = self.world.violations().first() {
@@ -155,20 +193,19 @@ impl Network {
                 self.clients.insert(process, client);
                 self.keys.insert(process, identity.key);
                 self.world.connect_client(client, 5_000);
-                if self.plan.subject == Subject::Pauses {
+                if self.plan.has_pauses() {
                     Questioner::start_all(&mut self.world, &self.plan, client, &events);
                 }
             }
             Order::Send(process, to, request) => self.world.send(Envelope {
                 from: Node::Client(self.clients[&process]),
-                to: Node::Replica(
-                    self.world.cluster_of_client(self.clients[&process]).1[usize::from(to.0)],
-                ),
+                to: Node::Replica(self.replica_at(process, to)),
                 message: Message::Request(Arc::unwrap_or_clone(request)),
             }),
             Order::File(process, to, exchange) => {
                 let asker = (self.world.new_connection(), self.keys[&process]);
                 let request = exchange.request.clone();
+                let to = self.replica_at(process, to);
                 self.world.ask_about_files(asker, to, request, |_, reply| {
                     if let Some(reply) = reply {
                         exchange.answer(reply);
@@ -180,6 +217,7 @@ impl Network {
                     self.cut_off(Node::Client(*client), time);
                 }
             }
+            Order::Delay(process, direction, time) => self.delay(process, direction, time),
             Order::Crash(process) => {
                 if let Some(client) = self.clients.get(&process) {
                     self.world.crash_client(*client);
@@ -188,7 +226,42 @@ impl Network {
             Order::Restart(id, time) => self.world.crash_for(id, micros(time)),
             Order::Checkpoint => self.world.make_checkpoint(),
             Order::Pause(process, pause) => pause.begin(&mut self.world, self.clients[&process]),
+            Order::BackUp => self.world.ask_for_backup(),
+            Order::Restore(reply) => self.restore(reply),
+            Order::Act(Action(act)) => act(&mut self.world),
         }
+    }
+
+    /// Returns the replica that has this place in the configuration of a process.
+    fn replica_at(&self, process: usize, place: ReplicaId) -> ReplicaId {
+        self.world.cluster_of_client(self.clients[&process]).1[usize::from(place.0)]
+    }
+
+    fn delay(&mut self, process: usize, direction: Direction, time: Duration) {
+        let Some(client) = self.clients.get(&process).copied().map(Node::Client) else {
+            return;
+        };
+        let held = self.world.hold(move |envelope| match direction {
+            Direction::Requests => envelope.from == client,
+            Direction::Replies => envelope.to == client,
+        });
+        self.world
+            .after(micros(time), move |world| world.release(held));
+    }
+
+    fn restore(&mut self, reply: oneshot::Sender<Configs>) {
+        let Some(backup) = &self.backup else {
+            panic!("a backup ends");
+        };
+        let (world, genesis) = backup.restore(setup(&self.plan), file_setup(&self.plan));
+        let trace = std::mem::take(&mut self.world.trace);
+        self.world = world;
+        self.world.trace = trace;
+        self.world.connect_all(1_000);
+        self.cluster = self.cluster.after_checkpoint(genesis);
+        self.began = Instant::now();
+        self.clients.clear();
+        let _ = reply.send(self.configs());
     }
 
     fn cut_off(&mut self, client: Node, time: Duration) {
@@ -200,6 +273,12 @@ impl Network {
                 world.heal_one_way(replica, client);
             });
         }
+    }
+}
+
+impl fmt::Debug for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Action")
     }
 }
 
@@ -229,8 +308,11 @@ fn setup(plan: &Plan) -> Setup {
     setup.policy.operators.insert(public(&setup.client_key(0)));
     setup.conditions.delay_us = plan.delay_us;
     setup.encoded_per_mille = 20;
-    if plan.subject == Subject::Pauses {
+    if plan.has_pauses() {
         setup.skew_per_mille = 100;
+    }
+    if plan.claims.scene == Scene::Restore {
+        setup.add_backup_operator();
     }
     setup.ballot_timeout = Span::from_millis(200);
     setup.limits.stored_bytes_per_client = plan.quota_bytes();

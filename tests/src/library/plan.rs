@@ -11,11 +11,13 @@ pub(super) const WORKERS: [&str; 3] = ["w1", "w2", "w3"];
 pub(super) const REPLICAS: u16 = 4;
 /// The number of the replica that may be faulty.
 pub(super) const LIAR: u16 = 3;
+/// The number of the replica that may join in a run about claims.
+pub(super) const SPARE: u16 = REPLICAS;
 /// The wall clock at the start of each run.
 pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// One of this many runs lasts two days.
 const LONG_RUN_EVERY: u64 = 500;
-/// One of this many runs is about pauses, and one about sizes.
+/// One of this many runs is about pauses, one about sizes, and one about claims.
 const SPECIAL_RUN_EVERY: u64 = 8;
 
 #[derive(Clone, Debug)]
@@ -46,6 +48,37 @@ pub(super) struct Plan {
     pub(super) lockers: usize,
     pub(super) has_hostile_client: bool,
     pub(super) faults: u64,
+    pub(super) claims: ClaimPlan,
+}
+
+/// The further choices of a run about claims.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClaimPlan {
+    pub(super) scene: Scene,
+    pub(super) lease_ttl: Duration,
+    /// The TTL of all tuples. None expires during a run.
+    pub(super) ttl: Option<Duration>,
+    pub(super) has_lists: bool,
+    /// Whether workers sometimes commit a tuple that other workers may not read.
+    pub(super) has_private_counts: bool,
+    pub(super) has_large_values: bool,
+    pub(super) has_short_timeouts: bool,
+    pub(super) is_sealed: bool,
+    /// Whether the space has so many other tuples that replicas use their indexes.
+    pub(super) is_indexed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Scene {
+    /// Workers count a tree.
+    #[default]
+    Tree,
+    /// Workers count a tree, and the cluster returns to a backup from the middle of their work.
+    Restore,
+    /// The replicas pause as in a run about pauses, while one client holds a claim.
+    Pause,
+    ForgedRecord,
+    RoundTrips,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +90,8 @@ pub(super) enum Subject {
     Pauses,
     /// Only tasks that need cores and memory, with the workers and the faults of the plan.
     Sizes,
+    /// Only claims and commits.
+    Claims,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +110,14 @@ pub(super) enum Pressure {
     KeptResults,
     /// Nobody has asked to keep the large results.
     UnreadResults,
+    /// In a run about claims, workers write large tuples just before they commit.
+    Ballast,
 }
 
 impl Plan {
     pub(super) fn draw(seed: u64) -> Self {
         match seed % SPECIAL_RUN_EVERY {
+            5 => Self::of_claims(seed),
             6 => Self::of_sizes(seed),
             7 => Self::of_pauses(seed),
             _ => Self::of_work(seed),
@@ -105,11 +143,73 @@ impl Plan {
         }
     }
 
+    pub(super) fn of_claims(seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0xc1a1);
+        let scene = match rng.below(20) {
+            0 => Scene::ForgedRecord,
+            1 | 2 => Scene::Pause,
+            3..=5 => Scene::Restore,
+            _ => Scene::Tree,
+        };
+        // Access lists and files would not fit into the small quota.
+        let is_tight = scene == Scene::Tree && rng.chance(200);
+        let work = Self::of_work(seed);
+        let may_lie = matches!(scene, Scene::Tree | Scene::ForgedRecord);
+        Self {
+            subject: Subject::Claims,
+            length: Length::Minutes,
+            liar: work.liar.clone().filter(|_| may_lie),
+            pressure: if is_tight {
+                Pressure::Ballast
+            } else {
+                Pressure::None
+            },
+            slots: vec![1; 1 + rng.index(3)],
+            faults: rng.sometimes(if is_tight { 500 } else { 900 }, 1, 6),
+            claims: ClaimPlan {
+                scene,
+                lease_ttl: Duration::from_secs(rng.one_of([4, 4, 15])),
+                ttl: rng.chance(300).then_some(Duration::from_secs(7200)),
+                has_lists: !is_tight && rng.chance(300),
+                has_private_counts: !is_tight && rng.chance(250),
+                has_large_values: !is_tight && rng.chance(250),
+                has_short_timeouts: rng.chance(400),
+                is_sealed: rng.chance(250),
+                is_indexed: rng.chance(400),
+            },
+            ..work
+        }
+    }
+
+    /// Returns a plan without faults, in which each message takes 20 ms.
+    pub(super) fn of_round_trips() -> Self {
+        Self {
+            subject: Subject::Claims,
+            delay_us: (20_000, 20_000),
+            liar: None,
+            pressure: Pressure::None,
+            claims: ClaimPlan {
+                scene: Scene::RoundTrips,
+                ..ClaimPlan::default()
+            },
+            ..Self::of_work(1)
+        }
+    }
+
     /// Returns the plan of a later seed, in which a worker drops results. One seed in 32 has one.
     pub(super) fn of_drops(seed: u64) -> Self {
         let mut plans = (seed.wrapping_mul(32)..).map(Self::draw);
         let found = plans.find(|plan| plan.pressure == Pressure::UnreadResults);
         found.expect("the seeds do not end")
+    }
+
+    /// Returns whether the replicas are those of a run about pauses.
+    pub(super) fn has_pauses(&self) -> bool {
+        self.subject == Subject::Pauses || self.claims.scene == Scene::Pause
+    }
+
+    pub(super) fn is_calm(&self) -> bool {
+        self.faults == 0 && self.liar.is_none()
     }
 
     /// Returns the TTL of the locks in a run about pauses.
@@ -158,6 +258,7 @@ impl Plan {
                 (Length::Minutes, Pressure::None) => rng.sometimes(250, 1, 3),
                 _ => 0,
             },
+            claims: ClaimPlan::default(),
         }
     }
 
@@ -184,6 +285,7 @@ impl Plan {
     pub(super) fn quota_bytes(&self) -> u64 {
         match self.pressure {
             Pressure::None => 1 << 30,
+            Pressure::Ballast => 64 << 10,
             _ => 512 << 10,
         }
     }

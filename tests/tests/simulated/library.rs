@@ -44,3 +44,22 @@ fn library_counts_cores_and_memory() {
     let batch = run_all(1..SEEDS / 2 + 1, 1, run, tell);
     assert!(batch.coverage.contains_key("large task among small ones"));
 }
+
+///
+#[test]
+fn library_claims_count_each_node_once() {
+    let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
+    let run = |seed| library::run_claims(seed, Detail::Nothing);
+    let batch = run_all(1..2 * SEEDS + 1, 1, run, tell);
+    for situation in ["commit of several tuples", "tuple delivered again"] {
+        assert!(batch.coverage.contains_key(situation), "{situation}");
+    }
+}
+
+/// a claim takes 2 round trips, a commit of at most one tuple 1, and one of several 4.
+#[test]
+fn library_claims_take_few_round_trips() {
+    let report = library::run_round_trips();
+    assert_eq!(report.violation, None);
+    assert!(report.coverage.contains("round trips counted"));
+}

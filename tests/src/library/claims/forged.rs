@@ -1,0 +1,171 @@
+//! A malicious client writes a commit record that lists hidden tuples which it has not staged for this
+//! record. An honest client must remove the record, and reveal only the genuine tuple.
+
+use std::time::Duration;
+
+use bts_client::{Error, Tuple, template};
+use bts_core::client::{Op, Outcome};
+use bts_core::codec;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::expiry::Expiry;
+use bts_core::ids::{ContentHash, Session, SpaceName, VersionId};
+use bts_core::state::State;
+use tokio::time::{sleep, timeout};
+
+use super::{PATIENCE, failed};
+use crate::library::lab::{Lab, Program};
+use crate::library::plan::CLIENTS;
+use crate::library::tree::{Checked, ensure};
+
+const SESSION: Session = Session(7);
+const GENUINE: &str = "genuine";
+
+type Version = (VersionId, ContentHash);
+
+/// A client that runs operations of the state machine, and so can write any attributes.
+struct Forger<'a> {
+    lab: &'a Lab,
+    client: usize,
+}
+
+pub(super) async fn finish_record(program: Program) {
+    let checked = match timeout(PATIENCE, forge_and_finish(&program)).await {
+        Ok(checked) => checked.map_err(failed).flatten(),
+        Err(_) => Err("a malicious record blocks nobody".into()),
+    };
+    program.lab.check(checked);
+}
+
+async fn forge_and_finish(program: &Program) -> Result<Checked, Error> {
+    let (lab, space) = (&*program.lab, program.space.without_timeout());
+    let mallory = Forger::start(lab, "mallory").await;
+    let record = mallory.out(tuple("job", "").into()).await;
+    let claimed = mallory.out(tuple("bait", "claimed").into()).await;
+    let claim = space.claim(template!["bait", "claimed"]).await?;
+    let mut listed = mallory.stage_baits(&record.0).await;
+    listed.push(claimed.0.next());
+    lab.rng().shuffle(&mut listed);
+    let (note, is_valid) = draw_note(lab, &listed);
+    let forged = NewTuple::from(tuple("job", "")).claimed(1_000);
+    mallory.swap(record, forged.committed(note.into())).await;
+
+    let job = template!["job", _];
+    if lab.rng().chance(500) {
+        space.wait_none(&job).await?;
+    } else {
+        let claimed = timeout(Duration::from_secs(10), space.claim(&job)).await;
+        if claimed.is_ok() {
+            return Ok(Err("a commit record is not delivered".into()));
+        }
+        let impatient = space.with_timeout(Duration::from_secs(1));
+        impatient.wait_none(&job).await?;
+    }
+    let revealed = space.rd_all(template!["bait", ?String]).await?;
+    let revealed: Vec<_> = revealed.into_iter().map(|(_, name)| name).collect();
+    claim.remove().await?;
+    lab.ledger().mark("malicious record finished");
+    Ok(ensure(revealed == [GENUINE][..is_valid.into()], || {
+        format!("a finisher reveals only what was staged for the record: {revealed:?}")
+    }))
+}
+
+/// Returns a note that lists these versions, or a malformed one, and whether it is valid.
+fn draw_note(lab: &Lab, listed: &[VersionId]) -> (Vec<u8>, bool) {
+    let mut rng = lab.rng();
+    let row = |id: &VersionId| (id.seq(), id.version(), 2);
+    let mut rows: Vec<(_, _, usize)> = listed.iter().map(row).collect();
+    // These rows repeat a version, or name an impossible number of fields.
+    let (seq, version, _) = rows[0];
+    rows.extend([2, 0, usize::MAX].map(|arity| (seq, version, arity)));
+    let encode = |rows| codec::encode(&(SESSION, rows));
+    match rng.below(8) {
+        0 => (encode(rows.repeat(40)), false),
+        1 => {
+            let mut note = encode(rows);
+            note.truncate(rng.index(note.len()));
+            (note, false)
+        }
+        _ => (encode(rows), true),
+    }
+}
+
+impl<'a> Forger<'a> {
+    async fn start(lab: &'a Lab, name: &str) -> Self {
+        let number = CLIENTS.iter().position(|known| *known == name);
+        let number = number.expect("a client of the lab");
+        let client = lab.in_world(move |world| {
+            let client = world.add_client_of(world.setup.client_key(number), SESSION);
+            world.connect_client(client, 0);
+            client
+        });
+        let client = client.await;
+        Self { lab, client }
+    }
+
+    /// Stages one genuine tuple for a record, and others that each differ in one respect. Returns
+    /// the versions to list.
+    async fn stage_baits(&self, record: &VersionId) -> Vec<VersionId> {
+        let accomplice = Self::start(self.lab, "bob").await;
+        let genuine = self.out(staged(GENUINE, record)).await;
+        let of_other_parent = self.out(staged("other parent", &genuine.0)).await;
+        let first = self.out(staged("first version", record)).await;
+        self.swap(first.clone(), staged("later version", record))
+            .await;
+        let own = self.out(staged("own", record)).await;
+        let of_other_signer = accomplice.swap(own, staged("other signer", record)).await;
+        vec![genuine.0, of_other_parent.0, first.0, of_other_signer.0]
+    }
+
+    async fn out(&self, new: NewTuple) -> Version {
+        let space = SpaceName::new("lab").expect("a good name");
+        match self.run(Op::Out { space, new }).await {
+            Outcome::Written(id, hash) => (id, hash),
+            other => panic!("an out ends with {other:?}"),
+        }
+    }
+
+    async fn swap(&self, (id, hash): Version, new: NewTuple) -> Version {
+        let (next, replacement) = (id.next(), Some(new));
+        let op = Op::CompareAndSwap {
+            id,
+            hash,
+            replacement,
+        };
+        match self.run(op).await {
+            Outcome::Replaced(hash) => (next, hash),
+            other => panic!("a swap without competition ends with {other:?}"),
+        }
+    }
+
+    async fn run(&self, op: Op) -> Outcome {
+        let (lab, client) = (self.lab, self.client);
+        let handle = lab.in_world(move |world| world.invoke(client, op)).await;
+        loop {
+            sleep(Duration::from_millis(100)).await;
+            let outcome = lab.in_world(move |world| world.outcome(handle).cloned());
+            if let Some(outcome) = outcome.await {
+                return outcome;
+            }
+        }
+    }
+}
+
+fn staged(name: &str, parent: &VersionId) -> NewTuple {
+    let expiry = Expiry {
+        ttl_ms: 60_000,
+        written_at_ms: 0,
+        parent: Some(Box::new(parent.at(u64::MAX))),
+    };
+    NewTuple {
+        tuple: tuple("bait", name),
+        attributes: Some(Attributes {
+            expiry: Some(expiry),
+            state: State::Staged { ttl_ms: None },
+            ..Attributes::default()
+        }),
+    }
+}
+
+fn tuple(kind: &str, name: &str) -> Tuple {
+    Tuple(vec![kind.into(), name.into()])
+}
