@@ -76,6 +76,7 @@ pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
 fn own_simulation(mutant: &Mutant) -> Option<fn(u64, Detail) -> Report> {
     match mutant.rule.as_str() {
         "R-8.20" => Some(library::run_pauses),
+        "R-8.23" | "R-8.24" => Some(library::run_claims),
         "sizes" => Some(library::run_sizes),
         "drops" => Some(library::run_drops),
         _ if mutant.package == Package::Client => Some(library::run),

@@ -38,7 +38,7 @@ use crate::tuple::Tuple;
 const STAGED_TTL: Duration = Duration::from_secs(1);
 
 /// The tuples that this client has staged for one attempt to commit, as replicas store them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Staged(Vec<FoundVersion>);
 
 /// The note of a commit record. The signer of the record has created all listed entries.
