@@ -16,6 +16,7 @@ use bts_core::message::{
     ReplyBody, SpaceUsage, SpacesPage, WatchRequest,
 };
 use bts_core::rank::Rank;
+use bts_core::state::{Note, Scope, State};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
 
@@ -125,13 +126,17 @@ impl RandomMessages<'_> {
     /// Returns a template that matches all tuples of correct clients. The wide mode also returns
     /// narrower ones.
     pub(crate) fn template(&mut self) -> Template {
-        match self.is_wide.then(|| self.rng.below(6)) {
+        match self.is_wide.then(|| self.rng.below(7)) {
             None | Some(0) => anything(self.adversaries.fields()),
             Some(1) => Template::new(vec![Pattern::Exact("a".into()), Pattern::Any]),
             Some(2) => Template::new(vec![Pattern::Any, Pattern::Typed(FieldType::Uint)]),
             Some(3) => Template::new(vec![Pattern::Typed(FieldType::Bytes)]),
             Some(4) => Template::new(Vec::new()),
-            Some(_) => self.tuple().into(),
+            Some(5) => self.tuple().into(),
+            Some(_) => {
+                let scopes = [Scope::Claimable, Scope::Pending, Scope::All];
+                anything(self.adversaries.fields()).with_scope(self.rng.one_of(scopes))
+            }
         }
     }
 
@@ -231,6 +236,9 @@ impl RandomMessages<'_> {
     /// Returns the replacement in a take request for this version. For a key, the replacement is
     /// usually well-formed.
     pub(crate) fn replacement(&mut self, id: &VersionId, author: PublicKey) -> Option<NewTuple> {
+        if self.wide_once_in(7) {
+            return Some(self.hidden_content(id));
+        }
         if !id.is_key() || self.rng.once_in(8) {
             return self.rng.once_in(2).then(|| NewTuple {
                 tuple: self.tuple(),
@@ -257,6 +265,26 @@ impl RandomMessages<'_> {
         let value = (!self.rng.once_in(4)).then(|| self.rng.below(256).into());
         let tuple = key::tuple(NAME, value);
         Some(NewTuple { tuple, attributes })
+    }
+
+    /// Returns a claim, a commit record or a staged tuple. Replicas refuse some of them.
+    fn hidden_content(&mut self, parent: &VersionId) -> NewTuple {
+        let mut new = NewTuple::from(self.tuple()).claimed(self.number(200));
+        let note = Note::from(vec![self.rng.byte(); self.rng.index(4)]);
+        let attributes = new.attributes.get_or_insert_default();
+        match self.rng.below(4) {
+            0 => {}
+            1 => attributes.state = State::Committed(note),
+            2 => attributes.state = State::Unfinished(note),
+            _ => {
+                attributes.state = State::Staged { ttl_ms: None };
+                attributes.patch = None;
+                if let Some(expiry) = &mut attributes.expiry {
+                    expiry.parent = Some(Box::new(parent.clone()));
+                }
+            }
+        }
+        new
     }
 
     /// Changes one byte.

@@ -58,14 +58,29 @@ const SPLITS_MAX: u64 = 2;
 
 #[test]
 fn memory_r73_and_work_of_hostile_clients_are_charged() {
+    check_runs(SEEDS, Run::start);
+}
+
+///
+#[test]
+fn memory_of_hidden_contents_is_charged() {
+    check_runs(SEEDS / 2, |seed| {
+        let mut run = Run::start(seed);
+        run.attack.hide_contents(Rng::new(!seed));
+        run.bounds.has_patches = true;
+        run
+    });
+}
+
+fn check_runs(seeds: u64, start: impl Fn(u64) -> Run) {
     let number = |name, default| {
         let set = std::env::var(name).map(|text| text.parse().expect("a number"));
         set.unwrap_or(default)
     };
-    let (first, count) = (number("BTS_FIRST_SEED", 1), number("BTS_SEEDS", SEEDS));
+    let (first, count) = (number("BTS_FIRST_SEED", 1), number("BTS_SEEDS", seeds));
     let (mut sent, mut failures) = (BTreeSet::new(), Vec::new());
     for seed in first..first + count {
-        let mut run = Run::start(seed);
+        let mut run = start(seed);
         let style = format!("{:?}", run.attack.style);
         match catch_panic(|| run.finish()) {
             Ok(()) => sent.extend(run.attack.sent),

@@ -11,12 +11,12 @@ use bts_core::ids::{
     AbsenceCheckId, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, Session,
     SpaceName, TakeNumber, VersionId,
 };
-use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX};
+use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, NOTE_BYTES_MAX};
 use bts_core::message::{
     ClientBody, ClientRequest, CountRequest, Cursor, ReadMode, ReadRequest, ReplyBody, WatchRequest,
 };
 use bts_core::replica::Input;
-use bts_core::state::State;
+use bts_core::state::{Note, Scope, State};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 use bts_core::{codec, key};
@@ -168,6 +168,8 @@ pub(crate) struct Attack {
     /// All entries that were signed.
     pub(crate) entries: BTreeMap<ContentHash, SignedBytes>,
     rng: Rng,
+    /// Chooses states and scopes, if the attack uses them.
+    hiding: Option<Rng>,
     /// The contents that a replica held at the beginning of the burst.
     present: Vec<(VersionId, ContentHash)>,
     /// Contents and absence checks that replies have shown.
@@ -185,11 +187,18 @@ impl Attack {
             sent: BTreeSet::new(),
             entries: BTreeMap::new(),
             rng,
+            hiding: None,
             present: Vec::new(),
             shown: Vec::new(),
             checks: Vec::new(),
             last_id: None,
         }
+    }
+
+    /// Lets the attack also write hidden contents, and read in all scopes.
+    pub(crate) fn hide_contents(&mut self, rng: Rng) {
+        self.style.actions.extend([Action::Out, Action::Swap]);
+        self.hiding = Some(rng);
     }
 
     /// Lets each hostile session that has won a kept decision connect, settle all its take
@@ -378,6 +387,9 @@ impl Attack {
             _ => self.rng.pick(&self.present)?.clone(),
         };
         let mut new = self.content();
+        if let Some(rng) = &mut self.hiding {
+            new = hide(new, &id, rng);
+        }
         if action == Action::WriteKey {
             new.tuple = key::tuple(&name, Some(Field::Bytes(vec![0; self.style.bytes])));
             let attributes = new.attributes.get_or_insert_default();
@@ -398,7 +410,7 @@ impl Attack {
     }
 
     fn entry(&mut self, who: usize, repeats_id: bool) -> SignedBytes {
-        let (space, NewTuple { tuple, attributes }) = (self.space(), self.content());
+        let (space, mut new) = (self.space(), self.content());
         let client = &mut self.clients[who];
         // The gaps keep tombstone ranges from merging.
         client.counter += 1;
@@ -406,10 +418,13 @@ impl Attack {
         let last = self.last_id.take().filter(|id| repeats_id && is_own(id));
         let id = last.unwrap_or_else(|| client.forge.id(&space, client.counter));
         self.last_id = Some(id.clone());
+        if let Some(rng) = &mut self.hiding {
+            new = hide(new, &id.at(u64::MAX), rng);
+        }
         let entry = EntryPayload {
             id,
-            tuple,
-            attributes,
+            tuple: new.tuple,
+            attributes: new.attributes,
         };
         let signed = self.sign(who, Kind::Entry, codec::encode(&entry));
         let hash = self.clients[who].forge.content_hash(&signed);
@@ -495,8 +510,34 @@ impl Attack {
         } else {
             Pattern::Any
         };
-        Template::new(patterns)
+        let scopes = [Scope::Visible, Scope::Claimable, Scope::Pending, Scope::All];
+        let scope = self.hiding.as_mut().map(|rng| rng.one_of(scopes));
+        Template::new(patterns).with_scope(scope.unwrap_or_default())
     }
+}
+
+/// Gives a content a random state. Replicas refuse some states in version 0, and a note that is too
+/// long.
+fn hide(mut new: NewTuple, parent: &VersionId, rng: &mut Rng) -> NewTuple {
+    let note = Note::from(vec![1; rng.one_of([0, NOTE_BYTES_MAX, NOTE_BYTES_MAX + 1])]);
+    let ttl_ms = rng.one_of([0, 300, 600_000]);
+    let attributes = new.attributes.get_or_insert_default();
+    match rng.below(6) {
+        0 => return new.claimed(ttl_ms),
+        1 => return new.claimed(ttl_ms).committed(note),
+        2 => attributes.state = State::Unfinished(note),
+        3 | 4 => {
+            attributes.state = State::Staged { ttl_ms: None };
+            attributes.patch = None;
+            attributes.expiry = Some(Expiry {
+                ttl_ms,
+                written_at_ms: 0,
+                parent: Some(Box::new(parent.clone())),
+            });
+        }
+        _ => {}
+    }
+    new
 }
 
 pub(crate) fn space(name: &str) -> SpaceName {
