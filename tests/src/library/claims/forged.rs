@@ -38,6 +38,8 @@ pub(super) async fn finish_record(program: Program) {
 
 async fn forge_and_finish(program: &Program) -> Result<Checked, Error> {
     let (lab, space) = (&*program.lab, program.space.without_timeout());
+    // Replicas use their indexes only if a space has enough tuples.
+    space.out_all((0..10).map(|n| ("filler", n))).await?;
     let mallory = Forger::start(lab, "mallory").await;
     let record = mallory.out(tuple("job", "").into()).await;
     let claimed = mallory.out(tuple("bait", "claimed").into()).await;
@@ -62,6 +64,10 @@ async fn forge_and_finish(program: &Program) -> Result<Checked, Error> {
     }
     let revealed = space.rd_all(template!["bait", ?String]).await?;
     let revealed: Vec<_> = revealed.into_iter().map(|(_, name)| name).collect();
+    let claimed = program.space.rdp(template!["bait", "claimed"]).await?;
+    if claimed.is_some() {
+        return Ok(Err("no read shows a claimed tuple".into()));
+    }
     claim.remove().await?;
     lab.ledger().mark("malicious record finished");
     Ok(ensure(revealed == [GENUINE][..is_valid.into()], || {
