@@ -118,7 +118,7 @@ async fn space_swap_replaces_in_one_step() {
 
     let swapped = jobs.swap(template!["task", ?u64], |(_, n)| ("doing", n, "me"));
     assert_eq!(swapped.await.expect("it is there"), ("task".into(), 1));
-    let invalid = jobs.swapp(template!["doing", _, _], |_| (None::<u8>,));
+    let invalid = jobs.swapp(template!["doing", _, _], |_| (vec![f64::NAN],));
     assert!(matches!(invalid.await, Err(Error::NotATuple(_))));
     let done = |(_, n, me): (String, u64, String)| ("done", n, me);
     let swapped = jobs.swapp(template!["doing", ?u64, ?String], done);

@@ -16,15 +16,22 @@ const LONG_TTL: Duration = Duration::from_secs(600);
 /// Replicas postpone the staged tuples of the first commit, and the swap of the second one.
 #[tokio::test]
 async fn commit_beyond_the_quota_keeps_the_claim() -> Outcome {
-    let deployment = Deployment::new(4, 1, 1).with_limits("stored_bytes_per_client = 30000");
+    let deployment = Deployment::new(4, 1, 1).with_limits("stored_bytes_per_client = 262144");
     let cluster = Cluster::start(NODE, deployment, &[(3, Behavior::Liar)]).await;
     let space = cluster.space(0, "jobs").await.with_lease_ttl(LONG_TTL);
-    for sizes in [&[10, 60_000][..], &[60_000]] {
-        space.out(("job",)).await?;
+    space.out_all([("job", 0), ("job", 1)]).await?;
+    // Swaps also use the overdraft of half a quota, so that less than 60,000 bytes remain.
+    space.out_all([("filler", 0); 6]).await?;
+    for _ in 0..6 {
+        space
+            .swap(template!["filler", 0], |(tag, _)| (tag, random(57_000)))
+            .await?;
+    }
+    for (job, sizes) in [(0, &[10, 60_000][..]), (1, &[60_000])] {
         // A busy machine may miss a short timeout at any step.
         for seconds in [2, 8, 32, 128] {
             let impatient = space.with_timeout(Duration::from_secs(seconds));
-            let Ok(claim) = impatient.claim(template!["job"]).await else {
+            let Ok(claim) = impatient.claim(template!["job", job]).await else {
                 continue;
             };
             let results = sizes.iter().map(|size| ("result", random(*size)));
@@ -35,14 +42,14 @@ async fn commit_beyond_the_quota_keeps_the_claim() -> Outcome {
             }
             assert_eq!(error.kind(), ErrorKind::Timeout);
             assert_eq!(
-                space.rdp(template!["job"]).await?,
+                space.rdp(template!["job", job]).await?,
                 None,
                 "it is still claimed"
             );
             claim.remove().await?;
             break;
         }
-        space.wait_none(template!["job"]).await?;
+        space.wait_none(template!["job", job]).await?;
         assert_eq!(space.count(template!["result", _]).await?, 0);
     }
     Ok(())

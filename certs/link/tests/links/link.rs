@@ -361,7 +361,7 @@ async fn greeted(local: &bts_link::LocalIdentity, address: SocketAddr) -> Raw {
     let connection = raw_authenticated(local, address).await;
     let (mut send, mut recv) = connection.open_bi().await.expect("one stream is allowed");
     // This is the greeting of release 0.1.0.
-    send.write_all(b"BTS\x02\x00\x18\x00\x18")
+    send.write_all(b"BTS\x02\x00\x19\x00\x19")
         .await
         .expect("it is written");
     let mut greeting = [0; 8];

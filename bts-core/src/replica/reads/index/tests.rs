@@ -277,7 +277,11 @@ fn index_r48_counts_agree_with_a_scan() {
         }
         let mut expected = BTreeMap::<Tuple, u64>::new();
         for Item(_, tuple, attributes) in scan.values().map(|item| &**item) {
-            if template.matches(tuple) && policy.may_read(&key, &space, attributes.as_ref()) {
+            let is_visible = State::of(attributes.as_ref()).scope() == Scope::Visible;
+            if is_visible
+                && template.matches(tuple)
+                && policy.may_read(&key, &space, attributes.as_ref())
+            {
                 let values = by.iter().map(|at| tuple.0[usize::from(*at)].clone());
                 *expected.entry(values.collect()).or_default() += 1;
             }
