@@ -2,7 +2,7 @@
 
 use super::{Attributes, NewTuple};
 use crate::expiry::{Expiry, Patch};
-use crate::ids::VersionId;
+use crate::ids::{PublicKey, VersionId};
 use crate::invalid::Malformed;
 use crate::limits::NOTE_BYTES_MAX;
 use crate::state::{Note, Scope, State};
@@ -54,6 +54,7 @@ impl NewTuple {
 /// right to take, so a client without this right can hide nothing.
 pub(super) fn check_state(
     id: &VersionId,
+    signer: &PublicKey,
     attributes: Option<&Attributes>,
 ) -> Result<(), Malformed> {
     let Some(attributes) =
@@ -71,7 +72,10 @@ pub(super) fn check_state(
         State::Committed(note) => returns && note.0.len() <= NOTE_BYTES_MAX,
         State::Unfinished(note) => is_replacement && note.0.len() <= NOTE_BYTES_MAX,
         State::Staged { .. } => {
-            attributes.patch.is_none() && expiry.is_some_and(|expiry| expiry.parent.is_some())
+            // Dropping a client's data selects the entries that the client has created.
+            id.creator() == Some(signer)
+                && attributes.patch.is_none()
+                && expiry.is_some_and(|expiry| expiry.parent.is_some())
         }
     };
     if is_valid && !id.space().holds_keys() && !id.space().holds_files() {

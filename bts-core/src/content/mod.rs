@@ -91,7 +91,7 @@ impl EntryPayload {
             return Err(Malformed::TupleAmongKeys);
         }
         key::check_author(self.id.space(), signer, &self.tuple)?;
-        claim::check_state(&self.id, self.attributes.as_ref())?;
+        claim::check_state(&self.id, signer, self.attributes.as_ref())?;
         check_body(&self.tuple, self.attributes.as_ref())
     }
 }
@@ -192,7 +192,7 @@ impl TakeRequest {
         };
         key::check(&self.id, tuple, attributes.as_ref())?;
         key::check_author(self.id.space(), &self.client, tuple)?;
-        claim::check_state(&self.id.next(), attributes.as_ref())?;
+        claim::check_state(&self.id.next(), &self.client, attributes.as_ref())?;
         check_body(tuple, attributes.as_ref())
     }
 

@@ -6,12 +6,13 @@ use crate::content::Attributes;
 use crate::expiry::Expiry;
 use crate::hash::Digest;
 use crate::ids::{EntryKind, PublicKey, SpaceName, VersionId};
+use crate::state::State;
 
 /// Selects present versions, regardless of their access lists. It never selects a key that expires
 /// soon by itself: it may be a lock, whose holder would not learn of the loss in time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Selection {
-    /// The tuples that this client key has created, and the keys that it has written last. Also the
+    /// The tuples that this client key has created, except for the commit records of others, and the keys that it has written last. Also the
     /// tuples of others that it has swapped and protected by an access list, unless a patch will
     /// hand them back to their creator. Its values in logs stay, because others depend on them: the
     /// sealing keys of a space are in logs.
@@ -49,7 +50,13 @@ impl Selection {
                     let mut lists = attributes.take.iter().chain(&attributes.read);
                     lists.any(|list| attributes.patch.is_none() || !list.contains(id.origin()))
                 };
-                id.origin() == key || (author == key && attributes.is_some_and(is_protected))
+                // Without its record, a decided commit of another client would stay incomplete.
+                let is_record = matches!(
+                    State::of(attributes),
+                    State::Committed(_) | State::Unfinished(_)
+                );
+                let is_created = id.origin() == key && (author == key || !is_record);
+                is_created || (author == key && attributes.is_some_and(is_protected))
             }
             (Self::Space(space), _) => space.base() == id.space().base(),
             (

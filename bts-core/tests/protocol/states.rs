@@ -7,6 +7,7 @@ use bts_core::invalid::Malformed;
 use bts_core::key;
 use bts_core::limits::NOTE_BYTES_MAX;
 use bts_core::rank::Rank;
+use bts_core::reconfiguration::Selection;
 use bts_core::state::{Note, State};
 use bts_core::tuple::Tuple;
 
@@ -18,6 +19,10 @@ fn id_in(space: SpaceName) -> VersionId {
 
 fn id() -> VersionId {
     id_in(SpaceName::new("jobs").expect("a good name"))
+}
+
+fn foreign_id() -> VersionId {
+    VersionId::written(id().space().clone(), PublicKey([2; 32]), Session(1), Seq(1))
 }
 
 fn free() -> NewTuple {
@@ -97,7 +102,9 @@ fn hidden_contents_must_end_or_return() {
     let staged = changed(without_parent(), |new| {
         new.expiry.as_mut().expect("it has a TTL").parent = Some(Box::new(id()));
     });
-    assert_eq!(check_out(staged), Ok(()));
+    assert_eq!(check_out(staged.clone()), Ok(()));
+    assert_eq!(check_swap(id(), staged.clone()), Ok(()));
+    assert_eq!(check_swap(foreign_id(), staged), Err(Malformed::BadState));
     for valid in [claimed(), record(NOTE_BYTES_MAX), unfinished()] {
         assert_eq!(check_swap(id(), valid.clone()), Ok(()));
         assert_eq!(check_out(valid.clone()), Err(Malformed::BadState));
@@ -113,4 +120,17 @@ fn hidden_contents_must_end_or_return() {
     ] {
         assert_eq!(check_swap(id(), invalid), Err(Malformed::BadState));
     }
+}
+
+#[test]
+fn dropping_the_creator_spares_commit_records() {
+    let id = foreign_id();
+    let creator = Selection::Client(*id.origin());
+    let is_dropped =
+        |signer, new: &NewTuple| creator.contains(&id, signer, new.attributes.as_ref());
+    let claimed = free().claimed(1000);
+    let record = claimed.clone().committed(Note::default());
+    assert!(is_dropped(&SIGNER, &claimed));
+    assert!(!is_dropped(&SIGNER, &record));
+    assert!(is_dropped(id.origin(), &record));
 }
