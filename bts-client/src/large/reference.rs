@@ -6,7 +6,7 @@
 
 use bts_core::file::Root;
 use bts_core::hash::Digest;
-use bts_core::ids::{PublicKey, VersionId};
+use bts_core::ids::PublicKey;
 use data_encoding::HEXLOWER;
 
 use super::Defect;
@@ -77,12 +77,10 @@ pub(crate) fn begins_like_reference(bytes: &[u8]) -> bool {
     bytes.starts_with(PREFIX.as_bytes())
 }
 
-/// Returns whether a version refers to a value that neither its signer nor the creator of its entry
-/// has uploaded.
-pub(crate) fn has_foreign_reference(tuple: &Tuple, id: &VersionId, signer: PublicKey) -> bool {
+/// Returns whether a tuple refers to a value that none of these clients has uploaded.
+pub(crate) fn has_foreign_reference(tuple: &Tuple, uploaders: &[PublicKey]) -> bool {
     let mut references = tuple.fields().iter().filter_map(Reference::parse);
-    references
-        .any(|reference| reference.author != signer && Some(&reference.author) != id.creator())
+    references.any(|reference| !uploaders.contains(&reference.author))
 }
 
 /// Returns the total size of the values that these fields refer to.

@@ -243,11 +243,10 @@ impl<M: Mode> Space<M> {
     async fn resolve(
         &self,
         tuple: &mut Tuple,
-        id: &VersionId,
-        signer: PublicKey,
+        uploaders: &[PublicKey],
         kept: Option<usize>,
     ) -> Result<(), Unusable<Defect>> {
-        if has_foreign_reference(tuple, id, signer) {
+        if has_foreign_reference(tuple, uploaders) {
             let reason = "it refers to a large value of another client";
             return Err(Defect::Invalid(reason.into()).into());
         }
@@ -343,8 +342,10 @@ impl<M: Mode> Space<M> {
         }
         let mut tuple = stored.clone();
         let kept = self.streamed.filter(|_| !self.encoding.is_sealed());
+        // The steps of a task keep the references of its submitter.
+        let uploaders = [signer, *id.origin()];
         #[cfg_attr(not(feature = "seal"), expect(unused_mut))]
-        let mut resolved = Box::pin(self.resolve(&mut tuple, id, signer, kept)).await;
+        let mut resolved = Box::pin(self.resolve(&mut tuple, &uploaders, kept)).await;
         #[cfg(feature = "seal")]
         if let (Encoding::Sealed(keyring), Ok(())) = (&self.encoding, &resolved) {
             if keyring.lacks_key_of(&tuple) {
@@ -354,7 +355,7 @@ impl<M: Mode> Space<M> {
                 Ok(opened) => opened,
                 Err(reason) => return Ok(Decoded::Unreadable(Defect::Invalid(reason))),
             };
-            resolved = Box::pin(self.resolve(&mut tuple, id, signer, self.streamed)).await;
+            resolved = Box::pin(self.resolve(&mut tuple, &[signer], self.streamed)).await;
         }
         if let Err(unusable) = resolved {
             let defect = unusable.into_defect()?;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::convert::{TypeCheck, check_type};
 use super::{Mode, Space};
 use crate::error::Error;
+use crate::large::reference::has_foreign_reference;
 use crate::template::{Query, Template};
 use crate::watch::{Watch, WatchOptions};
 
@@ -138,6 +139,15 @@ impl<M: Mode> Space<M> {
         }
         if let State::Unfinished(_) = found.state() {
             return Ok(self.can_finish(&found).then_some(found));
+        }
+        // A taker may upload the values again, with the access lists of this version. Its signer could
+        // so get a file of the entry's creator that it may not read.
+        let is_decoded = !self.encoding.leaves_unchanged(&found.tuple);
+        if search.purpose == Purpose::Take
+            && is_decoded
+            && has_foreign_reference(&found.tuple, &[found.signer])
+        {
+            return Ok(None);
         }
         let Some(found) = self.decode_or_skip(found, &search.template).await? else {
             return Ok(None);

@@ -150,6 +150,29 @@ async fn large_tuples_are_claimed_and_committed() -> Outcome {
     Ok(())
 }
 
+/// Bob has learned the reference of a file that only Alice may read.
+#[tokio::test]
+async fn taker_passes_on_no_file_of_another_signer() -> Outcome {
+    let (_alice, of_alice) = space_of("alice", "claim-foreign").await;
+    let (_bob, of_bob) = space_of("bob", "claim-foreign").await;
+    let private = of_alice.with_access(Access {
+        read: Some(Vec::new()),
+        take: None,
+    });
+    private.out(("secret", vec![7u8; 100_000])).await?;
+    let (_, reference) = of_alice.raw().rd(template!["secret", _]).await?;
+    of_alice.out(("job", "public")).await?;
+    let jobs = template!["job", _];
+    of_bob
+        .raw()
+        .swap(&jobs, move |(tag, _)| (tag, reference.clone()))
+        .await?;
+    assert_eq!(of_alice.inp(&jobs).await?, None);
+    of_alice.out(("job", "public")).await?;
+    assert_eq!(of_alice.claim(&jobs).await?.tuple().1, "public".into());
+    Ok(())
+}
+
 #[tokio::test]
 async fn tuple_of_another_type_blocks_no_worker() -> Outcome {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
