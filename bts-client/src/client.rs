@@ -110,6 +110,8 @@ type Limit = (u64, Option<usize>);
 pub(crate) enum Suspect {
     Content(ContentHash),
     Upload(PublicKey, usize, Root),
+    /// A large tuple that the type check with this address has refused.
+    Mistyped(ContentHash, usize),
 }
 
 /// The state of a replica, returned by [`Client::inspect`].

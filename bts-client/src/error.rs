@@ -44,7 +44,8 @@ use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 /// - [`WrongType`](Self::WrongType) if no match has the type of the query. A search that waits
 ///   logs a warning and keeps waiting, and returns this error instead of a timeout.
 /// - [`BadValue`](Self::BadValue) if the template names the value of a large or hidden field, and
-///   the candidates differ only in that field. Use a wildcard there.
+///   the candidates differ only in that field. Use a wildcard there. A search that waits also
+///   returns this error only instead of a timeout.
 /// - [`Contended`](Self::Contended) if skipping unreadable tuples uses up the timeout.
 /// - [`SealingKey`](Self::SealingKey) if this client is no longer a member of the sealed space.
 ///

@@ -150,13 +150,17 @@ impl<M: Mode> Space<M> {
 
     /// Remembers that this handle cannot read a tuple, and logs a warning.
     pub(super) fn skip(&self, suspects: &[Suspect], signer: PublicKey, defect: &Defect) {
-        let unreadable = &self.entries.shared.unreadable;
         for suspect in suspects {
-            unreadable.set(self.attempt_at(*suspect), ());
+            self.remember_unreadable(*suspect);
         }
         let reason = defect.to_string();
         let error = Error::Unreadable { signer, reason };
         tracing::warn!("{error}. Operations skip it, and `bts purge` removes damaged tuples");
+    }
+
+    pub(super) fn remember_unreadable(&self, suspect: Suspect) {
+        let unreadable = &self.entries.shared.unreadable;
+        unreadable.set(self.attempt_at(suspect), ());
     }
 
     pub(super) fn is_skipped(&self, suspect: Suspect) -> bool {

@@ -11,7 +11,9 @@ use tokio::time::Instant;
 
 use super::convert::{TypeCheck, check_type};
 use super::{Mode, Space};
+use crate::client::Suspect;
 use crate::error::Error;
+use crate::large::large_bytes;
 use crate::large::reference::has_foreign_reference;
 use crate::template::{Query, Template};
 use crate::watch::{Watch, WatchOptions};
@@ -62,20 +64,15 @@ impl<M: Mode> Space<M> {
         search: &Search,
     ) -> Result<Option<FoundVersion>, Error> {
         let began = Instant::now();
-        let wrong_type = match self.decode_usable(found, search).await {
+        let mismatch = match self.decode_usable(found, search).await {
             Ok(None) => None,
-            Err(mismatch @ Error::BadValue { .. }) => {
-                let other = self.first_usable(search, began).await?;
-                return other.ok_or(mismatch).map(Some);
-            }
-            Err(wrong_type @ Error::WrongType { .. }) => Some(wrong_type),
+            Err(mismatch @ (Error::BadValue { .. } | Error::WrongType { .. })) => Some(mismatch),
             decoded => return decoded,
         };
         let other = self.search_by_listing(search, began).await;
-        match (other, wrong_type) {
-            (Ok(None), Some(wrong_type)) => Err(wrong_type),
-            (Err(Error::Timeout { .. } | Error::Contended { .. }), Some(wrong_type)) => {
-                Err(wrong_type)
+        match (other, mismatch) {
+            (Ok(None) | Err(Error::Timeout { .. } | Error::Contended { .. }), Some(mismatch)) => {
+                Err(mismatch)
             }
             (other, _) => other,
         }
@@ -149,14 +146,22 @@ impl<M: Mode> Space<M> {
         {
             return Ok(None);
         }
+        let mistyped = Suspect::Mistyped(found.hash, search.check_type as usize);
+        if self.is_skipped(mistyped) {
+            return Ok(None);
+        }
         let Some(found) = self.decode_or_skip(found, &search.template).await? else {
             return Ok(None);
         };
-        let checked = (search.check_type)(&found);
-        if let Err(error) = &checked {
-            self.warn_of_wrong_type(error);
+        let Err(error) = (search.check_type)(&found) else {
+            return Ok(Some(found));
+        };
+        self.warn_of_wrong_type(&error);
+        // Each further listing would download the values again.
+        if large_bytes(&found.tuple) > 0 {
+            self.remember_unreadable(mistyped);
         }
-        checked.map(|()| Some(found))
+        Err(error)
     }
 
     /// Logs at most one warning a minute for each space.

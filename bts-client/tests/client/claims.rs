@@ -196,6 +196,35 @@ async fn tuple_of_another_type_blocks_no_worker() -> Outcome {
 }
 
 #[tokio::test]
+async fn large_tuple_of_another_type_is_downloaded_once() -> Outcome {
+    let (_alice, space) = space_of("alice", "claim-download").await;
+    space.out(("job", vec![7u8; 100_000])).await?;
+    let jobs = template!["job", _].of::<(String, u64)>();
+    let first = space.rdp(&jobs).await;
+    assert!(matches!(first, Err(Error::WrongType { .. })), "{first:?}");
+    let watched = space.with_progress(|_, _| panic!("the value is downloaded again"));
+    assert_eq!(watched.rdp(&jobs).await?, None);
+    Ok(())
+}
+
+/// Replicas cannot see the sign of a secret integer.
+#[tokio::test]
+async fn sealed_mismatch_ends_no_waiting_worker() -> Outcome {
+    let (_alice, plain) = space_of("alice", "claim-sign").await;
+    let space = plain.sealed(&plain.create_sealing_key(&[], &[]).await?);
+    space.out(("job", -1)).await?;
+    let later = async {
+        let alone = space.rdp(template![?String, ?u64]).await;
+        assert!(matches!(alone, Err(Error::BadValue { .. })), "{alone:?}");
+        space.rdp(template![?String, ?i64]).await?;
+        space.out(("job", 1)).await
+    };
+    let (claim, _) = tokio::try_join!(space.claim(template![?String, ?u64]), later)?;
+    assert_eq!(claim.tuple().1, 1);
+    Ok(())
+}
+
+#[tokio::test]
 async fn workers_count_a_tree_exactly() -> Outcome {
     async fn work(space: Space) -> Outcome {
         loop {
