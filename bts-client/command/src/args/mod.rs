@@ -38,8 +38,8 @@ use crate::web::console::ConsoleOptions;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 
 const CLAIM_EXAMPLE: &str = r#"Example: replace each ("number", N) by ("square", N, N*N)
-  while bts claim '("number", int)' --field 1 -- \
-      sh -c 'read n; echo "(\"square\", $n, $((n * n)))"'; do :; done"#;
+  while true; do bts claim '("number", int)' --field 1 -- \
+      sh -c 'read n; echo "(\"square\", $n, $((n * n)))"' || sleep 1; done"#;
 
 /// Byzantine fault-tolerant task queues, keys, locks and tuples, from the shell.
 #[derive(Debug, Parser)]

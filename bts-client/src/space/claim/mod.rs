@@ -230,7 +230,12 @@ impl<M: Mode> Space<M> {
             }
             self.sleep_between_polls(delay).await;
             delay = POLL_DELAY_MAX.min(2 * delay);
-            let name = || format!("the matching tuples in {}", self.name());
+            let name = || {
+                format!(
+                    "the space {}, where free or claimed tuples still match",
+                    self.name()
+                )
+            };
             polled = poll()
                 .await
                 .map_err(|error| error.after_waiting_for(name))?;
