@@ -1,6 +1,8 @@
 //! Templates: the patterns by which `rd` and `in` find tuples.
 
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::attributes::Attributes;
 use crate::codec;
@@ -75,14 +77,48 @@ impl Origin {
 
 /// A list of patterns. It matches a tuple of the same length if each field fulfils
 /// its pattern.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(from = "WireTemplate<'static>")]
 pub struct Template {
-    #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")]
     pub patterns: Vec<Pattern>,
     #[doc(hidden)] // `bts-client` exports this type, and only its own code chooses an origin
     pub origin: Origin,
     #[doc(hidden)]
     pub scope: Scope,
+}
+
+/// The encoding of a template. Most templates have the default scope and origin, which therefore
+/// share one byte.
+#[derive(Serialize, Deserialize)]
+struct WireTemplate<'a> {
+    #[serde(deserialize_with = "limited_patterns")]
+    patterns: Cow<'a, [Pattern]>,
+    filter: Option<(Scope, Origin)>,
+}
+
+fn limited_patterns<'de, 'a, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Cow<'a, [Pattern]>, D::Error> {
+    codec::at_most::<FIELDS_MAX, _, _>(deserializer).map(Cow::Owned)
+}
+
+impl Serialize for Template {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let is_default = self.scope == Scope::Visible && self.origin == Origin::Any;
+        let filter = (!is_default).then(|| (self.scope, self.origin.clone()));
+        let patterns = Cow::Borrowed(self.patterns());
+        WireTemplate { patterns, filter }.serialize(serializer)
+    }
+}
+
+impl From<WireTemplate<'_>> for Template {
+    fn from(wire: WireTemplate<'_>) -> Self {
+        let template = Self::new(wire.patterns.into_owned());
+        match wire.filter {
+            None => template,
+            Some((scope, origin)) => template.with_scope(scope).with_origin(origin),
+        }
+    }
 }
 
 impl Template {
