@@ -136,6 +136,7 @@ impl<'a> Forger<'a> {
             id,
             hash,
             replacement,
+            partial_content: None,
         };
         match self.run(op).await {
             Outcome::Replaced(hash) => (next, hash),
