@@ -136,8 +136,10 @@ impl Monitor {
         let state = match *self.abstention.borrow() {
             Some(Abstention::AwaitsRepair(_)) => State::LostRecords,
             Some(Abstention::Dissents(_)) => State::Dissenting,
-            None if is_full => State::DiskFull,
-            None => status.state(&host),
+            None => match status.state(&host) {
+                State::Changing if is_full => State::DiskFull,
+                state => state,
+            },
         };
         (state, warnings)
     }

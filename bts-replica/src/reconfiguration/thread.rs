@@ -179,20 +179,14 @@ impl ReconfigurerThread {
         Ok(answer)
     }
 
-    /// Logs a failed write. The monitor learns of it only if the replica has no store for its
-    /// configuration yet, because replicas give up a stop whose files do not fit.
+    /// Logs a failed write, and shows it to the monitor until a new file is written.
     fn close_archives(&self, archives: Archives<'_>) {
         let has_new_files = archives.has_new_files();
         let error = archives.close().err();
         if let Some(error) = &error {
             tracing::error!("{error}");
         }
-        let lacks_store = || {
-            let newest = self.dir.newest_store();
-            newest.is_ok_and(|newest| newest < self.history.store_number())
-        };
-        if has_new_files {
-            let error = error.filter(|_| lacks_store());
+        if has_new_files || error.is_some() {
             self.monitor.change_error.send_replace(error);
         }
     }
