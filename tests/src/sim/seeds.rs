@@ -124,9 +124,11 @@ pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             let wanted = PANIC.with_borrow_mut(|text| {
-                let is_wanted = text.is_some();
-                *text = is_wanted.then(|| info.to_string());
-                is_wanted
+                // Later panics, such as that of tokio's runtime, only follow from the first.
+                if let Some(text) = text.as_mut().filter(|text| text.is_empty()) {
+                    *text = info.to_string();
+                }
+                text.is_some()
             });
             if !wanted {
                 usual(info);

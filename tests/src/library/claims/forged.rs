@@ -109,17 +109,14 @@ impl<'a> Forger<'a> {
     }
 
     /// Stages one genuine tuple for a record, and others that each differ in one respect. Returns
-    /// the versions to list.
+    /// the versions to list. No bait has another signer, because replicas refuse it.
     async fn stage_baits(&self, record: &VersionId) -> Vec<VersionId> {
-        let accomplice = Self::start(self.lab, "bob").await;
         let genuine = self.out(staged(GENUINE, record)).await;
         let of_other_parent = self.out(staged("other parent", &genuine.0)).await;
         let first = self.out(staged("first version", record)).await;
         self.swap(first.clone(), staged("later version", record))
             .await;
-        let own = self.out(staged("own", record)).await;
-        let of_other_signer = accomplice.swap(own, staged("other signer", record)).await;
-        vec![genuine.0, of_other_parent.0, first.0, of_other_signer.0]
+        vec![genuine.0, of_other_parent.0, first.0]
     }
 
     async fn out(&self, new: NewTuple) -> Version {
