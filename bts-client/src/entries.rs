@@ -34,6 +34,10 @@ use crate::tuple::Tuple;
 /// How long a call that has waited in vain may take to undo its earlier steps.
 pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The first bytes of the last field of a sealed tuple. Handles without the sealing key recognize
+/// the tuple by this prefix.
+pub(crate) const ENVELOPE_PREFIX: &[u8] = b"bts-sealed:";
+
 /// Number of changed entries that a listing reads at the same time.
 const READS_AT_ONCE: usize = 64;
 

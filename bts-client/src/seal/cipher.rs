@@ -6,10 +6,10 @@
 //! | matchable | its type, and the HMAC-SHA-256 of the space, its position, its type and its value |
 //! | secret | its type |
 //!
-//! One more field follows, the *envelope*: the number of the sealing key, a random nonce, and the
-//! XChaCha20-Poly1305 encryption of all hidden values. The envelope authenticates the space, the
-//! author and all other stored fields. So nobody without the sealing key can move a value to
-//! another position, tuple or author.
+//! One more field follows, the *envelope*: a fixed prefix, the number of the sealing key, a random
+//! nonce, and the XChaCha20-Poly1305 encryption of all hidden values. The envelope authenticates the
+//! space, the author and all other stored fields. So nobody without the sealing key can move a value
+//! to another position, tuple or author.
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, SpaceName};
@@ -20,6 +20,7 @@ use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
+use crate::entries::ENVELOPE_PREFIX;
 use crate::error::Error;
 use crate::large::reference::bytes_of;
 use crate::template::{Pattern, Template};
@@ -68,7 +69,8 @@ impl Cipher<'_> {
             append_value(&field, &mut hidden);
         }
         let number = self.keys.len() - 1;
-        let mut envelope = (number as u64).to_le_bytes().to_vec();
+        let mut envelope = ENVELOPE_PREFIX.to_vec();
+        envelope.extend((number as u64).to_le_bytes());
         envelope.extend(encrypt(
             &self.keys[number],
             &self.context(&stored, author),
@@ -125,7 +127,7 @@ impl Cipher<'_> {
     pub(crate) fn open(&self, mut stored: Tuple, author: PublicKey) -> Option<Tuple> {
         let key = self.keys.get(key_number(&stored)?)?;
         let envelope = stored.0.pop()?;
-        let (_, encrypted) = bytes_of(&envelope).split_first_chunk::<8>()?;
+        let (_, encrypted) = parse_envelope(&envelope)?;
         let hidden = decrypt(key, &self.context(&stored, author), encrypted)?;
         let (mut stored, mut hidden) = (stored.0.into_iter(), hidden.as_slice());
         let mut fields = Vec::new();
@@ -166,8 +168,15 @@ impl Cipher<'_> {
 
 /// Returns the number of the sealing key that a sealed tuple names.
 pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
-    let number = bytes_of(stored.fields().last()?).first_chunk()?;
-    u64::from_le_bytes(*number).try_into().ok()
+    let (number, _) = parse_envelope(stored.fields().last()?)?;
+    number.try_into().ok()
+}
+
+/// Splits an envelope into the number of its sealing key, and its nonce with the ciphertext.
+fn parse_envelope(envelope: &Field) -> Option<(u64, &[u8])> {
+    let rest = bytes_of(envelope).strip_prefix(ENVELOPE_PREFIX)?;
+    let (number, encrypted) = rest.split_first_chunk()?;
+    Some((u64::from_le_bytes(*number), encrypted))
 }
 
 /// Returns a random nonce, followed by the ciphertext.

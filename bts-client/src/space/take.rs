@@ -276,7 +276,7 @@ impl<M: Mode> Attempts<'_, M> {
             done => return Ok(done),
         };
         match checked {
-            Ok(()) | Err(Error::WrongType { .. }) => {}
+            Ok(()) | Err(Error::BadValue { .. } | Error::WrongType { .. }) => {}
             Err(error) => return Err(error),
         }
         let decoded = Box::pin(space.decode_any(found, &self.search)).await?;

@@ -100,3 +100,25 @@ async fn sealed_large_tuple_outlasts_its_writer_and_a_purge() -> Outcome {
     assert!(copies.len() == 2 && copies.iter().all(|copy| copy.1 == scan));
     Ok(())
 }
+
+/// Bob does not know that Alice has sealed the space.
+#[tokio::test]
+async fn plain_claim_skips_sealed_tuples() -> Outcome {
+    let (_cluster, [alice, bob, _]) = with_faulty_replica(Behavior::Liar).await;
+    let plain = alice.space("scans")?;
+    let sealed = plain.sealed(&plain.create_sealing_key(&[Open], &[]).await?);
+    for size in [10, 100_000] {
+        sealed.out(("scan", random(size))).await?;
+    }
+    let of_bob = bob.space("scans")?;
+    let impatient = of_bob.with_timeout(Duration::from_secs(2));
+    let refused = impatient.claim(template!["scan", _, _]).await;
+    assert!(refused.is_err(), "{refused:?}");
+
+    of_bob.out(("scan", 1, 2)).await?;
+    let claim = of_bob.claim(template!["scan", _, _]).await?;
+    assert_eq!(claim.tuple().1, 1.into());
+    let scans = sealed.rd_all(template!["scan", ?Vec<u8>]).await?;
+    assert_eq!(scans.len(), 2);
+    Ok(())
+}

@@ -29,12 +29,12 @@ use super::{Mode, Plain, Space};
 use crate::access::millis;
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
-use crate::entries::{Entries, TakeOutcome};
+use crate::entries::{ENVELOPE_PREFIX, Entries, TakeOutcome};
 use crate::error::Error;
 use crate::large;
 use crate::lease::Lease;
 use crate::template::{Query, Template};
-use crate::tuple::{Tuple, to_tuple};
+use crate::tuple::{Field, Tuple, to_tuple};
 use holder::{Commit, Holder};
 
 /// The maximum number of tuples that one [commit](Claim::commit) writes.
@@ -109,7 +109,8 @@ impl<M: Mode> Space<M> {
     ///
     /// Dropping the future holds nothing: if the client still wins a claim, it returns the tuple.
     pub async fn claim<Q: Query>(&self, query: Q) -> Result<Claim<Q::Found, M>, Error> {
-        let (found, held) = calls::run(self.claim_one(query.template(), check_type::<Q>)).await?;
+        let (found, held) =
+            calls::run(self.claim_one(query.template(), check_claimable::<Q>)).await?;
         let tuple = read::<Q>(found)?;
         Ok(Claim { tuple, held })
     }
@@ -431,6 +432,18 @@ impl<M: Mode> Held<M> {
         };
         let access = &self.space.entries.options.access;
         access.read.iter().chain(&access.take).all(includes_takers)
+    }
+}
+
+/// Fails unless a decoded tuple has the caller's type, and is not sealed. A seal authenticates the
+/// signer, so a claim without the sealing key would make the tuple unreadable.
+fn check_claimable<Q: Query>(found: &FoundVersion) -> Result<(), Error> {
+    match found.tuple.fields().last() {
+        Some(Field::Bytes(last)) if last.starts_with(ENVELOPE_PREFIX) => Err(Error::BadValue {
+            name: "a matching tuple".into(),
+            reason: "it is sealed: claim it with the sealing key".into(),
+        }),
+        _ => check_type::<Q>(found),
     }
 }
 
