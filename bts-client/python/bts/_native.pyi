@@ -6,7 +6,7 @@ from typing import Any, final
 from ._values import Field, Pattern
 
 __all__ = [
-    "Call", "Client", "Death", "Feed", "Guard", "Handle", "Keys", "Lease", "Log", "Job", "Map", "Part", "Queue", "Runtime", "Space", "SealingKey", "Stream", "TaskSet", "Vacancy",
+    "Call", "Claim", "Client", "Death", "Feed", "Guard", "Handle", "Keys", "Lease", "Log", "Job", "Map", "Part", "Queue", "Runtime", "Space", "SealingKey", "Stream", "TaskSet", "Vacancy",
     "Wakeups", "Worker", "command", "connect", "default_settings", "flush_diagnostics", "pack_declined", "pack_failure", "pack_log", "pack_outdated", "pack_report",
     "pack_result", "print_diagnostic", "processors", "start_diagnostics", "unpack_request", "verify",
 ]  # fmt: skip

@@ -18,14 +18,14 @@ const LONG_TTL: Duration = Duration::from_secs(600);
 async fn commit_beyond_the_quota_keeps_the_claim() -> Outcome {
     let deployment = Deployment::new(4, 1, 1).with_limits("stored_bytes_per_client = 1048576");
     let cluster = Cluster::start(NODE, deployment, &[(3, Behavior::Liar)]).await;
-    let space = cluster.space(0, "jobs").await.with_lease_ttl(LONG_TTL);
+    let client = cluster.client(0).await;
+    let space = client.space("jobs")?.with_lease_ttl(LONG_TTL);
     space.out_all([("job", 0), ("job", 1)]).await?;
-    // Swaps also use the overdraft of half a quota, so that less than 60,000 bytes remain.
-    space.out_all([("filler", 0); 25]).await?;
-    for _ in 0..25 {
-        space
-            .swap(template!["filler", 0], |(tag, _)| (tag, random(59_500)))
-            .await?;
+    // Swaps also use the overdraft of half a quota, so that less than 50,000 bytes remain.
+    space.out_all([("filler", 0); 80]).await?;
+    while client.spaces().await?[0].bytes < (3 << 19) - 50_000 {
+        let grow = |(tag, _)| (tag, random(20_000));
+        space.swap(template!["filler", 0], grow).await?;
     }
     for (job, sizes) in [(0, &[10, 60_000][..]), (1, &[60_000])] {
         // A busy machine may miss a short timeout at any step.
