@@ -245,6 +245,10 @@ pub enum Error {
     #[cfg(feature = "tasks")]
     #[error("the id {id} is in use, and {difference}: remove it, or choose another id")]
     IdInUse { id: String, difference: String },
+    /// A [job](crate::tasks::Tasks::map_job) cannot start. The call has changed nothing.
+    #[cfg(feature = "tasks")]
+    #[error("{}", .0.explain("`Resume::Yes`", "`Resume::KeepDone`", "`remove_job`"))]
+    JobConflict(JobConflict),
     /// The task did not finish within the [timeout](crate::Space::with_timeout) of the space. It
     /// stays in the queue.
     #[cfg(feature = "tasks")]
@@ -263,6 +267,53 @@ pub enum Error {
         "the claim on task {id} is lost: the task was cancelled, took too long, or was given to another worker"
     )]
     ClaimLost { id: String },
+}
+
+/// Why a [job](crate::tasks::Tasks::map_job) cannot start.
+#[cfg(feature = "tasks")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum JobConflict {
+    /// The job exists, and the caller has not asked to resume it.
+    Exists { name: String },
+    /// This many successes of the job were made with other things than those of this run. Each
+    /// difference is a phrase, such as "the command" or "the file model.bin".
+    Changed {
+        name: String,
+        successes: u64,
+        differences: Vec<String>,
+    },
+}
+
+#[cfg(feature = "tasks")]
+impl JobConflict {
+    /// Returns the message, with the caller's names for the ways to resume, to keep the successes,
+    /// and to remove the job.
+    pub fn explain(&self, resume: &str, keep_done: &str, remove: &str) -> String {
+        const NAMED_MAX: usize = 5;
+        match self {
+            Self::Exists { name } => {
+                format!(
+                    "job {name} already exists: continue it with {resume}, or remove it with {remove}"
+                )
+            }
+            Self::Changed {
+                name,
+                successes,
+                differences,
+            } => {
+                let (named, others) = differences.split_at(differences.len().min(NAMED_MAX));
+                let mut named = named.join(", ");
+                if !others.is_empty() {
+                    named += &format!(" and {} more", others.len());
+                }
+                format!(
+                    "cannot resume job {name}: {named} changed since {successes} of its inputs succeeded: keep these results with {keep_done}, or remove the job with {remove}"
+                )
+            }
+        }
+    }
 }
 
 /// The class of an [`Error`](enum@Error). The exit codes of the command, the statuses of HTTP and
@@ -339,7 +390,7 @@ impl Error {
             #[cfg(feature = "tasks")]
             Self::TaskGone { .. } => ErrorKind::TaskGone,
             #[cfg(feature = "tasks")]
-            Self::IdInUse { .. } => ErrorKind::Invalid,
+            Self::IdInUse { .. } | Self::JobConflict(_) => ErrorKind::Invalid,
             #[cfg(feature = "tasks")]
             Self::Unfinished { .. } => ErrorKind::Unfinished,
             #[cfg(feature = "tasks")]
@@ -375,6 +426,7 @@ impl Error {
             | Self::InputFailed { .. }
             | Self::TaskGone { .. }
             | Self::IdInUse { .. }
+            | Self::JobConflict(_)
             | Self::Unfinished { .. }
             | Self::NotSubmitter { .. }
             | Self::ClaimLost { .. } => Effect::None,

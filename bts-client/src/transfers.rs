@@ -17,6 +17,8 @@ pub(crate) struct Transfers {
     pub(crate) quota: Mutex<Option<(u64, Duration)>>,
     /// The uptime at which an upload has last found no room.
     pub(crate) lacked_room_at: Mutex<Option<Duration>>,
+    /// An upload holds this lock while it retries after a full quota.
+    pub(crate) retry_turn: tokio::sync::Mutex<()>,
 }
 
 /// Is told how many bytes of a file have been transferred, and how many it has.

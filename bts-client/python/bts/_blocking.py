@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import logging
 import os
 import time
 from collections import deque
@@ -323,7 +322,6 @@ class Space:
         agree: int | None = None,
         deadline: float | None = None,
         files: Iterable[FilePath] = (),
-        depends: Iterable[FilePath] = (),
         returns: Iterable[FilePath] = (),
         returns_optional: Iterable[FilePath] = (),
         directory: FilePath = ".",
@@ -349,18 +347,17 @@ class Space:
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
         files: the files and directories that each task brings into its `Attempt.directory`. Each is a relative path, in which the task
             replaces ``{}``, or a part of it replaces ``{.}``, ``{/}``, ``{//}`` or ``{/.}``, as in GNU parallel.
-        depends: files and directories that count for a job, but do not travel, because the workers have them. They may be absolute.
         returns: the outputs that each task must create in its directory. Reading the result replaces each of them whole. They must not
-            overlap each other, `files`, `depends` or `program`.
+            overlap each other, `files` or `program`.
         returns_optional: outputs that a task need not create. Reading such a result removes the one that was saved earlier.
         directory: where these names begin on this machine.
         results: give each task a directory in this one instead, like ``bts tasks map --results``. Then `returns` may have any names,
             also with wildcards.
         overwrite: let an output replace anything but a directory that BTS has not saved. Otherwise it replaces only what BTS has saved
             under its name, and what is unchanged since. Its task then fails with the reason "file_exists".
-        command: names the code of the workers, for example by a version. A job reuses only the results of this code, and only workers
-            with the same setting run its tasks.
-        program: a file whose bytes count as a part of `command`.
+        command: names the code of the workers, for example by a version. Only workers with the same setting run the tasks of a job,
+            and a resume compares it.
+        program: the file of the program on this host. A resume compares its bytes, but workers do not.
 
         Raises:
             ValueError: a setting is out of range, or the cluster file lacks a name in `trust` or `attesters`.
@@ -373,7 +370,7 @@ class Space:
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
         if attesters is not None or agree or deadline:
             native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)
-        native = native.with_files(file_names(files, returns, directory), paths(returns_optional), paths(depends), results, overwrite)
+        native = native.with_files(file_names(files, returns, directory), paths(returns_optional), results, overwrite)
         return Queue(native.with_command(command, program).with_needs(cores, memory))
 
     def queues(self) -> list[QueueInfo]:
@@ -644,51 +641,37 @@ class Queue:
         pushed = wait(native.push_all(batch, id, delay, priority, dependencies, names))
         return [Handle(self, it) for it in pushed]
 
-    def map(
-        self, inputs: Iterable[Field], *, job: str | None = None, keep_done: bool = False, force: bool = False, prune: bool = False, return_exceptions: bool = False
-    ) -> Map:
+    def map(self, inputs: Iterable[Field], *, job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> Map:
         """Run a task for each input, and iterate over the results in the order of the inputs.
 
-        job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
-            A later call with this name reuses each result whose input, `command`, `program`, `files` and `depends` are unchanged. It
-            sees nothing else, such as the workers' function or the environment, and logs a warning that says so. Results stay for a week
-            after their latest use, unless `keep_results` says otherwise.
-        keep_done: reuse all results of the job, whatever has changed.
-        force: run all inputs of the job again.
-        prune: remove the tasks and results of the inputs that this run lacks.
+        job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts. Results
+            stay for a week, unless `keep_results` says otherwise. The cluster deletes returned files once this client has saved them.
+        resume: if the job exists, keep its successes, and run the other inputs. `Map.plan` has the numbers. A resume compares only the
+            `command`, `program` and `files` of the queue, but neither the workers' function nor files that it reads by itself.
+        keep_done: also keep the successes of another `command`, another `program` or other `files`.
 
         Raises:
-            ValueError: `keep_done`, `force` or `prune` is set without a `job`, or the first two are both set.
-            MalformedError: the name of the queue or job is invalid, or an output of the job overlaps another name.
+            ValueError: `resume` is set without a `job`, or `keep_done` without `resume`.
+            MalformedError: the job exists and `resume` is not set, or something has changed and `keep_done` is not set. Or the name of
+                the queue or job is invalid, or an output of the job overlaps another name.
             TaskError: from the map, for an input that has failed. You can read on. With `return_exceptions`, the map yields the error.
             bts.Error: see `Map`.
         """
         inputs = _iterator(inputs)
-        if job is None and (keep_done or force or prune):
-            raise ValueError("keep_done, force and prune need a job")
-        plan = None if job is None else lambda: self._native.plan_job(job, list(inputs), keep_done, force, prune)
-        return Map(self, inputs, plan, return_exceptions)._begin()
-
-    def plan(self, inputs: Iterable[Field], *, job: str, keep_done: bool = False, force: bool = False, prune: bool = False) -> JobPlan:
-        """Return what `map` would reuse, run and remove. Change nothing.
-
-        Raises:
-            ValueError: both `keep_done` and `force` are set.
-            MalformedError: the name of the job is invalid, or this queue cannot run it, for example because the queue is `ephemeral`.
-            bts.Error: as for any read.
-        """
-        return plan_of((wait(self._native.plan_job(job, list(_iterator(inputs)), keep_done, force, prune))).plan)
+        if (resume and job is None) or (keep_done and not resume):
+            raise ValueError("resume needs a job, and keep_done needs resume")
+        start_job = None if job is None else lambda: self._native.map_job(job, list(inputs), resume, keep_done)
+        return Map(self, inputs, start_job, return_exceptions)._begin()
 
     def collect(self, job: str, *, return_exceptions: bool = False) -> Map:
-        """Iterate over the results of the latest run of this client's job, or of ``CLIENT/NAME``, without its inputs. Push nothing.
+        """Iterate over the results of this client's job, or of ``CLIENT/NAME``, without its inputs. Push nothing.
 
         Raises:
-            MalformedError: there is no such job, or its latest run was interrupted before it had pushed all its inputs. After the
-                last result: the job has inputs that its latest run has lacked.
+            MalformedError: there is no such job, or its latest run was interrupted before it had pushed all its inputs.
             TaskError: as for `map`.
             bts.Error: see `Map`.
         """
-        return Map(self, iter(()), lambda: self._native.plan_job(job, None, False, False, False), return_exceptions)._begin()
+        return Map(self, iter(()), lambda: self._native.collect_job(job), return_exceptions)._begin()
 
     def remove_job(self, job: str) -> int:
         """Remove the tasks and results of this client's job, or of ``CLIENT/NAME``, and return their number. Workers stop the running tasks.
@@ -977,12 +960,12 @@ class Map(Iterator[Any]):
     verdict: Verdict | None = None
     """Who agrees on the latest result, if the tasks are checked."""
     plan: JobPlan | None = None
-    """How many inputs a job reuses and runs, once the map has started."""
+    """How many results a job has kept, and how many inputs it runs, once the map has started."""
 
-    def __init__(self, queue: Queue, inputs: Iterator[Field], plan_job: Callable[[], _native.Call] | None, return_exceptions: bool) -> None:
+    def __init__(self, queue: Queue, inputs: Iterator[Field], start_job: Callable[[], _native.Call] | None, return_exceptions: bool) -> None:
         self._queue: _native.Queue | None = queue._native
         self._native: _native.Map | None = None
-        self._plan_job = plan_job
+        self._start_job = start_job
         self._inputs, self._decode, self._returns_exceptions = inputs, queue._codec.result, return_exceptions
         self._results: deque[Any] = deque()
         self._verdicts: dict[int, str] = {}
@@ -1027,11 +1010,8 @@ class Map(Iterator[Any]):
 
     def _start(self) -> Map:
         if self._queue:
-            job = wait(self._plan_job()) if self._plan_job else None
-            self.plan = job and plan_of(job.plan)
-            for note in self.plan.notes if self.plan else ():
-                logging.getLogger("bts").warning("%s", note)
-            self._native = wait(job.start() if job else self._queue.map())
+            native = wait(self._start_job() if self._start_job else self._queue.map())
+            self._native, self.plan = native, plan_of(native.plan)
             self._queue = None
         return self
 

@@ -137,10 +137,10 @@ class Tasks:
         return self.queue(client).push_all([_functions.task_of(name, items(args), {}) for args in arguments], **self._options)
 
     @overload
-    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> _blocking.Map: ...
+    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> _blocking.Map: ...
     @overload
-    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> aio.Map: ...
-    def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, keep_done: bool = False, force: bool = False, return_exceptions: bool = False) -> Any:
+    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> aio.Map: ...
+    def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> Any:
         """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`.
 
         Raises:
@@ -151,7 +151,7 @@ class Tasks:
         if not iterables or self._options:
             raise TypeError(f"map cannot use {', '.join(self._options)}: use push_all" if iterables else "map needs an iterable")
         calls = map(_functions.tasks_of(self._registry.name_of(function)), zip(*iterables))
-        return self.queue(client).map(calls, job=job, keep_done=keep_done, force=force, return_exceptions=return_exceptions)
+        return self.queue(client).map(calls, job=job, resume=resume, keep_done=keep_done, return_exceptions=return_exceptions)
 
     @overload
     def task(self, client: _blocking.Client, id: str) -> _blocking.Handle: ...

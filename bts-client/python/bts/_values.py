@@ -111,34 +111,24 @@ class Progress(NamedTuple):
 
 
 class JobPlan(NamedTuple):
-    """What a run of a job does with its inputs. Each input counts in one of the fields up to `skipped`."""
+    """What a run of a job does with its inputs. Each input counts in one of the fields up to `missing`."""
 
     done: int
-    """Their results are reused."""
-    kept: int
-    """Their results are out of date, but reused because of `keep_done`."""
+    """Inputs whose successes are kept."""
     unfinished: int
-    """An earlier run has pushed them."""
+    """Inputs whose tasks still wait or run."""
     new: int
-    changed_command: int
-    changed_files: int
-    failed: int
-    forced: int
-    """With the four before, these are the inputs that run, by their reasons."""
-    skipped: int
-    """They have no result, and do not run: they were cancelled or disputed, or only another client can push them."""
+    """Inputs that run because the job has no task for them."""
+    repeated: int
+    """Inputs whose tasks are replaced: failed or cancelled tasks, and unfinished tasks with other settings."""
+    missing: int
+    """Inputs without a success that do not run, because this client only collects."""
     unused: int
-    """The inputs that the job has and this run lacks. Their tasks stay as they are."""
-    removed: int
-    """The tasks that the run removes when it starts: those without a result that are out of date, and those of `prune`."""
-    replaced: int
-    """The older results that it removes once their inputs have succeeded again."""
-    notes: list[str]
-    """What else you must know, above all the changes that the job cannot notice. `Queue.map` logs these as warnings."""
+    """Further inputs of the job that are not in this run. Their tasks stay."""
 
 
-def plan_of(native: str) -> JobPlan:
-    return JobPlan(**json.loads(native))
+def plan_of(native: str | None) -> JobPlan | None:
+    return None if native is None else JobPlan(**json.loads(native))
 
 
 class SpaceInfo(NamedTuple):

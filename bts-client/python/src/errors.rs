@@ -40,7 +40,13 @@ impl From<Error> for Failure {
             ErrorKind::Unfinished => "UnfinishedError",
             _ => "Error",
         };
-        Self::new(class, &error, error.effect())
+        let message = match &error {
+            Error::JobConflict(conflict) => {
+                conflict.explain("resume=True", "keep_done=True", "remove_job()")
+            }
+            _ => error.to_string(),
+        };
+        Self::new(class, message, error.effect())
     }
 }
 

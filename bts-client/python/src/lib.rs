@@ -40,7 +40,7 @@ mod _native {
         feed::{Feed, Part},
         flush_diagnostics,
         keys::{Keys, Lease, Log},
-        map::{Job, Map},
+        map::Map,
         pool::{Death, Vacancy, Worker},
         print_diagnostic, processors,
         set::TaskSet,

@@ -25,16 +25,9 @@ pub(crate) struct Map {
     map: Arc<tokio::sync::Mutex<Option<tasks::Map<Field>>>>,
     /// `None` after the last input.
     inputs: Mutex<Option<mpsc::Sender<Vec<Value>>>>,
-}
-
-#[pyclass(frozen, module = "bts._native")]
-pub(crate) struct Job {
-    runtime: Runtime,
-    /// The fields of `bts.JobPlan`, as JSON.
+    /// The fields of `bts.JobPlan` as JSON, if this is a job.
     #[pyo3(get)]
-    plan: String,
-    /// `None` once it has started.
-    job: Mutex<Option<tasks::Job<Field>>>,
+    plan: Option<String>,
 }
 
 impl Map {
@@ -46,36 +39,18 @@ impl Map {
             runtime,
             map: Arc::new(Some(tasks.map_stream(inputs).await?).into()),
             inputs: Some(sender).into(),
+            plan: None,
         })
     }
-}
 
-impl Job {
-    pub(crate) fn new(runtime: Runtime, job: tasks::Job<Field>) -> Self {
-        let mut plan = serde_json::json!(job.plan());
-        plan["notes"] = job.notes().into();
+    /// Wraps the map of a job, which has all its inputs already.
+    pub(crate) fn of_job(runtime: Runtime, map: tasks::Map<Field>) -> Self {
         Self {
             runtime,
-            plan: plan.to_string(),
-            job: Some(job).into(),
+            plan: map.plan().map(|plan| serde_json::json!(plan).to_string()),
+            map: Arc::new(Some(map).into()),
+            inputs: None.into(),
         }
-    }
-}
-
-#[pymethods]
-impl Job {
-    /// The call returns the map, which has all its inputs already.
-    fn start(&self) -> Call {
-        let job = lock(&self.job).take();
-        let runtime = self.runtime;
-        runtime.call(async move {
-            let map = job.ok_or(Error::Closed)?.start().await?;
-            Ok(Map {
-                runtime,
-                map: Arc::new(Some(map).into()),
-                inputs: None.into(),
-            })
-        })
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, Reuse, StateCounts,
+    self, Check, Files, Finished, Holdup, LogPart, Push, QueueInfo, Receipt, Resume, StateCounts,
     TaskInfo, TaskState, Tasks,
 };
 use bts_client::{Effect, Field, PublicKey};
@@ -19,7 +19,7 @@ use crate::convert::{ClaimTtl, Seconds, Value};
 use crate::errors::Failure;
 use crate::events;
 use crate::feed::Feed;
-use crate::map::{Job, Map};
+use crate::map::Map;
 use crate::outcome::{Errors, as_json, errors_of};
 use crate::pool::Worker;
 
@@ -107,16 +107,12 @@ impl Queue {
         &self,
         names: FileNames,
         optional: Vec<String>,
-        declared: Vec<String>,
         results: Option<PathBuf>,
         overwrite: bool,
     ) -> Self {
         let mut files = files_of(names);
         for name in &optional {
             files = files.returning_optional(name);
-        }
-        for path in &declared {
-            files = files.depending_on(path);
         }
         if let Some(directory) = results {
             files = files.results(directory);
@@ -176,30 +172,24 @@ impl Queue {
             .await?)
     }
 
-    /// The call returns a job that has not started. Without inputs, it only collects.
-    fn plan_job(
-        &self,
-        name: String,
-        inputs: Option<Vec<Value>>,
-        keep_done: bool,
-        force: bool,
-        prune: bool,
-    ) -> PyResult<Call> {
-        let reuse = match (keep_done, force) {
-            (false, false) => Reuse::UpToDate,
-            (true, false) => Reuse::AllDone,
-            (false, true) => Reuse::Nothing,
-            (true, true) => return Err(PyValueError::new_err("choose either keep_done or force")),
+    fn map_job(&self, name: String, inputs: Vec<Value>, resume: bool, keep_done: bool) -> Call {
+        let resume = match (resume, keep_done) {
+            (false, _) => Resume::No,
+            (true, false) => Resume::Yes,
+            (true, true) => Resume::KeepDone,
         };
-        let inputs =
-            inputs.map(|inputs| inputs.into_iter().map(|value| value.0).collect::<Vec<_>>());
-        Ok(call!(self, |queue| {
-            let job = match inputs {
-                Some(inputs) => queue.tasks.plan_job(&name, inputs, reuse).await?,
-                None => queue.tasks.collect_job(&name).await?,
-            };
-            Job::new(queue.client.runtime, if prune { job.prune() } else { job })
-        }))
+        let inputs: Vec<_> = inputs.into_iter().map(|value| value.0).collect();
+        call!(self, |queue| {
+            let map = queue.tasks.map_job(&name, inputs, resume).await?;
+            Map::of_job(queue.client.runtime, map)
+        })
+    }
+
+    fn collect_job(&self, name: String) -> Call {
+        call!(self, |queue| {
+            let job = queue.tasks.collect_job(&name).await?;
+            Map::of_job(queue.client.runtime, job.start()?)
+        })
     }
 
     fn remove_job(&self, name: String) -> Call {

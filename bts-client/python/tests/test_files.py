@@ -68,51 +68,31 @@ def test_returned_file_replaces_no_file_of_the_user(client, tmp_path, monkeypatc
     assert (tmp_path / "a").read_text() == "returned"
 
 
-def test_job_is_planned_repeated_and_collected_with_its_directories(client, tmp_path, monkeypatch):
-    def run(version, **options):
+def test_job_resumes_and_is_collected_with_its_directories(client, tmp_path, monkeypatch):
+    def run(version, inputs, **options):
         def write(name):
             (bts.current_attempt().directory / "out" / "same").write_text(name)
             return name + version
 
         queue = space.queue("q", returns="out/*", results=tmp_path / "results", command=version)
-        plan = queue.plan("a b".split(), job="night", **options)
-        results = queue.map("a b".split(), job="night", **options)
-        assert results.plan == plan
-        return queue.work(write, until_empty=True).finished, list(results)
+        results = queue.map(inputs.split(), job="night", **options)
+        return results.plan.done, queue.work(write, until_empty=True).finished, list(results)
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     space = client.space("repeated")
-    assert run("1") == (2, ["a1", "b1"])
-    assert run("2", keep_done=True) == (0, ["a1", "b1"])
-    assert run("2") == run("2", force=True) == (2, ["a2", "b2"])
-    assert list(space.queue("q", results=tmp_path / "elsewhere").collect("night")) == ["a2", "b2"]
-    assert [path.read_text() for path in sorted(tmp_path.glob("*/b/files/out/same"))] == ["b", "b"]
+    assert run("1", "a") == (0, 1, ["a1"])
+    with pytest.raises(bts.MalformedError, match=r"already exists.*resume=True.*remove_job\(\)"):
+        run("1", "a b")
+    with pytest.raises(bts.MalformedError, match="the command changed.*keep_done=True") as refused:
+        run("2", "a b", resume=True)
+    assert "--" not in str(refused.value)
+    with pytest.raises(ValueError, match="needs resume"):
+        run("2", "a b", keep_done=True)
+    assert run("2", "a b", resume=True, keep_done=True) == (1, 1, ["a1", "b2"])
+    assert list(space.queue("q", results=tmp_path / "results").collect("night")) == ["a1", "b2"]
+    assert (tmp_path / "results/b/files/out/same").read_text() == "b"
     with pytest.raises(bts.MalformedError, match="has no job"):
         space.queue("q").collect("day")
-
-
-def test_job_compares_declared_files_and_says_what_it_cannot_notice(client, tmp_path, monkeypatch, caplog):
-    def read(path):
-        if text := (tmp_path / path).read_text():
-            (bts.current_attempt().directory / "note").write_text(text)
-        return text
-
-    def run(**options):
-        caplog.clear()
-        queue = client.space("declared").queue("q", returns_optional="note", directory=tmp_path, **options)
-        results = queue.map(["scan"], job="night")
-        return queue.work(read, until_empty=True).finished, list(results), (tmp_path / "note").exists()
-
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    (tmp_path / "scan").write_text("old")
-    assert run() == (1, ["old"], True)
-    assert "add --depends {}" in caplog.text
-    assert run(depends="{}") == (1, ["old"], True)
-    assert run(depends="{}") == (0, ["old"], True)
-    assert "other files or the environment" in caplog.text and "add --depends" not in caplog.text
-    (tmp_path / "scan").write_text("")
-    assert run(depends="{}") == (1, [""], False)
-    assert client.space("declared").queue("q").plan(["other"], job="night", prune=True).removed == 1
 
 
 def test_each_push_has_its_own_files_and_needs(space, tmp_path):

@@ -185,8 +185,8 @@ def test_job_outlives_its_submitter_and_runs_no_input_again(name, script, space)
     queue, ran = space.queue("q"), []
     queue.work(lambda it: ran.append(it) or -it, until_empty=True)
     assert queue.info().jobs["night"]["done"] == 5
-    assert list(queue.map(range(5), job="night")) == [0, -1, -2, -3, -4] and sorted(ran) == [0, 1, 2, 3, 4]
-    assert list(queue.map([4, 2], job="night")) == [-4, -2]
+    assert list(queue.map(range(5), job="night", resume=True)) == [0, -1, -2, -3, -4] and sorted(ran) == [0, 1, 2, 3, 4]
+    assert list(queue.map([4, 2], job="night", resume=True)) == [-4, -2]
     assert queue.remove_job("night") == 5 and not queue.info().jobs
 
 

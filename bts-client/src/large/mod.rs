@@ -11,6 +11,8 @@ pub(crate) mod reference;
 pub(crate) mod source;
 pub(crate) mod transfer;
 
+use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +21,9 @@ use bts_core::content::NewTuple;
 use bts_core::file::{Anchor, Root};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::template::{Origin, Pattern, Template};
+use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::SetOnce;
 
 use crate::access::{Access, WriteOptions};
 use crate::calls::{self, CallState};
@@ -36,6 +40,8 @@ use transfer::{Reader, Stored, Unread};
 
 /// Number of anchors of one tuple that the client changes at the same time.
 const CONCURRENT: usize = 16;
+/// Number of files of one tuple or task that the client transfers at the same time.
+pub(crate) const FILES_AT_ONCE: usize = 8;
 /// How long the replicas keep a file after its writer has died or its tuple was removed, unless the
 /// handle has its own TTL for leases. Placeholders have the same TTL.
 const FILE_TTL: Duration = Duration::from_secs(30);
@@ -96,14 +102,12 @@ impl From<Unread> for Unusable<Defect> {
     }
 }
 
-/// Stores a text or bytes field as a file that these clients may read. Replaces the field by a
-/// reference.
-pub(crate) async fn upload(
+/// Replaces a text or bytes field by a reference. Returns the file to [`upload`].
+pub(crate) fn move_to_file(
     entries: &Entries,
     field: &mut Field,
-    readers: Option<Vec<PublicKey>>,
     key: Option<FileKey>,
-) -> Result<Upload, Error> {
+) -> Result<Arc<Source>, Error> {
     let bytes = Bytes::Memory(match field {
         Field::Text(text) => std::mem::take(text).into_bytes(),
         Field::Bytes(bytes) => std::mem::take(bytes),
@@ -111,20 +115,21 @@ pub(crate) async fn upload(
     });
     let source = calls::outside(|| Source::scan(bytes, key, |_| {}))?;
     *field = Reference::of(entries, &source).to_field(field);
-    upload_source(entries, &source, readers).await
+    Ok(source)
 }
 
-/// Stores a file that these clients may read. It must not be empty. Waits for a while if the
-/// replicas have no room.
-pub(crate) async fn upload_source(
+/// Stores all files of one tuple or task, which these clients may read. No file may be empty.
+/// Returns the uploads in the order of the sources.
+///
+/// If the quota or the disks are full, the call removes all its files before it waits and retries.
+/// Two callers that each kept a part of their files could otherwise wait for each other forever.
+pub(crate) async fn upload(
     entries: &Entries,
-    source: &Arc<Source>,
+    sources: Vec<Arc<Source>>,
     readers: Option<Vec<PublicKey>>,
-) -> Result<Upload, Error> {
-    let mut first = Some(source.was_sent.lock().await).filter(|was_sent| !**was_sent);
-    // The upload of the same file for another task may have taken long.
-    if first.is_none() {
-        calls::note_progress();
+) -> Result<Vec<Upload>, Error> {
+    if sources.is_empty() {
+        return Ok(Vec::new());
     }
     let mut space = anchors_of(entries);
     space.options.access.read = readers.map(|mut readers| {
@@ -132,32 +137,84 @@ pub(crate) async fn upload_source(
         readers.extend((!readers.contains(&me)).then_some(me));
         readers
     });
+    Box::pin(upload_with_retry(entries, &space, &sources)).await
+}
+
+async fn upload_with_retry(
+    entries: &Entries,
+    space: &Entries,
+    sources: &[Arc<Source>],
+) -> Result<Vec<Upload>, Error> {
+    let transfers = &entries.shared.transfers;
     let mut waited = Duration::ZERO;
     loop {
-        // An upload that waited with its anchor would keep its room at some replicas, and could
-        // block another one forever.
-        let uploaded = try_upload(&space, entries.lease_ttl, source, first.is_none()).await;
+        // Retries take turns, so that they do not split the free quota among themselves.
+        let turn = OptionFuture::from((!waited.is_zero()).then(|| transfers.retry_turn.lock()));
+        let turn = turn.await;
+        let began = uptime();
+        let uploaded = try_upload_all(space, entries.lease_ttl, sources).await;
+        drop(turn);
         let left = |timeout| CallState::current().left_of(timeout);
         let left = entries.timeout.duration().map_or(Duration::MAX, left);
-        match uploaded {
-            Err(error @ Error::NoRoomForFile(_)) if waited < ROOM_WAIT && left > 3 * ROOM_PAUSE => {
-                *lock(&entries.shared.transfers.lacked_room_at) = Some(uptime());
-                let period = uptime().as_secs() / ROOM_WAIT.as_secs();
-                if waited >= ROOM_PAUSE && entries.is_news("no room for a file", period) {
-                    tracing::warn!("{error}; waiting for room");
-                }
-            }
-            other => {
-                first
-                    .iter_mut()
-                    .for_each(|was_sent| **was_sent = other.is_ok());
-                return other;
-            }
+        let may_retry = waited < ROOM_WAIT && left > 3 * ROOM_PAUSE;
+        let error = match uploaded {
+            Err(error @ Error::NoRoomForFile(_)) if may_retry => error,
+            other => return other,
+        };
+        *lock(&transfers.lacked_room_at) = Some(uptime());
+        let period = uptime().as_secs() / ROOM_WAIT.as_secs();
+        if waited >= ROOM_PAUSE && entries.is_news("no room for a file", period) {
+            tracing::warn!("{error}; waiting for room");
         }
-        let pause = ROOM_PAUSE.mul_f64(0.5 + host::random::<f64>());
+        // An attempt that has sent many files in vain is repeated less often.
+        let pause = uptime().saturating_sub(began).clamp(ROOM_PAUSE, ROOM_WAIT);
+        let pause = pause.min(left / 3).mul_f64(0.5 + host::random::<f64>());
         entries.shared.sleep(pause).await;
         waited += pause;
     }
+}
+
+/// Stores all files, or none if one does not fit.
+async fn try_upload_all(
+    space: &Entries,
+    lease_ttl: Option<Duration>,
+    sources: &[Arc<Source>],
+) -> Result<Vec<Upload>, Error> {
+    let full = &SetOnce::new();
+    let upload = |index: usize| async move {
+        let source = &sources[index];
+        let mut first = Some(source.was_sent.lock().await).filter(|was_sent| !**was_sent);
+        // The upload of the same file for another task may have taken long.
+        if first.is_none() {
+            calls::note_progress();
+        }
+        if full.initialized() {
+            return Ok(None);
+        }
+        let refused = async { Error::clone(full.wait().await) };
+        match try_upload(space, lease_ttl, source, first.is_none(), refused).await {
+            Ok(upload) => {
+                first.iter_mut().for_each(|was_sent| **was_sent = true);
+                Ok(Some((index, upload)))
+            }
+            // The other uploads must end by themselves, because a dropped one keeps its quota.
+            Err(error @ Error::NoRoomForFile(_)) => {
+                let _ = full.set(error);
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    };
+    let uploading = stream::iter(0..sources.len()).map(upload);
+    let ended: Vec<_> = uploading
+        .buffer_unordered(FILES_AT_ONCE)
+        .try_collect()
+        .await?;
+    if let Some(error) = full.get() {
+        return Err(error.clone());
+    }
+    let uploads: BTreeMap<_, _> = ended.into_iter().flatten().collect();
+    Ok(uploads.into_values().collect())
 }
 
 /// Returns whether an upload of this client waits for room.
@@ -167,11 +224,13 @@ pub(crate) fn waits_for_room(entries: &Entries) -> bool {
     latest.is_some_and(|latest| uptime() < latest + 3 * ROOM_PAUSE)
 }
 
+/// Stores one file. Stops, and removes the partial file, when `cancelled` returns its error.
 async fn try_upload(
     space: &Entries,
     lease_ttl: Option<Duration>,
     source: &Arc<Source>,
     may_be_stored: bool,
+    cancelled: impl Future<Output = Error>,
 ) -> Result<Upload, Error> {
     let root = source.root();
     let by_length = FILE_TTL + Duration::from_secs(root.length / BYTES_PER_SECOND_OF_TTL);
@@ -186,6 +245,7 @@ async fn try_upload(
         biased;
         sent = transfer::send(space, entry.at(0), Arc::clone(source), may_be_stored) => sent,
         () = lost => Err(Error::UploadStalled),
+        error = cancelled => Err(error),
     };
     let is_interrupted = matches!(sent, Err(Error::Timeout { .. } | Error::Closed));
     let lease = unfinished.0.take_if(|_| !is_interrupted);
@@ -362,9 +422,9 @@ impl Upload {
 
     /// Lets the file go together with its parent. This suits files that nobody reads after the
     /// removal.
-    pub(crate) fn ending_with_parent(mut self) -> Self {
+    #[cfg(feature = "tasks")]
+    pub(crate) fn end_with_parent(&mut self) {
         self.anchor.space.lease_ttl = Some(Duration::ZERO);
-        self
     }
 
     /// Keeps the file until this version of an entry is removed. Success proves that the file is
@@ -384,7 +444,7 @@ impl Upload {
             }
             // A checkpoint or a change has voided the signatures. The replicas that hold the file
             // only sign again.
-            let repeated = try_upload(space, self.lease_ttl, &self.source, true);
+            let repeated = try_upload(space, self.lease_ttl, &self.source, true, pending());
             let repeated = Box::pin(repeated).await?;
             self.anchor.discard_in_background();
             self = repeated;

@@ -183,15 +183,15 @@ impl<M: Mode> Space<M> {
         mut new: NewTuple,
         stream: Option<Stream>,
     ) -> Result<(NewTuple, Vec<Upload>), Error> {
-        let mut uploads: Vec<Upload> = Vec::new();
         if stream.is_none() && self.encoding.leaves_unchanged(&new.tuple) {
-            return Ok((new, uploads));
+            return Ok((new, Vec::new()));
         }
         let entries = &self.entries;
         let readers = new
             .attributes
             .as_ref()
             .and_then(|attributes| attributes.read.clone());
+        let mut sources = Vec::new();
         let mut moved = Vec::new();
         if let Some((position, bytes)) = stream {
             // A client that may not write learns that before it reads the whole file.
@@ -203,7 +203,7 @@ impl<M: Mode> Space<M> {
             let source = entries.shared.blocking(scan).await??;
             let field = &mut new.tuple.0[position];
             *field = Reference::of(entries, &source).to_field(field);
-            uploads.push(Box::pin(large::upload_source(entries, &source, readers.clone())).await?);
+            sources.push(source);
             moved.push(position);
         }
         #[cfg(feature = "seal")]
@@ -213,7 +213,7 @@ impl<M: Mode> Space<M> {
                 fields.filter(|field| !moved.contains(&field.0) && is_reference(field.1))
             {
                 let key = self.encoding.new_file_key();
-                uploads.push(Box::pin(large::upload(entries, field, readers.clone(), key)).await?);
+                sources.push(large::move_to_file(entries, field, key)?);
             }
             // The tuple needs the latest sealing key, so that removed members cannot read it.
             Box::pin(update_keyring(entries, keyring)).await?;
@@ -222,10 +222,10 @@ impl<M: Mode> Space<M> {
         }
         while let Some(position) = next_field_to_move(&new.tuple, &moved) {
             let field = &mut new.tuple.0[position];
-            uploads.push(Box::pin(large::upload(entries, field, readers.clone(), None)).await?);
+            sources.push(large::move_to_file(entries, field, None)?);
             moved.push(position);
         }
-        Ok((new, uploads))
+        Ok((new, large::upload(entries, sources, readers).await?))
     }
 
     /// Replaces the references among these fields by their values.

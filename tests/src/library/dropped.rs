@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bts_client::seal::Protection;
-use bts_client::tasks::{Map, Outcome, Reuse, TaskState, Tasks};
+use bts_client::tasks::{Map, Outcome, Resume, TaskState, Tasks};
 use bts_client::{Lease, Space, template};
 use tokio::time::{sleep, timeout};
 
@@ -279,16 +279,13 @@ impl Trial {
 
     async fn drop_jobs(&self) -> Checked {
         let queue = &self.queue;
-        self.cut(queue.plan_job(JOB, 0..ITEMS, Reuse::default()))
-            .await;
         self.cut(queue.collect_job(JOB)).await;
-        ensure(self.tasks_left().await? == 0, "a plan pushes nothing")?;
-        if let Some(job) = self.cut(queue.map_job(JOB, 0..ITEMS)).await {
+        if let Some(job) = self.cut(queue.map_job(JOB, 0..ITEMS, Resume::No)).await {
             self.cut(job?.next()).await;
         }
         self.cut(queue.remove_job(JOB)).await;
         sleep(SETTLING).await;
-        let job = queue.map_job(JOB, 0..ITEMS).await?;
+        let job = queue.map_job(JOB, 0..ITEMS, Resume::Yes).await?;
         self.read_results(job).await?;
         ensure(
             self.tasks_left().await? == ITEMS,

@@ -1,13 +1,15 @@
 //! A submitter and a worker of tasks with files and logs. Their files are real ones, in temporary
 //! directories.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bts_client::Error;
-use bts_client::tasks::{Attempt, Files, Outcome, Push};
+use bts_client::tasks::{Attempt, Files, Outcome, Push, Resume};
+use bts_client::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -19,6 +21,7 @@ use super::workers::serve_until_collected;
 pub(super) const WITH_FILES: &str = "with-files";
 /// The name of the file that all tasks bring.
 const MODEL: &str = "model";
+const JOB: &str = "scans";
 
 /// Runs the worker until the collection has ended. A task returns its own file, followed by the
 /// shared one.
@@ -50,18 +53,15 @@ async fn run(lab: Arc<Lab>, name: String, attempt: Attempt) -> Outcome<String> {
 
 /// Pushes the tasks, and checks their returned files and their logs.
 pub(super) async fn submit(lab: Arc<Lab>) {
+    if lab.rng().chance(400) {
+        return run_job(lab).await;
+    }
     let program = async |program: Program| {
         let lab = &program.lab;
         let directory = lab.scratch().join("submitter");
         fs::create_dir(&directory).expect("a temporary directory");
         let model = write_file(lab, &directory.join(MODEL));
-        let files = Files::default().within(&directory).sending(MODEL);
-        let files = files.sending("{}").returning("{}.out");
-        let queue = program.space.without_timeout().tasks(WITH_FILES);
-        let queue = queue
-            .keep_results(Duration::from_secs(3600))
-            .attempts(20)
-            .with_files(files);
+        let queue = queue_in(&program, &directory);
         let run = |number| run_one(lab, &queue, &directory, &model, format!("scan-{number}"));
         for ended in join_all((0..lab.plan.with_files).map(run)).await {
             match ended.as_ref().map_err(Error::reason) {
@@ -75,6 +75,75 @@ pub(super) async fn submit(lab: Arc<Lab>) {
         }
     };
     lab.run("alice", Faults::Sleeps, program).await;
+}
+
+fn queue_in(program: &Program, directory: &Path) -> Queue {
+    let files = Files::default().within(directory).sending(MODEL);
+    let files = files.sending("{}").returning("{}.out");
+    let queue = program.space.without_timeout().tasks(WITH_FILES);
+    queue
+        .keep_results(Duration::from_secs(3600))
+        .attempts(20)
+        .with_files(files)
+}
+
+/// Resumes a job after each crash of its submitter. The cluster must delete all returned files, but
+/// none before it is saved.
+async fn run_job(lab: Arc<Lab>) {
+    let directory = lab.scratch().join("submitter");
+    fs::create_dir(&directory).expect("a temporary directory");
+    let model = write_file(&lab, &directory.join(MODEL));
+    let mut expected = BTreeMap::new();
+    for name in (0..2 * lab.plan.with_files).map(|number| format!("scan-{number}")) {
+        let own = write_file(&lab, &directory.join(&name));
+        expected.insert(name, [own, model.clone()].concat());
+    }
+    let program = move |program: Program| async move {
+        let queue = queue_in(&program, &directory);
+        match check_job(&program, &queue, &directory, &expected).await {
+            Ok(None) => program.lab.ledger().mark("job with files"),
+            Ok(Some(violation)) => program.lab.ledger().violate(violation),
+            Err(error) => {
+                let violation = format!("a job with files succeeds: {error}");
+                program.lab.ledger().violate(violation);
+            }
+        }
+    };
+    lab.run_to_end("alice", Faults::SleepsAndCrashes, program)
+        .await;
+    let remove = async |program: Program| {
+        let queue: Queue = program.space.tasks(WITH_FILES);
+        while queue.remove_job(JOB).await.is_err() {}
+    };
+    lab.run("alice", Faults::None, remove).await;
+}
+
+/// Returns the guarantee that is broken, if any is.
+async fn check_job(
+    program: &Program,
+    queue: &Queue,
+    directory: &Path,
+    expected: &BTreeMap<String, Vec<u8>>,
+) -> Result<Option<&'static str>, Error> {
+    let job = queue.map_job(JOB, expected.keys(), Resume::Yes).await?;
+    let _: Vec<_> = job.try_collect().await?;
+    program.lab.ledger().note_progress();
+    // A collector repeats no input, so it fails if a result has lost its files.
+    let collected = queue.collect_job(JOB).await?.start()?;
+    let _: Vec<_> = collected.try_collect().await?;
+    let is_saved = |(name, bytes): (&String, &Vec<u8>)| {
+        fs::read(directory.join(format!("{name}.out"))).is_ok_and(|saved| saved == *bytes)
+    };
+    if !expected.iter().all(is_saved) {
+        return Ok(Some("a job saves the files of its results"));
+    }
+    let mut patterns = vec![Pattern::Any; 16];
+    patterns[0] = Pattern::Exact("task charge".into());
+    let space = program.space.without_timeout();
+    let charge = space.rdp(Template::new(patterns)).await?;
+    // A worker that has slept may still write the charge of an attempt that it has lost.
+    let is_kept = charge.is_some() && program.lab.plan.faults == 0;
+    Ok(is_kept.then_some("the cluster deletes the files that a job has saved"))
 }
 
 async fn run_one(

@@ -19,7 +19,6 @@ use super::network::{Action, Configs, Order};
 use super::plan::{Plan, WORKERS};
 use super::process::Process;
 use super::tree::{Checked, Tree};
-use super::warnings::Warnings;
 use crate::kit::rng::Rng;
 use crate::sim::world::World;
 
@@ -35,7 +34,6 @@ pub(super) struct Lab {
     pub(super) plan: Plan,
     /// Becomes true when the collection has ended.
     pub(super) is_over: watch::Sender<bool>,
-    pub(super) warnings: Warnings,
     began: Instant,
     configs: Mutex<Configs>,
     orders: mpsc::UnboundedSender<Order>,
@@ -77,7 +75,6 @@ impl Lab {
             tree: Mutex::new(Tree::draw(Rng::new(plan.seed ^ 0x7ee))),
             plan,
             is_over: watch::Sender::new(false),
-            warnings: Warnings::default(),
             began: Instant::now(),
             configs: Mutex::new(configs),
             orders,

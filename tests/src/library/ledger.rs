@@ -62,8 +62,6 @@ pub(super) struct Input {
     pub(super) attempts: Vec<Attempt>,
     /// How often its job was started. Each run repeats a failure.
     pub(super) job_runs: usize,
-    /// How many results its job had removed for lack of room, when it last ran with this input.
-    pub(super) job_removals: u64,
     /// The result that a program has read.
     pub(super) result: Option<String>,
     /// When a program has last seen that it has failed.
@@ -383,10 +381,7 @@ impl Ledger {
         let earlier: Vec<_> = input.attempts.iter().filter(is_same_task).collect();
         // A process that has slept may begin a task whose claim it has lost meanwhile.
         let is_late = self.was_silent(process.number, self.now()) && !self.has_one_worker;
-        let successes = input.count(AttemptOutcome::Succeeded) as u64;
-        let may_lack_result = (1..=input.job_removals).contains(&successes);
         if !is_late
-            && !may_lack_result
             && !earlier
                 .iter()
                 .all(|attempt| self.may_repeat(input, attempt, process))

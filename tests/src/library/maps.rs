@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Batching, JobPlan, Map, Part};
+use bts_client::tasks::{Batching, JobPlan, Map, Part, Resume};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program, Queue};
 use super::ledger::{Behavior, Cancellation, Input, Submission};
-use super::plan::{Length, Pressure};
+use super::plan::Length;
 use super::pushes::draw_behavior;
 
 /// How long the tasks of a map that may crash stay without it. No process is silent for so long.
@@ -158,15 +158,14 @@ async fn job(lab: &Arc<Lab>) {
             // Only the name leads to the results, unless the quota had no room for the list.
             let collecting = program.lab.rng().chance(500);
             let map = match queue.collect_job(JOB).await {
-                Ok(job) if collecting => job.start().await?,
+                Ok(job) if collecting => job.start()?,
                 _ => map,
             };
             read(&program, map, &numbers).await?;
             let mut done = numbers.clone();
             done.retain(|number| program.lab.ledger().inputs[*number].result.is_some());
             let plan = run_job(&program, &queue, &done).await?.plan();
-            let removed = excused_removals(&program.lab);
-            let is_short = |plan: &JobPlan| plan.done + plan.new.min(removed) != done.len() as u64;
+            let is_short = |plan: &JobPlan| plan.done != done.len() as u64;
             Ok::<_, Error>(plan.filter(is_short))
         };
         match finishing.await {
@@ -190,24 +189,14 @@ async fn run_job(
     queue: &Queue,
     numbers: &[usize],
 ) -> Result<Map<String>, Error> {
-    let removals = excused_removals(&program.lab);
     let mut values = Vec::new();
     for number in numbers {
         let mut ledger = program.lab.ledger();
         values.push(ledger.value_of(*number));
         ledger.inputs[*number].job_runs += 1;
-        ledger.inputs[*number].job_removals = removals;
         ledger.inputs[*number].failed_at = None;
     }
-    queue.map_job(JOB, values).await
-}
-
-/// Only full quotas may cost the job results, and only as many as it has warned of.
-fn excused_removals(lab: &Lab) -> u64 {
-    match lab.plan.pressure {
-        Pressure::None => 0,
-        _ => lab.warnings.results_removed_by(JOB),
-    }
+    queue.map_job(JOB, values, Resume::Yes).await
 }
 
 fn add_inputs(lab: &Lab, is_short: bool) -> Vec<usize> {

@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `plan` | what a seed decides |
 //! | `network`, `process`, `lab` | the replicas, the machine of each program, and what the programs share |
-//! | `ledger`, `warnings` | what has really happened to each input, what the library has warned of, and the checks |
+//! | `ledger` | what has really happened to each input, and the checks |
 //! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile`, `dropped` | the programs |
 //! | `faults`, `stages` | the course of a run |
 //! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
@@ -44,7 +44,6 @@ mod pushes;
 mod sizes;
 mod stages;
 mod tree;
-mod warnings;
 mod workers;
 
 use std::sync::Arc;
@@ -119,7 +118,6 @@ async fn simulate(plan: Plan, detail: Detail) -> Report {
         orders,
         detail != Detail::Nothing,
     ));
-    let _collecting = lab.warnings.collect();
     let notify = |notice: Notice<'_>| match notice {
         _ if lab.plan.subject != Subject::Claims => {}
         Notice::Progress(world) => {

@@ -5,7 +5,7 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Files, Priority, Reuse, TaskState, Tasks};
+use bts_client::tasks::{Check, Files, Priority, Resume, TaskState, Tasks};
 use bts_client::{Client, Field, Lease, Space};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
@@ -32,10 +32,9 @@ pub(crate) enum Command {
     /// reader closes the pipe early. With --json, each line is {"task", "result"} or {"task",
     /// "error", "reason"}.
     ///
-    /// With --job, the tasks and their results stay without this command. Repeating it reuses each
-    /// result whose input, command and files of --file and --depends are unchanged. Without, the
-    /// tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an
-    /// hour.
+    /// With --job, the tasks and their results stay without this command, and --resume continues
+    /// the job. Without, the tasks leave the queue when the command ends, even if it is
+    /// interrupted. It may sleep for an hour.
     ///
     /// With --file and --return, workers need no shared file system. Each returned file or
     /// directory is replaced whole, and must not overlap another one, an input or the program.
@@ -200,28 +199,18 @@ pub(crate) enum Command {
 pub(crate) struct MapOptions {
     /// The name of the queue.
     pub(super) queue: String,
-    /// Keep the tasks and their results under this name. A later run with this name repeats only
-    /// the inputs that are new, have failed, or have other files or another program. `wait --job`
-    /// collects the results on any host
+    /// Keep the tasks and their results under this name, which must be new. `wait --job` collects
+    /// the results on any host. The cluster deletes returned files once this client has saved them
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
-    /// A file or directory that counts for the job, but does not travel, because the workers have
-    /// it. The path may be absolute, and the input replaces each {}. Repeat the option for several
-    #[arg(long, value_name = "PATH", requires = "job")]
-    pub(super) depends: Vec<String>,
-    /// Remove the tasks and results of the inputs that this run lacks
+    /// If the job exists, keep its successes, and run the other inputs. Fails if the command, the
+    /// program or a file of --file has changed since a success
     #[arg(long, requires = "job")]
-    pub(super) prune: bool,
-    /// Only say what the job would reuse, run and remove
-    #[arg(long, short = 'n', requires = "job")]
-    pub(super) dry_run: bool,
-    /// Reuse all results of the job, also those of other files or another program
-    #[arg(long, requires = "job")]
+    pub(super) resume: bool,
+    /// Also keep the successes of another command, another program or other files
+    #[arg(long, requires = "resume")]
     keep_done: bool,
-    /// Run all inputs of the job again
-    #[arg(long, requires = "job", conflicts_with = "keep_done")]
-    pub(super) force: bool,
-    /// How long the results of the job stay after their latest use [default: 604800, a week]
+    /// How long the results of the job stay [default: 604800, a week]
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
     /// Number of programs to run here at the same time. With 0, only other workers run them
@@ -254,7 +243,7 @@ pub(crate) struct WaitOptions {
     pub(super) queue: String,
     #[arg(required_unless_present = "job", value_name = "ID")]
     pub(super) ids: Vec<String>,
-    /// Print the outputs of the latest run of this job instead, and save its files, as its `map`
+    /// Print the outputs of this job instead, and save its files, as its `map`
     /// does. CLIENT/NAME names the job of another client, whose files only --results or --return
     /// save
     #[arg(long, value_name = "NAME", conflicts_with_all = ["ids", "receipt"])]
@@ -539,13 +528,11 @@ impl MapOptions {
         self.job.is_some() || self.files.returns_any() || self.saving.results.is_some()
     }
 
-    pub(super) fn reuse(&self) -> Reuse {
-        if self.force {
-            Reuse::Nothing
-        } else if self.keep_done {
-            Reuse::AllDone
-        } else {
-            Reuse::UpToDate
+    pub(super) fn resume(&self) -> Resume {
+        match (self.resume, self.keep_done) {
+            (false, _) => Resume::No,
+            (true, false) => Resume::Yes,
+            (true, true) => Resume::KeepDone,
         }
     }
 }

@@ -11,6 +11,8 @@ use bts_client::tasks::{Cause, Holdup};
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const PAUSE_DIVISOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// For this time, a full quota is no news to a job, which may be about to release files.
+const RELEASE_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct Explainer {
     still_since: Instant,
@@ -20,8 +22,7 @@ pub(super) struct Explainer {
     latest_at: Instant,
     /// The causes that the user knows.
     said: Vec<Discriminant<Cause>>,
-    /// How long a full quota is no news, because the command makes room by itself.
-    pub(super) room_time: Duration,
+    pub(super) is_job: bool,
 }
 
 impl Explainer {
@@ -32,7 +33,7 @@ impl Explainer {
             next_at: now + QUIET_TIME,
             latest_at: now + 2 * QUIET_TIME,
             said: Vec::new(),
-            room_time: Duration::ZERO,
+            is_job: false,
         }
     }
 
@@ -56,12 +57,18 @@ impl Explainer {
         if self.still_since.elapsed() < QUIET_TIME {
             holdups.retain(|holdup| matches!(holdup.cause, Cause::Declined { .. }));
         }
-        if self.still_since.elapsed() < self.room_time {
+        if self.is_job && self.still_since.elapsed() < RELEASE_TIME {
             holdups.retain(|holdup| !matches!(holdup.cause, Cause::QuotaFull { .. }));
         }
         holdups.retain(|holdup| !self.said.contains(&discriminant(&holdup.cause)));
         self.said
             .extend(holdups.iter().map(|holdup| discriminant(&holdup.cause)));
-        holdups.iter().map(Holdup::to_string).collect()
+        let describe = |holdup: &Holdup| match holdup.cause {
+            Cause::QuotaFull { .. } if self.is_job => format!(
+                "{holdup}; standard output stays with the job, so write large outputs to files, and name them with --return"
+            ),
+            _ => holdup.to_string(),
+        };
+        holdups.iter().map(describe).collect()
     }
 }

@@ -9,13 +9,12 @@ use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use bts_client::tasks::{Failed, Files, Job, Map, MapProgress, Stance, Vote};
-use bts_client::{Client, Field, Space};
+use bts_client::tasks::{Failed, JobPlan, Map, MapProgress, Stance, Vote};
+use bts_client::{Client, Error, Field, Space};
 use bts_link::diagnostics;
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::BoxStream;
-use serde_json::json;
 
 use super::args::{MapOptions, WaitOptions};
 use super::holdups::Explainer;
@@ -36,8 +35,6 @@ const CLOSED_PIPE: &str = "the reader has closed the pipe, so not all results ha
 const UPDATE_EVERY: Duration = Duration::from_millis(200);
 /// The first batches are small, so an earlier estimate would be far too high.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(3);
-/// A job has released all that it can well within this time.
-const ROOM_TIME: Duration = Duration::from_secs(20);
 /// Outputs that have arrived are written together, up to about this size.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -83,11 +80,8 @@ pub(super) async fn run(
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
-        map = start(&queue, options, lines.boxed(), &reading, output) => map?,
+        map = start(&queue, options, lines.boxed(), &reading, suggester, output) => map?,
         () = signals.next() => return Err(interrupted()),
-    };
-    let Some(map) = map else {
-        return Ok(Exit::Done);
     };
     is_submitted.set(true);
     if let Some(message) = submission(options, suggester, client, &map) {
@@ -145,15 +139,14 @@ pub(super) async fn collect(
 ) -> Result<Exit, Failure> {
     let job = queue.collect_job(name).await?;
     let count = job.inputs().len();
-    output.message(&summary_of(name, &job));
-    job.notes().iter().for_each(|note| output.message(note));
+    output.message(&summary_of(name, count, job.plan()));
     let (sender, inputs) = mpsc::channel();
     for input in job.inputs() {
         let _ = sender.send(input);
     }
     let reading = Arc::new(Reading::ended_after(count as u64));
     set_bar(terminal::progress_bar(queue.name(), TEMPLATE));
-    let mut printer = Printer::new(job.start().await?, inputs, reading, output);
+    let mut printer = Printer::new(job.start()?, inputs, reading, output);
     let ended = printer.run().await;
     clear_bar();
     ended?;
@@ -176,16 +169,17 @@ pub(super) async fn collect(
     Ok(printer.exit())
 }
 
-/// Begins the map, unless this is a dry run. A job needs all its inputs first.
+/// Begins the map. A job needs all its inputs first.
 async fn start(
     queue: &Queue,
     options: &MapOptions,
     lines: BoxStream<'static, Field>,
     reading: &Reading,
+    suggester: &Suggester,
     output: &Output,
-) -> Result<Option<Map<Field>>, Failure> {
+) -> Result<Map<Field>, Failure> {
     let Some(name) = &options.job else {
-        return Ok(Some(queue.map_stream(lines).await?));
+        return Ok(queue.map_stream(lines).await?);
     };
     let inputs: Vec<_> = lines.collect().await;
     reading.check()?;
@@ -194,49 +188,35 @@ async fn start(
             "a job needs its inputs, but the standard input has none; `wait --job` only collects";
         return Err(Failure::new(Exit::Usage, message));
     }
-    let say = |message: &str| output.message(message);
-    set_bar_message("comparing with earlier runs");
-    let mut job: Job<Field> = queue.plan_job(name, inputs, options.reuse()).await?;
-    if options.prune {
-        job = job.prune();
+    let count = inputs.len();
+    set_bar_message(format!("submitting {}", counted(count as u64, "input")));
+    let map = match queue.map_job(name, inputs, options.resume()).await {
+        Err(Error::JobConflict(conflict)) => {
+            let remove = suggester.tasks(&["rm", &options.queue, "--job", name]);
+            let message = conflict.explain("--resume", "--resume --keep-done", &remove);
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        started => started?,
+    };
+    let plan = map.plan().unwrap_or_default();
+    output.message(&summary_of(name, count, plan));
+    if plan.done > 0 {
+        let results = counted(plan.done, "result");
+        output.message(&format!(
+            "keeping {results}; files that workers read by themselves were not compared"
+        ));
     }
-    if !options.dry_run {
-        say(&summary_of(name, &job));
-    } else if output.json {
-        clear_bar();
-        output.line(&json!(job.plan()).to_string())?;
-    } else {
-        clear_bar();
-        output.line(&summary_of(name, &job))?;
-    }
-    job.notes().iter().for_each(|note| say(note));
-    if options.dry_run {
-        return Ok(None);
-    }
-    let inputs = counted(job.plan().pushed(), "input");
-    set_bar_message(format!("submitting {inputs}"));
-    Ok(Some(job.start().await?))
+    Ok(map)
 }
 
-/// Says how many inputs a run reuses, how many it runs, and what it removes.
-fn summary_of(name: &str, job: &Job<Field>) -> String {
-    let inputs = counted(job.inputs().len() as u64, "input");
-    format!("job {name} has {inputs}: {}", job.plan())
+fn summary_of(name: &str, inputs: usize, plan: JobPlan) -> String {
+    format!("job {name} has {}: {plan}", counted(inputs as u64, "input"))
 }
 
 /// Returns what stands for this client in `CLIENT/NAME`.
 fn own_name(client: &Client) -> String {
     let key = client.public_key();
     client.name_of(key).unwrap_or_else(|| key.to_string())
-}
-
-/// Names the command that continues a job which has submitted all its inputs.
-fn repetition(options: &MapOptions) -> &'static str {
-    if options.force {
-        "the same command without --force"
-    } else {
-        "the same command"
-    }
 }
 
 /// Says how to get the results of a job that has unfinished tasks.
@@ -258,9 +238,9 @@ fn submission(
         arguments.extend(["--results", directory]);
     }
     arguments.extend(options.saving.overwrite.then_some("--overwrite"));
-    let (repeat, collect) = (repetition(options), suggester.tasks(&arguments));
+    let collect = suggester.tasks(&arguments);
     Some(format!(
-        "submitted; you may stop this command, and later run {repeat}, or collect with {collect}"
+        "submitted; you may stop this command, and later repeat it with --resume, or collect with {collect}"
     ))
 }
 
@@ -270,11 +250,12 @@ fn interruption(options: &MapOptions, suggester: &Suggester, is_submitted: bool)
     };
     let remove = suggester.tasks(&["rm", &options.queue, "--job", job]);
     let message = if is_submitted {
-        let repeat = repetition(options);
-        format!("interrupted; {repeat} continues the job, and {remove} removes it")
+        format!(
+            "interrupted; the same command with --resume continues the job, and {remove} removes it"
+        )
     } else {
         format!(
-            "interrupted before all inputs were submitted; repeat the command, or remove the job with {remove}"
+            "interrupted before all inputs were submitted; repeat the command with --resume, or remove the job with {remove}"
         )
     };
     Failure::new(Exit::Interrupted, message)
@@ -320,11 +301,6 @@ fn queue_of(
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
     let mut files = options.saving.apply(options.files.files());
-    files = options
-        .depends
-        .iter()
-        .map(String::as_str)
-        .fold(files, Files::depending_on);
     // A program on the PATH is no part of the command, but no output may replace it either.
     if let Some(program) = program.filter(|program| program.path.is_absolute()) {
         files = files.protecting(&program.path);
@@ -340,9 +316,7 @@ impl Printer {
         output: &Output,
     ) -> Self {
         let mut explainer = Explainer::new();
-        if map.plan().is_some() {
-            explainer.room_time = ROOM_TIME;
-        }
+        explainer.is_job = map.plan().is_some();
         Self {
             map,
             inputs,

@@ -56,7 +56,10 @@ const CONTENTS: &[(&str, &str)] = &[
         "result of done\n3\n2\n1\n",
     ),
     ("bob tasks logs jobs done", "log of done\n"),
-    ("seq 2 | bob tasks map squares --job night", "1\n4\n"),
+    (
+        "seq 2 | bob tasks map squares --job night --resume",
+        "1\n4\n",
+    ),
     (
         "bob tasks wait numbers checked --return in.out --receipt again.json && cmp again.json receipt.json && cat in.out",
         "91: 7 13\n3\n2\n1\n",

@@ -1,4 +1,4 @@
-//! Applies random edits to two jobs in one directory, and repeats their commands after each.
+//! Applies random edits to two jobs in one directory, and resumes them after each.
 //! `BTS_EDITS` sets their number, and `BTS_SEED` the seed.
 //!
 //! The first job splits each input into pieces. The second one sends these, and returns what it has
@@ -17,26 +17,26 @@ use rand::{RngExt, SeedableRng};
 use crate::site::{Outcome, Site, stderr, stdout};
 
 const INPUTS: usize = 5;
-/// `OPTIONS` stands for those of one run. Only the second job takes an input twice.
-const SPLIT: &str = r#"awk '!seen[$0]++' ../inputs > ../distinct; exec bts tasks map q --job split OPTIONS --file {} --file model \
-    --depends "$LAB/shared/{}" --depends settings --return pieces/{} --return-optional notes/{} -- ./split {} < ../distinct > ../printed"#;
-const JOIN: &str = r#"exec bts tasks map q --job join OPTIONS --file pieces/{} --return 'out/*' --results results -- ./join {} < ../inputs > ../joined"#;
-/// Shows all that belongs to its recipe. `VERSION` stands for a number.
+/// Only the second job takes an input twice.
+const SPLIT: &str = r#"awk '!seen[$0]++' ../inputs > ../distinct; exec bts tasks map q --job split --resume --file {} --file model \
+    --return pieces/{} --return-optional notes/{} -- ./split {} < ../distinct > ../printed"#;
+const JOIN: &str = r#"exec bts tasks map q --job join --resume --file pieces/{} --return 'out/*' --results results -- ./join {} < ../inputs > ../joined"#;
+/// Shows all that the job sends. `VERSION` stands for a number.
 const SPLIT_PROGRAM: &str = r#"#!/bin/sh
 echo split $1 >> "$RAN"; read version count < $1; mkdir -p pieces/$1 notes
-{ echo VERSION; cat $1 "$LAB/shared/$1" "$LAB"/settings/*; ls -l $1 | cut -c 4; grep -r . model | sort; } | tee pieces/$1/all
+{ echo VERSION; cat $1; ls -l $1 | cut -c 4; grep -r . model | sort; } | tee pieces/$1/all
 for n in $(seq $count); do mkdir pieces/$1/$n; echo $n > pieces/$1/$n/piece; done
 [ $count = 0 ] || echo $version > notes/$1"#;
 const JOIN_PROGRAM: &str = r#"#!/bin/sh
 echo join $1 >> "$RAN"; grep -r . pieces/$1 | sort | tee out/$(ls pieces/$1 | wc -l)"#;
+/// Prints all that a refused run must leave unchanged.
+const STATE: &str = "bts --json tasks ls q --state done | grep -o '[a-z]*:[0-9a-f]\\{16\\}' | sort; find . -type f -exec cksum {} + | sort; cat $RAN";
 /// What a malicious worker returns, besides the names of the outputs.
-const TARGETS: [&str; 9] = [
+const TARGETS: [&str; 7] = [
     "split",
     "join",
     "0",
     "model/0",
-    "settings/new",
-    "shared/1",
     "pieces/new",
     "results",
     "new",
@@ -48,17 +48,14 @@ enum Edit {
     Remove,
     Reorder,
     Repeat,
-    Prune,
     /// Also changes the number of pieces, and whether there is a note.
     ChangeFile,
     ChangeMode,
     ChangeTime,
     ChangeModel,
-    ChangeShared,
-    ChangeSettings,
     ChangeProgram,
     DeleteOutputs,
-    /// Changes the program, and kills the submitter of the first run afterwards.
+    /// Starts again, and kills the submitter of the first run.
     Kill,
     /// Replaces all results by those of a malicious worker.
     Attack,
@@ -66,18 +63,15 @@ enum Edit {
 
 use Edit::*;
 
-const EDITS: [Edit; 15] = [
+const EDITS: [Edit; 12] = [
     Add,
     Remove,
     Reorder,
     Repeat,
-    Prune,
     ChangeFile,
     ChangeMode,
     ChangeTime,
     ChangeModel,
-    ChangeShared,
-    ChangeSettings,
     ChangeProgram,
     DeleteOutputs,
     Kill,
@@ -107,9 +101,9 @@ impl Jobs {
         let input = self.inputs[position];
         let file = &mut self.files[input];
         let any = random.random_range(0..3);
-        if matches!(edit, ChangeFile | ChangeShared) {
+        if edit == ChangeFile {
             file.0 = version;
-        } else if matches!(edit, ChangeModel | ChangeSettings | ChangeProgram | Kill) {
+        } else if matches!(edit, ChangeModel | ChangeProgram) {
             self.common = version;
         }
         match edit {
@@ -117,40 +111,48 @@ impl Jobs {
             Remove if self.inputs.len() > 1 => drop(self.inputs.remove(position)),
             Remove | Repeat => self.inputs.push(input),
             Reorder => self.inputs.shuffle(random),
-            Prune => {
-                let tasks = self.tasks();
-                self.results.retain(|task, _| tasks.contains(task));
-            }
             ChangeFile => return format!("echo {version} {any} > {input}"),
             ChangeMode => {
                 file.1 = !file.1;
                 return format!("chmod {} {input}", if file.1 { "+x" } else { "-x" });
             }
-            ChangeTime => return format!("touch -d @{version} {input} model/* shared/* split"),
+            ChangeTime => return format!("touch -d @{version} {input} model/* split"),
             ChangeModel => return format!("echo {version} > model/{any}"),
-            ChangeShared => return format!("echo {version} > shared/{input}"),
-            ChangeSettings => return format!("rm -f settings/1; echo {version} > settings/{any}"),
-            ChangeProgram | Kill => {
-                return format!("sed 's/VERSION/{version}/' ../template > split");
+            ChangeProgram => return format!("sed 's/VERSION/{version}/' ../template > split"),
+            DeleteOutputs => {
+                self.results.remove(&("split", input, 1));
+                self.results.remove(&("join", input, 1));
+                return format!("rm -rf pieces/{input} notes/{input} results/{input}");
             }
-            DeleteOutputs => return format!("rm -rf pieces/{input} notes results/{input}"),
-            Attack => self.results.clear(),
+            Kill | Attack => {}
         }
         "true".into()
     }
 
-    /// Returns what the tasks log that are out of date, sorted, and notes that they have run.
+    fn recipe_of(&self, input: usize) -> Recipe {
+        let (version, is_executable) = self.files[input];
+        (self.common, version, is_executable)
+    }
+
+    /// Returns whether a success was made with anything else than what a run would send now.
+    fn has_changed(&self) -> bool {
+        let has_changed = |task: &TaskName| {
+            let recipe = self.results.get(task);
+            recipe.is_some_and(|recipe| *recipe != self.recipe_of(task.1))
+        };
+        self.tasks().iter().any(has_changed)
+    }
+
+    /// Returns what the tasks without a success log, sorted, and notes that they have run.
     fn run(&mut self) -> Vec<String> {
-        let mut out_of_date = Vec::new();
+        let mut logged = Vec::new();
         for task @ (job, input, _) in self.tasks() {
-            let (version, is_executable) = self.files[input];
-            let recipe = (self.common, version, is_executable);
-            if self.results.insert(task, recipe) != Some(recipe) {
-                out_of_date.push(format!("{job} {input}"));
+            if self.results.insert(task, self.recipe_of(input)).is_none() {
+                logged.push(format!("{job} {input}"));
             }
         }
-        out_of_date.sort_unstable();
-        out_of_date
+        logged.sort_unstable();
+        logged
     }
 
     fn tasks(&self) -> Vec<TaskName> {
@@ -258,7 +260,7 @@ fn number(variable: &str, default: usize) -> usize {
 }
 
 #[tokio::test]
-async fn job_equals_a_local_run_after_any_edit_and_runs_nothing_untouched() -> Outcome {
+async fn resume_equals_a_local_run_or_refuses() -> Outcome {
     let site = Site::start();
     let shell = |script: &str| in_lab(&site, script);
     let random = &mut StdRng::seed_from_u64(number("BTS_SEED", 1) as u64);
@@ -266,7 +268,7 @@ async fn job_equals_a_local_run_after_any_edit_and_runs_nothing_untouched() -> O
     fs::write(site.file("template"), SPLIT_PROGRAM)?;
     fs::write(site.file("lab/join"), JOIN_PROGRAM)?;
     shell(
-        "mkdir model settings shared; echo 0 2 | tee 0 1 2 3 4 model/0 settings/0; cp [0-9] shared; cp ../template split; chmod +x split join",
+        "mkdir model; echo 0 2 | tee 0 1 2 3 4 model/0; cp ../template split; chmod +x split join",
     );
     let mut jobs = Jobs {
         inputs: vec![0, 1, 2],
@@ -287,43 +289,43 @@ async fn job_equals_a_local_run_after_any_edit_and_runs_nothing_untouched() -> O
             .map(|input| format!("{input}\n"))
             .collect();
         fs::write(site.file("inputs"), lines)?;
-        let both =
-            |options| [SPLIT, JOIN].map(|job| format!("({})", job.replace("OPTIONS", options)));
+        let both = [SPLIT, JOIN].map(|job| format!("({job})"));
+        let split = &both[0];
         if edit == Attack {
             shell(&forgery(random));
             plant_forgery(&site).await?;
             let before = shell(&jobs.snapshot());
-            shell(&both("").map(|job| job + " || true").join("; "));
+            shell(&format!("{} || true", both.join(" || true; ")));
             assert_eq!(shell(&jobs.snapshot()), before);
         }
         shell(&format!("{editing}; : > $RAN"));
+        if jobs.has_changed() {
+            let before = shell(STATE);
+            let refusal = shell(&format!("{split} 2>&1 || echo code $?"));
+            assert!(refusal.contains("--keep-done") && refusal.ends_with("code 2\n"));
+            assert_eq!(shell(STATE), before);
+        }
+        if jobs.has_changed() || matches!(edit, Kill | Attack) {
+            shell("for job in split join; do bts tasks rm q --job $job; done");
+            jobs.results.clear();
+        }
         if edit == Kill {
             let pause = random.random_range(0.0..0.8);
-            let [split, _] = both("");
             shell(&format!(
                 "{split} & sleep {pause}; kill -9 $! || true; wait"
             ));
         }
-        let options = match edit {
-            Prune => "--prune",
-            Attack => "--prune --force",
-            _ => "",
-        };
-        shell(&format!(
-            "{}; {}",
-            both(options).join("; "),
-            jobs.comparison()
-        ));
+        shell(&format!("{}; {}", both.join("; "), jobs.comparison()));
         let ran = fs::read_to_string(site.file("ran"))?;
         let mut ran: Vec<_> = ran.lines().collect();
-        let mut out_of_date = jobs.run();
+        let mut expected = jobs.run();
         ran.sort_unstable();
         // The tasks of the killed worker run twice.
         if edit == Kill {
             ran.dedup();
-            out_of_date.dedup();
+            expected.dedup();
         }
-        assert_eq!(out_of_date, ran);
+        assert_eq!(expected, ran);
     }
     Ok(())
 }

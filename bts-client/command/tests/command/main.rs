@@ -22,7 +22,7 @@ mod shell_ids;
 mod shell_jobs;
 mod shell_outputs;
 mod shell_results;
-mod shell_reuse;
+mod shell_resume;
 mod shell_tasks;
 mod site;
 mod unchanged;

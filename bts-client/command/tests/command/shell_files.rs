@@ -33,7 +33,7 @@ fn shell_job_converts_many_files_despite_a_liar_and_two_kills() {
         cp -r here local; (cd local; find . -type f | sort > ../inputs); wc -l < inputs
         convert='gzip -n < "$1" > "$1.gz" && sha256sum "$1" > "$1.sum" && wc -l < "$1"'
         (cd local; for it in $(cat ../inputs); do sh -c "$convert" sh $it; done > ../expected)
-        map() { cd here; exec bts tasks map scans --job night --file {} --return {}.gz --return {}.sum < ../inputs; }
+        map() { cd here; exec bts tasks map scans --job night --resume --file {} --return {}.gz --return {}.sum < ../inputs; }
         worker bob scans -j 2 --claim-ttl 2 -- sh -c "[ \$(wc -l < $PWD/ran) -lt 20 ] || ! grep -qxF $(head -1 inputs) $PWD/ran ||
             { touch $PWD/stuck; sleep 100; }; echo \$1 >> $PWD/ran; $convert" sh {}
         touch ran; (map) > out 2> map.log & submitter=$!
@@ -59,7 +59,7 @@ fn shell_files_are_shared_returned_and_compared() {
         printf 'a b\nc\nmissing\n/etc/passwd\n../x\n' | code bts tasks map up --file up --file {} --return {}.up 2> errors
         cat 'a b.up' c.up; grep -c 'cannot read missing\|must be a relative path' errors
         echo c | bts tasks map up --job j --file up --file {} --return {}.up 2> errors
-        echo changed > c; echo c | code bts tasks map up --job j --file up --file {} --return {}.up 2> errors; grep -c 'with other files' errors
+        echo changed > c; echo c | code bts tasks map up --job j --resume --file up --file {} --return {}.up 2> errors; grep -c 'the file "c" changed' errors
         echo c | push up --file up --file c --return c.up --return empty
         code bob tasks wait up alice/$(cat ids) --return {}.up 2> errors; grep -c 'another client has written its input' errors
         bts tasks wait up $(cat ids) --return {}.up; cat c.up; test ! -e empty
@@ -69,18 +69,19 @@ fn shell_files_are_shared_returned_and_compared() {
     with_workers(
         &site,
         script,
-        "code 1\nA\n3\ncode 0\n1\ncode 2\n1\nCHANGED\n1\nlocal\n",
+        "code 1\nA\n3\ncode 2\n1\ncode 2\n1\nCHANGED\n1\nlocal\n",
     );
 }
 
 #[test]
-fn shell_job_with_a_corrected_script_repeats_all_inputs() {
+fn shell_corrected_script_repeats_only_failures() {
     let site = Site::start();
     let script = r#"echo '[ $1 = a ] && echo old' > script; touch a b; worker bob q -- sh script {}
-        job() { code bts tasks map q --job j --attempts 1 --file script --file {} 2> errors; }
+        job() { code bts tasks map q --job j --attempts 1 --file script --file {} "$@" 2> errors; }
         printf 'a\nb\nmissing\n' | job; bts tasks results q 2> errors
         printf 'a\nb\n' | job; grep -c '(task j:[0-9a-f]*) failed' errors
-        echo 'echo new' > script; printf 'a\nb\n' | job; grep -c '2 to run again with other files' errors
+        echo 'echo new' > script; printf 'a\nb\n' | job --resume; grep -c 'the file "script" changed.*--keep-done' errors
+        printf 'a\nb\n' | job --resume --keep-done; grep -c '1 done, 1 to run again' errors
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
         echo a | push q --id x --file script --file a --return a --results r; bts tasks show q x | grep -c '^files\|^returns'
         code bts tasks wait q x 2> errors; grep -c 'only --results or --return save' errors
@@ -88,7 +89,7 @@ fn shell_job_with_a_corrected_script_repeats_all_inputs() {
     with_workers(
         &site,
         script,
-        "code 2\nold\ncode 1\n1\nnew\nnew\ncode 0\n1\ncode 2\n1\n2\nnew\ncode 1\n1\n1\n",
+        "code 2\nold\ncode 1\n1\ncode 2\n1\nold\nnew\ncode 0\n1\ncode 2\n1\n2\nnew\ncode 1\n1\n1\n",
     );
 }
 

@@ -15,7 +15,7 @@ fn shell_job_is_continued_after_a_crash_listed_and_removed() {
         work q -j 1 -- sh -c 'echo $0 >> ran; [ $0 != 3 ] && echo $0 || exit 65' {} > worked 2> log
         code bob tasks map q --job alice/night < in 2> log; bts tasks ls | tr -s ' '
         start work q -- sh -c 'echo $0 >> ran; echo $0' {}
-        seq 5 | tac | bts tasks map q --job night 2>&1; wc -l < ran
+        seq 5 | tac | bts tasks map q --job night --resume 2>&1; wc -l < ran
         bts tasks rm q --job night; code bts tasks rm q --job night 2> log"#;
     let printed = r#"1
 2
@@ -26,9 +26,9 @@ q 0 0 0 0 3 1 0 0
 
 JOB QUEUE BLOCKED SCHEDULED WAITING RUNNING DONE FAILED CANCELLED
 night q 0 0 0 0 3 1 0
-bts: job night has 5 inputs: 3 done, 1 new, 1 to run again after a failure
-bts: a result is reused if its input and the files of --file and --depends are unchanged; this job cannot notice changes of the workers' command, other files or the environment, and --force runs all inputs again
-bts: submitted; you may stop this command, and later run the same command, or collect with `bts tasks wait q --job alice/night`
+bts: job night has 5 inputs: 3 done, 1 new, 1 to run again
+bts: keeping 3 results; files that workers read by themselves were not compared
+bts: submitted; you may stop this command, and later repeat it with --resume, or collect with `bts tasks wait q --job alice/night`
 5
 4
 3
@@ -42,97 +42,22 @@ code 2
 }
 
 #[test]
-fn shell_job_prints_the_results_of_todays_program() {
-    let site = Site::start();
-    let script = r#"job() { seq 2 | bts tasks map q --job night -- "$@" 2> log | xargs; head -1 log | cut -d : -f 3; }
-        job echo old {}; job echo new {}; job echo new {}
-        for text in one two; do printf '#!/bin/sh\necho %s\n' $text > program; chmod +x program; job ./program; done
-        rm program; job; counts q"#;
-    let printed = "old 1 old 2
- 2 new
-new 1 new 2
- 2 to run again with another command; replaces 2 older results
-new 1 new 2
- 2 done
-one one
- 2 to run again with another command; replaces 2 older results
-two two
- 2 to run again with another command; replaces 2 older results
-two two
- 2 done
-q 0 0 0 0 2 0 0 0
-";
-    step(&site, script, printed);
-}
-
-#[test]
-fn shell_job_is_planned_kept_and_forced() {
-    let site = Site::start();
-    let script = r#"job() { seq 2 | code bts tasks map q --job night --attempts 1 "$@" -- sh script {} 2> log | xargs; }
-        echo 'echo $1 >> ran; cat today' > script; echo old > today; job -n; counts q; job; echo new > today
-        job; grep -c 'cannot notice.*other files' log; job --force --dry-run; job --force; job
-        rm today; job --force; counts q; echo again > today; job; counts q
-        seq 3 | bts tasks map q --job night --keep-done -- echo other {} 2>&1 | grep -v submitted
-        seq 3 | bts --json tasks map q --job night -n -- echo other {} 2> log | grep -o '"changed_command":2'"#;
-    let printed = "job night has 2 inputs: 2 new code 0
-q 0 0 0 0 0 0 0 0
-old old code 0
-old old code 0
-1
-job night has 2 inputs: 2 to run again by force; replaces 2 older results code 0
-new new code 0
-new new code 0
-code 1
-q 0 0 0 0 2 2 0 0
-again again code 0
-q 0 0 0 0 2 0 0 0
-bts: job night has 3 inputs: 2 done but out of date, 1 new
-again
-again
-other 3
-\"changed_command\":2
-";
-    step(&site, script, printed);
-}
-
-#[test]
 fn shell_job_is_collected_by_its_name_alone() {
     let site = Site::start();
-    let script = r#"job() { printf '%s\n' "$@" | bts tasks map q --job night --prune --return {}.out -- sh -c 'echo $0 | tee $0.out' {} > out 2> log; }
-        job a b c; job c a; mkdir other; cd other
-        bts tasks wait q --job night 2>&1; ls; rm *
+    let script = r#"job() { printf '%s\n' "$@" | bts tasks map q --job night --resume --return {}.out -- sh -c 'echo $0 | tee $0.out' {} > out 2> log; }
+        submit() { printf '%s\n' "$@" > in; input=in; start map q --job night --return {}.out; eventually 'grep submitted log'; kill $w; wait $w || :; }
+        submit c a; work q -- sh -c 'echo $0 | tee $0.out' {} > out; mkdir other; cd other
         bob tasks wait q --job alice/night 2>&1 | grep -c 'only --results'; ls
         code bob tasks wait q --job alice/night --return {}.out 2> ../log
         bob tasks wait q --job alice/night --results r > ../out 2> ../log; cat r/*/files/*
         code bob tasks wait q --job night 2> ../log
+        bts tasks wait q --job night 2>&1; ls *.out
         bts tasks rm q $(grep -o 'night:[0-9a-f]*' r/a/status.json); code bts tasks wait q --job night 2> ../log
         bts inp '("task job", _, _, _, _)' > ../out; bts tasks wait q --job night 2>&1 | grep -c 'has not submitted all'
         job a; bts tasks rm q --job night; bts count '("task job", _, _, _, _)'"#;
-    let printed = "bts: job night has 2 inputs: 2 done\nc\na\na.out\nc.out\n1\ncode 2\na\nc\ncode 2\n\
-                   1 task removed\nc\ncode 1\n1\n1 task removed\n0\n";
+    let printed = "1\ncode 2\na\nc\ncode 2\nbts: job night has 2 inputs: 2 done\nc\na\na.out\nc.out\n\
+                   1 task removed\nc\ncode 1\n1\n2 tasks removed\n0\n";
     step(&site, script, printed);
-}
-
-#[test]
-fn shell_worker_notices_that_its_program_has_changed() {
-    let site = Site::start();
-    let script = r#"write() { printf '#!/bin/sh\necho %s\n' $1 > new; chmod +x new; mv new program; }
-        write one; start work q -- ./program; eventually 'bts tasks ls q | grep alice@'; write two
-        echo a | bts tasks map q --job night 2> errors
-        for version in one two; do write $version; echo a | bts tasks map q --job night -n -- ./program 2> errors; done"#;
-    let printed = "two\njob night has 1 input: 1 to run again with another command; replaces 1 older result\njob night has 1 input: 1 done\n";
-    step(&site, script, printed);
-}
-
-#[test]
-fn shell_job_ends_and_stores_nothing_if_its_program_changes_while_it_runs() {
-    let site = Site::start();
-    let script = r#"printf '#!/bin/sh\n[ -e edited ] || { touch edited; echo >> program; }\necho done\n' > original; chmod +x original
-        job() { cp original program; echo a | code bts tasks map q --job night -- $PWD/program 2> log; }
-        job; grep -c 'changed during this run' log; has q $(bts --json tasks ls q --state waiting | grep -o 'night:[0-9a-f]*') 'attempts *0'
-        mkdir bin; cp original bin/tool; PATH=$PWD/bin:$PATH
-        for run in 1 2; do echo a | bts tasks map q --job day -- tool > out 2> log; done; grep -c 'cannot notice changes of programs' log"#;
-    step(&site, script, "code 2\n1\n1\n");
 }
 
 #[test]
@@ -158,7 +83,7 @@ fn shell_job_runs_no_waiting_input_with_an_old_script() {
     let site = Site::start();
     let script = r#"echo 'echo old $1' > script; seq 3 > in; input=in; start map q --job night --file script
         eventually 'grep submitted log'; kill -9 $w; echo 'echo new $1' > script
-        bts tasks map q --job night --file script -- sh script {} < in 2> log; counts q"#;
+        bts tasks map q --job night --resume --file script -- sh script {} < in 2> log; counts q"#;
     step(&site, script, "new 1\nnew 2\nnew 3\nq 0 0 0 0 3 0 0 0\n");
 }
 

@@ -14,7 +14,7 @@ fn shell_outputs_that_overlap_are_refused_before_the_first_push() {
         both 'x\nx.1\n' --return {}.1 --return-optional {}
         uses() { refused 'which the command uses' 'a/x\ndata/in\n' "$@" --overwrite; }
         uses map q --job j --file {} --return {}; uses map q --job j --file {} --return {//}; uses map q --file data --return data/out
-        uses map q --file data --return target; uses map q --job j --depends $PWD/link/x --return a; uses map q --file link/x --return link
+        uses map q --file data --return target; uses map q --job j --file link/x --return a; uses map q --file link/x --return link
         uses map q --return bin -- bin/tool; PATH=$PWD/bin:$PATH; uses map q --return bin/tool -- tool; uses map q --job j --file data --results data/r
         refused 'name only one' 'a\n' map q --return d --return d/e
         for command in map push; do refused 'would let workers choose names' 'a\n' $command q --file bin/tool --return '{}*'; done
@@ -41,7 +41,7 @@ fn shell_outputs_of_a_stream_are_checked_one_by_one() {
 fn shell_output_is_replaced_whole() {
     let site = Site::start();
     let script = r#"split='for n in $(cat data); do mkdir -p out/$n; echo $n > out/$n/piece; done; [ -s data ] || echo none > out; [ $n = 3 ] && touch many; :'
-        job() { seq $1 > data; echo a | bts tasks map q --job j --file data --return out --return-optional many -- sh -c "$split" 2> log; ls -d many 2> log || :; }
+        job() { seq $1 > data; echo a | bts tasks map q --job j$1 --file data --return out --return-optional many -- sh -c "$split" 2> log; ls -d many 2> log || :; }
         mkdir out; job 3; chmod 700 out; job 1; find out -type f; stat -c %a out; job 0; cat out; job 2; ls -A out | xargs; ls -A | grep -c bts || :"#;
     step(&site, script, "many\nout/1/piece\n700\nnone\n1 2\n0\n");
 }
@@ -52,7 +52,7 @@ fn shell_output_replaces_only_what_bts_has_saved() {
     let script = r#"map() { text=$1; shift; echo a | code bts tasks map q --return {}.out "$@" -- sh -c "echo $text > \$0.out; echo ran" {} 2> errors; }
         map first; map corrected; cat a.out
         echo edited >> a.out; map again; map again --job j; grep -c 'cannot replace a.out.*--overwrite' errors; cat a.out
-        chmod 600 a.out; map again --job j --overwrite; cat a.out; stat -c %a a.out
+        chmod 600 a.out; map again --job j --resume --overwrite; cat a.out; stat -c %a a.out
         echo mine > target; ln -sf target a.out; id=$(bts --json tasks ls q --state done | grep -o 'j:[0-9a-f]*')
         code bts tasks wait q $id --return a.out 2> errors; cat a.out
         echo mine > receipt; echo a | push c --id a --attesters alice; bts tasks work c --until-empty -- true > worked
@@ -83,7 +83,7 @@ fn shell_output_replaces_only_what_bts_has_saved() {
 #[test]
 fn shell_output_that_cannot_be_written_fails_only_its_input() {
     let site = Site::start();
-    let script = r#"job() { seq 3 | code bts --json tasks map q --job j -j 1 --return {}/out -- sh -c "$run" {} 2> log | grep -o '"reason":"[a-z_]*"\|^code.*'; }
+    let script = r#"job() { seq 3 | code bts --json tasks map q --job j --resume -j 1 --return {}/out -- sh -c "$run" {} 2> log | grep -o '"reason":"[a-z_]*"\|^code.*'; }
         run='mkdir $0/out; echo $0 > $0/out/$(printf %0255d 1)'; touch 2; job; cat 1/out/* 3/out/*; rm 2; job; cat 2/out/*"#;
     step(
         &site,
@@ -137,7 +137,7 @@ fn shell_missing_and_oversize_files_are_refused_before_any_upload() {
         refused 'cannot read later' 'x\n' tasks push q --after $(cat ids) --file later
         refused 'cannot read later' "$(yes c | head -n 500)\nlater\n" tasks push q --file {}
         refused 'cannot send a' 'c\na\n' --size-limit 1M tasks map q --job j --file {}
-        refused 'cannot read later' 'c\nlater\n' tasks map q --job j --depends {}
+        refused 'cannot read later' 'c\nlater\n' tasks map q --job j --file {}
         counts q; ls ../replica-0.data/files | grep -c '^[0-9a-f]\{64\}' || :"#;
     let printed = "code 2\n".repeat(6) + "q 0 0 1 0 0 0 0 0\n0\n";
     step(&site, script, &printed);

@@ -9,12 +9,12 @@ use crate::site::Site;
 fn shell_results_fill_as_tasks_end_and_replace_only_their_like() {
     let site = Site::start();
     let script = r#"printf '#!/bin/sh\n[ $1 != slow ] || until [ -e %s/go ]; do sleep 0.1; done\necho $1; echo said >&2; echo 1 > out/a\n' $PWD > p
-        chmod +x p; job() { bts tasks map q --job j -j 2 --return 'out/*' --results r "$@" -- ./p {} < in > out 2> log; }
+        chmod +x p; name=j; job() { bts tasks map q --job $name --resume -j 2 --return 'out/*' --results r "$@" -- ./p {} < in > out 2> log; }
         printf '%s\n' slow d/x d/x .. failed > in; job & eventually 'test -d r/failed#1'; test ! -e r/slow; touch go; wait $!
         LC_ALL=C ls -A r | xargs; (cd r/d%2Fx; cat stdout stderr files/out/a)
         grep -c '"exit_code": 0\|"worker": "alice@\|"duration": [0-9]\|"attempts": 1' r/slow/status.json
-        echo d/x > in; rm r/d%2Fx/files/out/a; job; cat r/d%2Fx/files/out/a
-        touch r/d%2Fx/notes; job; sed -i s/out.a/out\\/b/ p; code job; grep -c 'cannot replace r/d%2Fx.*--overwrite' log; ls r/d%2Fx | xargs
+        echo d/x > in; rm -r r/d%2Fx; job; cat r/d%2Fx/files/out/a
+        touch r/d%2Fx/notes; job; sed -i s/out.a/out\\/b/ p; name=k; code job; grep -c 'cannot replace r/d%2Fx.*--overwrite' log; ls r/d%2Fx | xargs
         job --overwrite; find r/d%2Fx/* -type f | sort | xargs
         echo x | bts tasks map plain --results plain -- echo {} > out; cat plain/x/stdout"#;
     let printed = "%2E. d%2Fx d%2Fx#2 failed#1 slow\nd/x\nsaid\n1\n4\n1\ncode 1\n1\n\
@@ -27,8 +27,8 @@ fn shell_results_fill_as_tasks_end_and_replace_only_their_like() {
 fn shell_failure_keeps_its_output_and_files_and_runs_again_here() {
     let site = Site::start();
     let script = r#"printf '#!/bin/sh\ncat $1; echo why >&2; cp $1 $1.log; grep -q good $1 && exit; truncate -s 17M $1.pdf; exit 3\n' > p; chmod +x p
-        job() { echo a | code bts tasks map q --job j --attempts 1 --file {} --return {}.log --return-optional {}.pdf "$@" -- ./p {} 2> log; }
-        echo good > a; job --results r; echo bad > a; job; test ! -e a.log; grep -A 1 'output ends with' log
+        job() { echo a | code bts tasks map q --job $name --resume --attempts 1 --file {} --return {}.log --return-optional {}.pdf "$@" -- ./p {} 2> log; }
+        echo good > a; name=good; job --results r; echo bad > a; name=j; job; test ! -e a.log; grep -A 1 'output ends with' log
         job --results r; cat r/a/files/a.log; (cd r/failed/a; cat stdout stderr files/*; grep exit_code status.json; grep -q 'omitted.*a.pdf' status.json)
         id=$(grep -o 'debug q [^ ]*' log | cut -d ' ' -f 3); echo changed > a
         code bts tasks debug q $id -- ./p {} 2> log; cat bts-task-*/a.log
@@ -68,12 +68,12 @@ fn shell_directories_and_patterns_travel_with_their_times_and_modes() {
 #[test]
 fn shell_results_take_any_names_but_only_within_their_directories() {
     let site = Site::start();
-    let script = r#"job() { seq 2 | bts tasks map q --job j --file in --return '*' --results r -- sh -c "$1" {} 2> log; }
+    let script = r#"job() { seq 2 | bts tasks map q --job ${2:-j} --file in --return '*' --results r -- sh -c "$1" {} 2> log; }
         echo mine > in; job 'echo $0 > fixed; echo changed >> in'; cat r/*/files/* in | xargs
         code bts tasks wait q --job j 2> log; grep -c 'use --results' log; test ! -e fixed
-        job 'touch other'; ls r/1/files
+        job 'touch other' k; ls r/1/files
         echo c | bts tasks map q --attempts 1 --file in --return 'i*' --results r -- true 2>&1 | grep -c 'has not created'
-        mkdir -p tree/empty; touch tree/file; find() { echo x | bts tasks map q --job t --file tree --return o "$@" -- sh -c 'mkdir -p o/e; ls tree' 2> log | xargs; }
+        mkdir -p tree/empty; touch tree/file; find() { echo x | bts tasks map q --job t$# --file tree --return o "$@" -- sh -c 'mkdir -p o/e; ls tree' 2> log | xargs; }
         find; test -d o/e; rmdir tree/empty; find --results r; test -d r/x/files/o/e"#;
     let printed = "1 mine changed 2 mine changed mine\ncode 2\n1\nother\n1\nempty file\nfile\n";
     step(&site, script, printed);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::ids::PublicKey;
+use sha2::{Digest, Sha256};
 
 use super::handle::Handle;
 use crate::access::millis;
@@ -15,9 +16,10 @@ use crate::space::Space;
 use crate::tasks::checked::{self, Check};
 use crate::tasks::inspect::found::Target;
 use crate::tasks::ordinary::Heartbeat;
+use crate::tasks::record::short_hash;
 use crate::tasks::record::{Resources, Terms};
+use crate::tasks::store::Queue;
 use crate::tasks::store::files::Files;
-use crate::tasks::store::{Command, Queue};
 use crate::tasks::work::{self, Worker};
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the
@@ -38,8 +40,9 @@ pub struct Tasks<T, R> {
     pub(crate) check: Option<Check>,
     /// Whether readers see only the checked tasks of this client.
     pub(crate) is_only_checked: bool,
-    /// What the workers run, and what `map` expects.
-    pub(crate) command: Option<Arc<Command>>,
+    /// The hash of what the workers run, and of what `map` expects.
+    pub(crate) command: Option<u64>,
+    pub(crate) program: Option<PathBuf>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -54,6 +57,7 @@ impl Space {
             check: None,
             is_only_checked: false,
             command: None,
+            program: None,
             types: PhantomData,
         }
     }
@@ -170,23 +174,21 @@ impl<T, R> Tasks<T, R> {
     /// version. Other clients see only a short hash. This detects mistakes, but a malicious worker
     /// can lie.
     ///
-    /// A [job](Self::map_job) with a command reuses only the results of this command, and workers
-    /// with another one, or with none, decline its tasks. Other maps, and checked jobs, only
+    /// Workers with another command, or with none, decline the tasks of a [job](Self::map_job) that
+    /// has a command. Other maps, and checked jobs, only
     /// [report](crate::tasks::Map::unexpected_worker) such a worker.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
-        let program = self.command.and_then(|known| known.program());
-        self.command = Some(Command::new(command.as_ref().into(), program));
+        self.command = Some(short_hash(Sha256::digest(command).into()));
         self
     }
 
-    /// Lets the bytes of this file count as a part of the [command](Self::command). This call reads
-    /// the file, and so blocks. Each run of a job looks at it again, and so does a worker before
-    /// and after each task of a job.
+    /// Names the file of the program on this host. No output may replace the file, and a
+    /// [job](Self::map_job) hashes it when it starts or resumes. Workers do not compare their own
+    /// copy, so [send](Files::sending) a script that may change.
     #[must_use]
     pub fn program(mut self, file: impl Into<PathBuf>) -> Self {
-        let text = self.command.map(|known| known.text.clone());
-        self.command = Some(Command::new(text.unwrap_or_default(), Some(file.into())));
+        self.program = Some(file.into());
         self
     }
 
@@ -318,7 +320,7 @@ impl<T, R> Tasks<T, R> {
         Worker::new(work::Setup {
             queue,
             limits: self.terms.limits,
-            command: self.command.clone(),
+            command: self.command,
             scope,
             runs: &checked::CheckedRuns,
         })
@@ -326,7 +328,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns the settings for files, by which no output may overlap the program either.
     pub(crate) fn files_with_program(&self) -> Files {
-        let program = self.command.as_ref().and_then(|command| command.program());
+        let program = self.program.as_ref();
         let absolute = program.and_then(|path| std::path::absolute(path).ok());
         let files = Files::clone(&self.queue.files);
         absolute.into_iter().fold(files, Files::protecting)
@@ -345,7 +347,8 @@ impl<T, R> Tasks<T, R> {
             heartbeat: self.heartbeat.clone(),
             check: self.check.clone(),
             is_only_checked: self.is_only_checked,
-            command: self.command.clone(),
+            command: self.command,
+            program: self.program.clone(),
             types: PhantomData,
         }
     }

@@ -144,9 +144,8 @@ impl Candidate for New<'_> {
     async fn propose(&self) -> Result<VersionId, Error> {
         let access = self.access();
         let mut task = self.task.clone();
-        let upload = self.queue.upload(&mut task.input, INPUT_BYTES_MAX, &access);
-        let mut uploads: Vec<_> = upload.await?.into_iter().collect();
-        uploads.extend(self.queue.upload_files(self.files, &access.read).await?);
+        let input = [(&mut task.input, INPUT_BYTES_MAX)];
+        let uploads = self.queue.upload(self.files, input, &access).await?;
         let draft = entry::draft(self.queue, task, access);
         large::write_task(self.queue.entries(), draft, uploads).await
     }

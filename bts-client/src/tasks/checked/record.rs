@@ -65,10 +65,8 @@ pub(crate) struct Round {
     /// Whether the task has ended, and an attester has [differed](super::Stance::Differed).
     pub(super) has_dissent: bool,
     pub(crate) conclusion: Conclusion,
-    /// When it has ended, or when a job has last used its result. In Unix milliseconds.
+    /// When it has ended, in Unix milliseconds.
     pub(crate) ended: Option<u64>,
-    /// Whether a job has [invalidated](crate::tasks::record::Declared) its result.
-    pub(crate) is_invalidated: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -179,6 +179,15 @@ impl Tally {
         Ok(runs.into_iter().flatten().collect())
     }
 
+    /// Returns the entries of the runs whose answer is the agreed result.
+    pub(crate) fn agreeing_runs(&self) -> Vec<VersionId> {
+        let (agreed, _) = leader(self.answers.iter().flatten());
+        let runs = self.entry.task.roster.round.runs.iter().zip(&self.answers);
+        runs.filter(|(_, answer)| answer.as_ref().and_then(Answer::output) == agreed)
+            .map(|(run, _)| run.clone())
+            .collect()
+    }
+
     async fn read(queue: &Queue, entry: Entry) -> Result<Self, Error> {
         let task = &entry.task;
         let round = &task.roster.round;

@@ -47,8 +47,6 @@ pub(crate) enum Target {
 pub(crate) enum Intervention {
     Cancel,
     Retry,
-    Reuse,
-    Invalidate,
     Remove,
 }
 
@@ -225,8 +223,6 @@ impl Found {
                 let event = match intervention {
                     Intervention::Cancel => Event::Cancel,
                     Intervention::Retry => Event::Retry(queue.next_place()),
-                    Intervention::Reuse => Event::Reuse,
-                    Intervention::Invalidate => Event::Invalidate,
                     Intervention::Remove => Event::Remove,
                 };
                 return ordinary::change(queue, *stored, qualifies, &event).await;
@@ -237,16 +233,6 @@ impl Found {
             let is_changed = match intervention {
                 Intervention::Cancel => entry.replace(queue, Some(cancelled)).await?,
                 Intervention::Retry => Box::pin(checked::retry(queue, &mut entry)).await?,
-                Intervention::Reuse => {
-                    let mut reused = entry.task.clone();
-                    reused.roster.round.ended = Some(now_ms());
-                    entry.replace(queue, Some(reused)).await?
-                }
-                Intervention::Invalidate => {
-                    let mut invalidated = entry.task.clone();
-                    invalidated.roster.round.is_invalidated = true;
-                    entry.replace(queue, Some(invalidated)).await?
-                }
                 Intervention::Remove => entry.replace(queue, None).await?,
             };
             if is_changed {

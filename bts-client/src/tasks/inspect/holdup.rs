@@ -210,6 +210,8 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
         .filter(|worker| worker.serves(task.terms.group.as_ref()))
         .collect();
     let too_large = too_large(stored, &serving);
+    let is_stuck =
+        |worker: &WorkerInfo| worker.name == history.worker && worker.details.waits_for_quota;
     Some(match task.status {
         Status::Blocked(_) => Cause::Dependencies {
             tasks: unfinished_dependencies(queue, task),
@@ -218,6 +220,9 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
             left: Duration::from_millis(history.due.unwrap_or(0).saturating_sub(now_ms())),
             error: history.errors.last().cloned(),
         },
+        Status::Running(_) if serving.iter().any(|worker| is_stuck(worker)) => {
+            Cause::QuotaFull { submitter }
+        }
         Status::Running(_)
         | Status::Done
         | Status::Discarded

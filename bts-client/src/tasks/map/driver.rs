@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, BoxFuture, OptionFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc::{self, Permit};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -35,14 +35,6 @@ use crate::tuple::Field;
 pub(super) type Inputs = BoxStream<'static, Vec<Result<Input, Failed>>>;
 /// Events that no effect has caused.
 pub(super) type Observations = BoxStream<'static, Result<Event, Error>>;
-
-/// What a map does if its results leave the workers no room.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RoomPolicy {
-    Awaited,
-    /// It releases what it has collected.
-    Made,
-}
 
 pub(super) struct Driver {
     /// Has no timeout.
@@ -195,9 +187,8 @@ impl Driver {
         }
     }
 
-    /// Yields the number of slots that serve this scope, again and again. With
-    /// [`RoomPolicy::Made`], also yields whether its tasks wait for room.
-    pub(super) fn observe_workers(&self, scope: ClaimScope, room: RoomPolicy) -> Observations {
+    /// Yields the number of slots that serve this scope, again and again.
+    pub(super) fn observe_workers(&self, scope: ClaimScope) -> Observations {
         let shared = Arc::new((self.tasks.queue.clone(), scope, Arc::clone(&self.news)));
         let look = move |(pause, mut same_since)| {
             let shared = Arc::clone(&shared);
@@ -206,20 +197,11 @@ impl Driver {
                 sleep(pause).await;
                 let mut serving = presence::list(&queue.space, Some(&queue.name)).await?;
                 serving.retain(|worker| worker.serves(scope.group().as_ref()));
-                let mut shortage = None;
-                if room == RoomPolicy::Made {
-                    shortage = requests::shortage(queue, scope, &serving).await?;
-                }
-                if shortage.is_some() {
-                    same_since = Instant::now();
-                }
                 let (slots, pause) = news.count_slots(&serving, &mut same_since);
-                let events = stream::iter([Event::Slots(slots), Event::Room(shortage)]);
-                Ok::<_, Error>(Some((events.map(Ok), (pause, same_since))))
+                Ok(Some((Event::Slots(slots), (pause, same_since))))
             }
         };
-        let looks = stream::try_unfold((Duration::ZERO, Instant::now()), look);
-        looks.try_flatten().boxed()
+        stream::try_unfold((Duration::ZERO, Instant::now()), look).boxed()
     }
 
     /// Drops all requests.
@@ -368,10 +350,10 @@ impl Driver {
                 }
                 collecting.map(|ended| ended.unwrap_or(Ok(None))).boxed()
             }
-            Effect::Remove(number, task, removal) => {
+            Effect::Remove(number, task) => {
                 held = self.held.remove(&number).unwrap_or_default();
                 let removing = async move {
-                    requests::remove(&tasks.queue, &task, held.finished.take(), removal).await?;
+                    requests::remove(&tasks.queue, &task, held.finished.take()).await?;
                     Ok(Some((Event::Removed(number), held)))
                 };
                 removing.boxed()
@@ -393,10 +375,10 @@ impl Driver {
                 };
                 withdrawing.boxed()
             }
-            Effect::Release(workers, stock, ids) => {
+            Effect::Release(number, task, state) => {
                 let releasing = async move {
-                    let results = requests::release(&tasks, workers, stock, ids).await?;
-                    Ok(Some((Event::Released(results), held)))
+                    requests::release(&tasks.queue, &task, state).await?;
+                    Ok(Some((Event::Removed(number), held)))
                 };
                 releasing.boxed()
             }

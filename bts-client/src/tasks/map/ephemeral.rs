@@ -10,7 +10,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::driver::{Driver, Inputs, Observations, RoomPolicy};
+use super::driver::{Driver, Inputs, Observations};
 use super::feed::{Feed, invalid};
 use super::results::{Map, News, Port};
 use super::submitter::{CHUNK, Event, Input, Lifetime, Order};
@@ -176,7 +176,7 @@ async fn start(
 async fn drive(mut driver: Driver, token: u64, inputs: Inputs, port: Port) -> Result<(), Error> {
     let running = async {
         let queue = driver.tasks.queue.clone();
-        let slots = driver.observe_workers(ClaimScope::Heartbeat(token), RoomPolicy::Awaited);
+        let slots = driver.observe_workers(ClaimScope::Heartbeat(token));
         let observations = stream::select(cuts(queue, token), slots).boxed();
         driver.run(inputs, observations, port.outputs).await
     };

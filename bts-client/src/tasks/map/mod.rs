@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `submitter` | which inputs share a task, and when to push, collect and remove it |
-//! | `plan` | which tasks of an earlier run a job can use |
+//! | `plan` | which tasks of an earlier run a job keeps |
 //! | `feed`, `results` | the program's ends: where inputs go in, and where outcomes come out |
 //! | `requests` | the I/O for one task |
 //! | `survey` | reads the tasks that a job has, for its plan |
@@ -25,6 +25,6 @@ mod survey;
 
 pub use feed::Feed;
 pub use job::Job;
-pub use plan::{JobPlan, Reuse};
+pub use plan::{JobPlan, Resume};
 pub use results::{Map, MapProgress};
 pub use submitter::Batching;

@@ -1,18 +1,13 @@
 //! The I/O for one task of a map or a job. `tasks` has the terms of the map, and no timeout.
 
-use std::collections::BTreeSet;
-use std::future::ready;
-use std::time::Instant;
-
-use bts_core::codec;
-use bts_core::ids::PublicKey;
+use bts_core::message::FoundVersion;
 use data_encoding::HEXLOWER;
 use futures_util::TryStreamExt;
 use sha2::{Digest, Sha256};
 
 use super::results::{News, removed};
-use super::submitter::{Destination, Queued, Removal, Report, Shortage};
-use crate::error::Error;
+use super::submitter::{Destination, Queued, Report};
+use crate::error::{Error, if_usable};
 use crate::failed::Failed;
 use crate::large::reference::referenced_bytes;
 use crate::tasks::api::settings::Tasks;
@@ -21,20 +16,23 @@ use crate::tasks::inspect::found::{Ended, Found, Intervention, Target, failure, 
 use crate::tasks::ordinary;
 use crate::tasks::ordinary::parts::{Holdings, Part};
 use crate::tasks::ordinary::unique::Pushed;
-use crate::tasks::record::parcel::Parcel;
+use crate::tasks::record::parcel::{Parcel, changed_files};
 use crate::tasks::record::parts::Layout;
-use crate::tasks::record::tuple::{Position, Stage};
-use crate::tasks::record::{FailureReason, Form, Group, Task, TaskState, hash_of};
+use crate::tasks::record::tuple::Position;
+use crate::tasks::record::{FailureReason, Group, Task, TaskState};
 use crate::tasks::save::directories;
-use crate::tasks::store::charges::{self, Stock};
-use crate::tasks::store::files::{Files, Saving, Scanned};
-use crate::tasks::store::presence::WorkerInfo;
-use crate::tasks::store::{Queue, is_interrupted, is_temporary};
-use crate::tasks::work::ClaimScope;
+use crate::tasks::store::files::{Files, Scanned};
+use crate::tasks::store::{Queue, Stored, charges, is_interrupted, is_temporary};
 use crate::tuple::Field;
 
 /// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
-pub(super) const ID_HASH_BYTES: usize = 8;
+const ID_HASH_BYTES: usize = 8;
+
+/// Returns the id of the task for this [input](crate::tasks::record::Recipe::input) of a job.
+pub(super) fn id_in_job(name: &str, input: &str) -> String {
+    let hash = HEXLOWER.encode(&Sha256::digest(input)[..ID_HASH_BYTES]);
+    format!("{name}:{hash}")
+}
 
 /// Returns why the outputs for this destination could not be saved, as far as that is known before
 /// its task runs.
@@ -45,22 +43,6 @@ pub(super) async fn obstacle(
     if !queue.files.has_outputs() {
         return Ok(None);
     }
-    let mut obstacle = check_outputs(queue, destination.clone()).await?;
-    // The ledger lacks the outputs of a directory that has moved. Reading their result adopts them.
-    for older in destination.replaces.iter().rev() {
-        if obstacle.is_some()
-            && let Some(found) = older.target.find(queue, &older.id).await?
-        {
-            let saving = queue.with_saving(Saving::Again(queue.files.returns(&destination.input)?));
-            let directory = destination.directory.as_deref();
-            or_failed(Box::pin(directories::ended(&saving, &found, directory)).await)?;
-            obstacle = check_outputs(queue, destination.clone()).await?;
-        }
-    }
-    Ok(obstacle)
-}
-
-async fn check_outputs(queue: &Queue, destination: Destination) -> Result<Option<Failed>, Error> {
     let check = move |files: &Files| {
         let directories = destination
             .directory
@@ -101,8 +83,8 @@ pub(super) async fn push(
         }
         (None, _) => Holdings::default(),
     };
-    if let Some(Group::Job(name)) = &task.terms.group {
-        task.id = format!("{name}:{}", hash_of_recipe(&task));
+    if let (Some(Group::Job(name)), Some(recipe)) = (&task.terms.group, &task.terms.recipe) {
+        task.id = id_in_job(name, &recipe.input);
     }
     loop {
         match Box::pin(write(tasks, &task, &files)).await {
@@ -148,22 +130,15 @@ pub(super) async fn collect(
         }
         Target::Any | Target::AnyChecked => unreachable!("a submitter knows its entries"),
     };
-    let success = finished
-        .as_ref()
-        .filter(|found| found.state() == TaskState::Done);
-    if let Some(success) = success.filter(|_| destination.declared.is_some())
-        && !Box::pin(confirm(queue, success, destination)).await?
-    {
-        let why = "a file of --depends, or a directory above it, was touched during this run, so nobody knows which version the task has read: repeat the command, or accept the result with --keep-done; if the task itself writes there, such as Python into __pycache__, name only the files that it reads";
-        let failed = Failed::new(FailureReason::Invalid, why.into());
-        return Ok((Report::Whole(failure(failed)), None));
+    let mut is_saved = false;
+    let mut ended = None;
+    if let Some(finished) = &finished {
+        news.check_command(queue, tasks.command, finished).await?;
+        let directory = destination.directory.as_deref();
+        let collected = directories::collect(queue, finished, directory).await;
+        is_saved = matches!(collected, Ok((_, true)));
+        ended = or_failed(collected.map(|(ended, _)| ended))?;
     }
-    let command = tasks.command.as_ref().map(|command| command.latest());
-    let directory = destination.directory.as_deref();
-    let ended = match &finished {
-        Some(finished) => news.read(queue, command, finished, directory).await?,
-        None => None,
-    };
     let (Some(finished), Some(ended)) = (finished, ended) else {
         if let Some(heartbeat) = &tasks.heartbeat {
             heartbeat.check(queue).await?;
@@ -183,43 +158,15 @@ pub(super) async fn collect(
         {
             tracing::warn!(
                 task = finished.id(),
-                "a result of the job is lost: {failed}"
+                "a result of the job is lost, or its files were saved elsewhere: {failed}"
             );
             let result = Err(failed);
             Report::Lost(Ended { result, ..ended })
         }
+        (_, result) if is_saved => Report::Saved(Ended { result, ..ended }),
         (_, result) => Report::Whole(Ended { result, ..ended }),
     };
     Ok((report, Some(finished)))
-}
-
-/// [Confirms](crate::tasks::record::Declared) a new result. If its declared files were touched,
-/// invalidates it and returns false.
-async fn confirm(queue: &Queue, success: &Found, destination: &Destination) -> Result<bool, Error> {
-    let (input, now) = (destination.input.clone(), Instant::now());
-    let declared = queue.on_disk(move |files| Ok(files.hash_of_declared(&input, now)));
-    let after = declared.await?.ok().flatten();
-    let readings = destination.declared.as_ref().zip(after);
-    let is_done = |state| state == TaskState::Done;
-    if !readings.is_some_and(|(before, after)| after.is_untouched_since(before)) {
-        let success = success.clone();
-        success
-            .change(queue, is_done, Intervention::Invalidate)
-            .await?;
-        return Ok(false);
-    }
-    if let Found::Ordinary(_) = success {
-        match success
-            .clone()
-            .change(queue, is_done, Intervention::Reuse)
-            .await
-        {
-            // The next run confirms it.
-            Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
 }
 
 /// Returns whether a task has succeeded, but this failure shows that no reader can get its result.
@@ -236,58 +183,32 @@ async fn is_lost(queue: &Queue, finished: &Found, failed: &Failed) -> Result<boo
     Ok(outputs.all(|output| referenced_bytes(&output) <= limit))
 }
 
-/// Returns those of the workers that serve a job for which its tasks wait, because they lack room.
-pub(super) async fn shortage(
-    queue: &Queue,
-    scope: &ClaimScope,
-    serving: &[WorkerInfo],
-) -> Result<Option<Shortage>, Error> {
-    let name = queue.name_of(queue.me());
-    let is_full = |worker: &WorkerInfo| worker.full_for.contains(&name);
-    let mut has_waiting = false;
-    if serving.iter().any(is_full) {
-        let waiting = scope.list(queue, Position::Stage, Stage::Claimable);
-        has_waiting = Box::pin(waiting.try_any(|_| ready(true))).await?;
-    }
-    let is_stuck = |worker: &WorkerInfo| worker.details.stuck_for.contains(&hash_of(queue.me().0));
-    let lacks_room = |worker: &&WorkerInfo| (has_waiting && is_full(worker)) || is_stuck(worker);
-    let short: Vec<_> = serving.iter().filter(lacks_room).collect();
-    Ok((!short.is_empty()).then(|| Shortage {
-        workers: short.iter().filter_map(|worker| worker.client).collect(),
-        is_total: short.len() == serving.len(),
-    }))
-}
-
-/// Removes what these workers store for some results of a job, and says so. Returns the number of
-/// results that had any.
-pub(super) async fn release(
-    tasks: &Tasks<Field, Field>,
-    workers: BTreeSet<PublicKey>,
-    stock: Stock,
-    ids: BTreeSet<String>,
-) -> Result<u64, Error> {
-    let Some(Group::Job(job)) = &tasks.terms.group else {
-        unreachable!("only a job makes room");
+/// Deletes the files that a task has returned, if the task is still in the state in which they were
+/// saved. The files of an attester that has not agreed stay.
+pub(super) async fn release(queue: &Queue, task: &Queued, state: TaskState) -> Result<(), Error> {
+    // The listing comes first, so that it has no charge of a later attempt.
+    let listed = charges::list(queue, (Position::Id, task.id.as_str().into()));
+    let listed: Vec<_> = listed.try_collect().await?;
+    let found = task.target.find(queue, &task.id).await?;
+    let saved = match found.filter(|found| found.state() == state) {
+        Some(Found::Ordinary(stored)) => vec![stored.version],
+        Some(Found::Checked(tally)) => tally.agreeing_runs(),
+        None => Vec::new(),
     };
-    let mut results = 0;
-    for worker in workers {
-        match charges::release(&tasks.queue, job, worker, stock, &ids).await {
-            Ok(released) => results += released,
-            // The next look shows what is left to do.
-            Err(Error::Refused { .. } | Error::Forgotten) => {}
+    let is_saved =
+        |charge: &FoundVersion| saved.iter().any(|entry| charges::belongs_to(charge, entry));
+    for charge in listed.into_iter().filter(is_saved) {
+        let entries = queue.entries();
+        match entries
+            .compare_and_swap(&charge.id, charge.hash, None)
+            .await
+        {
+            // The job lists its charges again later.
+            Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => {}
             Err(error) => return Err(error),
         }
     }
-    match stock {
-        _ if results == 0 => {}
-        Stock::Outputs => tracing::warn!(
-            "a worker lacks room, so job {job} has released the files of {results} results that are saved here; other hosts cannot collect these any more"
-        ),
-        Stock::Result => tracing::warn!(
-            "no worker has room, so job {job} has removed {results} results that were out of date or collected; a later run repeats their inputs. A larger quota avoids this"
-        ),
-    }
-    Ok(results)
+    Ok(())
 }
 
 /// Removes a task. Knowing its last version saves a read.
@@ -295,7 +216,6 @@ pub(super) async fn remove(
     queue: &Queue,
     task: &Queued,
     known: Option<Found>,
-    removal: Removal,
 ) -> Result<(), Error> {
     let found = match known {
         Some(found) => Some(found),
@@ -304,12 +224,7 @@ pub(super) async fn remove(
     let Some(found) = found else {
         return Ok(());
     };
-    let qualifies = |state| match removal {
-        Removal::Always => true,
-        Removal::UnlessDone => state != TaskState::Done,
-        Removal::IfFailed => state == TaskState::Failed,
-    };
-    match found.change(queue, qualifies, Intervention::Remove).await {
+    match found.change(queue, |_| true, Intervention::Remove).await {
         // A task that is not removed here ends with its heartbeat, or in the next run. Another
         // client may have protected it.
         Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(()),
@@ -329,15 +244,6 @@ pub(super) async fn withdraw(queue: &Queue, task: &Queued) -> Result<bool, Error
         Err(Error::Forgotten) => Ok(task.target.find(queue, &task.id).await?.is_none()),
         Err(error) => Err(error),
     }
-}
-
-/// Lets the time for which a result stays begin anew.
-pub(super) async fn renew(queue: &Queue, task: &Queued) -> Result<(), Error> {
-    if let Some(found) = task.target.find(queue, &task.id).await? {
-        let is_done = |state| state == TaskState::Done;
-        found.change(queue, is_done, Intervention::Reuse).await?;
-    }
-    Ok(())
 }
 
 /// Returns false if a task is known to wait for a worker.
@@ -370,35 +276,27 @@ async fn write(
     }
     match ordinary::push_unique(queue, task, files).await? {
         Pushed::New(entry) => Ok(Target::Ordinary(entry)),
-        Pushed::Existing(older) if older.task.terms.recipe == task.terms.recipe => {
+        Pushed::Existing(older) if is_same(queue, &older, task).await? => {
             Ok(Target::Ordinary(older.version))
         }
         Pushed::Existing(_) => {
-            let reason = format!("{} is in use for another task: remove it", task.id);
+            let reason = format!(
+                "{} is in use for a task with another command or other files: resume the job again",
+                task.id
+            );
             Err(Error::invalid("id")(reason))
         }
     }
 }
 
-/// Covers the files as they were packed, so the id is right even if one has just changed.
-fn hash_of_recipe(packed: &Task) -> String {
-    let manifest = match packed.terms.form {
-        Form::Files => Parcel::open(Form::Files, packed.input.clone()).ok(),
-        _ => None,
-    };
-    let files = manifest.and_then(|parcel| parcel.manifest).map(|list| {
-        let sent = list.files.into_iter();
-        let sent: Vec<_> = sent.map(|(name, file)| (name, file.version())).collect();
-        (sent, list.returns)
+/// Returns whether a stored task of a job has the recipe and the files of a packed one.
+async fn is_same(queue: &Queue, stored: &Stored, packed: &Task) -> Result<bool, Error> {
+    let task = &stored.task;
+    let then = queue.input_of(&stored.version, task.terms.form, &task.input);
+    let then = if_usable(Box::pin(then).await)?;
+    let now = Parcel::open(packed.terms.form, packed.input.clone()).ok();
+    let has_same_files = then.zip(now).is_some_and(|(then, now)| {
+        changed_files(then.manifest.as_ref(), now.manifest.as_ref()).is_empty()
     });
-    let recipe = packed.terms.recipe.as_ref();
-    let recipe = recipe.map(|recipe| {
-        (
-            &recipe.input,
-            recipe.command,
-            &recipe.declared,
-            recipe.round,
-        )
-    });
-    HEXLOWER.encode(&Sha256::digest(codec::encode(&(recipe, files)))[..ID_HASH_BYTES])
+    Ok(has_same_files && task.terms.recipe == packed.terms.recipe)
 }

@@ -22,14 +22,12 @@ use crate::mutex::lock;
 use crate::shutdown::ShutdownGuard;
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::Verdict;
-use crate::tasks::inspect::found::{Ended, Found, or_failed};
+use crate::tasks::inspect::found::Found;
 use crate::tasks::inspect::holdup::{self, Holdup};
 use crate::tasks::record::FailureReason;
-use crate::tasks::save::directories;
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{Queue, recheck_after};
 use crate::tasks::work::{ClaimScope, Worker};
-use crate::tuple::Field;
 use crate::value::from_field;
 use crate::{calls, host};
 
@@ -57,8 +55,6 @@ pub struct Map<R> {
     /// What precedes the ids of the tasks: `CLIENT/` in the job of another client.
     pub(super) id_prefix: String,
     pub(super) plan: Option<JobPlan>,
-    /// Follows the last outcome.
-    pub(super) last_error: Option<Error>,
     news: Arc<News>,
     queue: Queue,
     /// The tasks of this map.
@@ -137,7 +133,6 @@ impl<R> Map<R> {
             task_id: None,
             id_prefix: String::new(),
             plan: None,
-            last_error: None,
             news,
             queue: queue.clone(),
             scope,
@@ -203,7 +198,7 @@ impl<R: DeserializeOwned> Map<R> {
         self.task_id.as_deref()
     }
 
-    /// Returns how many inputs a job reuses, how many it runs, and why. Other maps have no plan.
+    /// Returns how many results a job has kept, and how many inputs it runs. Other maps have no plan.
     pub fn plan(&self) -> Option<JobPlan> {
         self.plan
     }
@@ -259,10 +254,7 @@ impl<R: DeserializeOwned> Map<R> {
             let ended = ready!(running.poll_unpin(context));
             self.running = None;
             match ended.map_err(JoinError::try_into_panic) {
-                Ok(ended) => {
-                    ended?;
-                    self.last_error.take().map_or(Ok(()), Err)?;
-                }
+                Ok(ended) => ended?,
                 // The program's inputs have panicked.
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
                 Err(Err(_)) => return Poll::Ready(Err(Error::NoRuntime.after_write())),
@@ -315,21 +307,19 @@ impl News {
         progress.failed = progress.failed.max(failed);
     }
 
-    /// Reads the outcome of a finished task, and notes a worker that has another command. Returns
-    /// `None` if the task is gone.
-    pub(super) async fn read(
+    /// Notes a worker that has finished this task with another command.
+    pub(super) async fn check_command(
         &self,
         queue: &Queue,
         command: Option<u64>,
         finished: &Found,
-        directory: Option<&str>,
-    ) -> Result<Option<Ended<Field>>, Error> {
+    ) -> Result<(), Error> {
         if let Some(command) = command.filter(|_| self.unexpected_worker.get().is_none())
             && let Some(worker) = finished.worker_with_other_command(queue, command).await?
         {
             self.unexpected_worker.get_or_init(|| worker);
         }
-        or_failed(directories::ended(queue, finished, directory).await)
+        Ok(())
     }
 
     /// Counts the slots of the workers that serve a map. Also returns when to count again, which is
@@ -351,7 +341,7 @@ impl News {
 }
 
 /// The longer a map has waited, the less often it counts.
-pub(super) fn pause_between_counts(waited: Duration) -> Duration {
+fn pause_between_counts(waited: Duration) -> Duration {
     COUNT_EVERY.max(recheck_after(waited) / 4)
 }
 

@@ -1,11 +1,10 @@
 //! Inputs that consist of parts. A large part that several tasks contain is stored once.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, Weak};
 
 use bts_core::ids::VersionId;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
@@ -23,8 +22,6 @@ const SHARED_BYTES_MIN: usize = 16 * 1024;
 /// The new parts and the files of unfinished tasks may use this part of the quota for files, so
 /// that room is left for results.
 const QUOTA_DIVISOR: u64 = 4;
-/// Number of parts of one task that the client writes at the same time.
-const CONCURRENT: usize = 4;
 
 /// Bytes that several inputs may contain. Cheap to clone. See
 /// [`Feed::send_parts`](crate::tasks::Feed::send_parts).
@@ -39,7 +36,7 @@ pub(crate) type PartHash = [u8; 32];
 /// The reference and the file of a large part, once it is stored. The file stays until this is
 /// dropped, or its heartbeat ends.
 #[derive(Debug, Default)]
-struct StoredPart(OnceCell<(Field, Attached)>);
+struct StoredPart(tokio::sync::Mutex<Option<(Field, Attached)>>);
 
 /// The large parts of a heartbeat's tasks.
 #[derive(Debug, Default)]
@@ -130,17 +127,17 @@ impl Parts {
         let (stored, new_bytes) = self.share(&parts);
         let mut holdings = self.room_for(queue, new_bytes).await?;
         holdings.parts = stored;
-        let field_of = |index: usize| {
-            let (part, stored) = (&parts[index], &holdings.parts[index]);
-            async move {
-                match stored {
-                    Some(stored) => stored.reference(part, queue, heartbeat).await,
-                    None => Ok(Field::Bytes(part.bytes().into())),
-                }
-            }
+        let large = parts.iter().zip(&holdings.parts);
+        let large: BTreeMap<_, _> = large
+            .filter_map(|(part, stored)| Some((part.hash?, (part, stored.as_deref()?))))
+            .collect();
+        let storing = patiently(|| references(&large, queue, heartbeat));
+        let references = Box::pin(storing).await?;
+        let field_of = |part: &Part| match part.hash {
+            Some(hash) => references[&hash].clone(),
+            None => Field::Bytes(part.bytes().into()),
         };
-        let fields = stream::iter(0..parts.len()).map(field_of);
-        let parts = fields.buffered(CONCURRENT).try_collect().await?;
+        let parts = parts.iter().map(field_of).collect();
         Ok((Layout { parts, inputs }.pack(), holdings))
     }
 
@@ -166,31 +163,40 @@ impl Parts {
     }
 }
 
-impl StoredPart {
-    /// Stores the part, unless that has happened.
-    async fn reference(
-        &self,
-        part: &Part,
-        queue: &Queue,
-        heartbeat: &VersionId,
-    ) -> Result<Field, Error> {
-        let entries = queue.entries();
-        let store = || async {
-            let mut field = Field::Bytes(part.bytes().into());
-            let readers = entries.options.access.read.clone();
-            let upload = large::upload(entries, &mut field, readers, None).await?;
-            let attached = upload.attach(heartbeat.at(u64::MAX)).await?;
-            Ok((field, attached))
-        };
-        let storing = self.0.get_or_try_init(|| patiently(store));
-        let (reference, _) = Box::pin(storing).await?;
-        Ok(reference.clone())
+/// Uploads those of these parts that are not stored yet, together. Returns the references of all.
+async fn references(
+    parts: &BTreeMap<PartHash, (&Part, &StoredPart)>,
+    queue: &Queue,
+    heartbeat: &VersionId,
+) -> Result<BTreeMap<PartHash, Field>, Error> {
+    let entries = queue.entries();
+    let mut references = BTreeMap::new();
+    let mut new = Vec::new();
+    let mut sources = Vec::new();
+    // All tasks lock their parts in the order of the hashes, which prevents a deadlock.
+    for (hash, (part, stored)) in parts {
+        let stored = stored.0.lock().await;
+        if let Some((reference, _)) = &*stored {
+            references.insert(*hash, reference.clone());
+            continue;
+        }
+        let mut reference = Field::Bytes(part.bytes().into());
+        sources.push(large::move_to_file(entries, &mut reference, None)?);
+        references.insert(*hash, reference.clone());
+        new.push((stored, reference));
     }
+    let readers = entries.options.access.read.clone();
+    let uploads = large::upload(entries, sources, readers).await?;
+    let files = large::attach_all(uploads, &heartbeat.at(u64::MAX)).await?;
+    for ((mut stored, reference), file) in new.into_iter().zip(files) {
+        *stored = Some((reference, file));
+    }
+    Ok(references)
 }
 
 impl Drop for StoredPart {
     fn drop(&mut self) {
-        if let Some((_, attached)) = self.0.take() {
+        if let Some((_, attached)) = self.0.get_mut().take() {
             attached.discard_in_background();
         }
     }

@@ -102,11 +102,11 @@ async fn write_as(
     content_of: fn(&Task, Storage<'_>) -> NewTuple,
 ) -> Result<VersionId, Error> {
     let access = &queue.entries().options.access;
-    let input = queue.upload(&mut task.input, INPUT_BYTES_MAX, access);
-    let mut uploads: Vec<_> = input.await?.into_iter().collect();
-    uploads.extend(queue.upload_files(files, &access.read).await?);
-    let dependencies = queue.upload(&mut task.dependencies, DEPENDENCIES_BYTES_MAX, access);
-    uploads.extend(dependencies.await?);
+    let fields = [
+        (&mut task.input, INPUT_BYTES_MAX),
+        (&mut task.dependencies, DEPENDENCIES_BYTES_MAX),
+    ];
+    let uploads = queue.upload(files, fields, access).await?;
     let draft = queue.draft(task, access.clone(), content_of);
     large::write_task(queue.entries(), draft, uploads).await
 }

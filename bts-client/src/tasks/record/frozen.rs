@@ -42,7 +42,7 @@ fn frozen_terms_are_kept() {
         r#"[{},
             {"priority": "high", "not_before": 2, "access": "a",
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6}, "needs": {"cores": 2, "memory": 3},
-             "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "declared": {"contents": "c", "stamps": "d", "ancestors": {"touched": 2, "renamed": 1}}, "round": 1}, "form": {"batch": 8},
+             "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "program": 1}, "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
             {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
             {"form": "files"}]"#,
@@ -55,8 +55,7 @@ fn frozen_terms_have_no_further_field() {
     let recipe = Recipe {
         input: String::new(),
         command: None,
-        declared: None,
-        round: 0,
+        program: None,
     };
     let limits = Limits {
         attempts: None,
@@ -88,7 +87,7 @@ fn frozen_terms_have_no_further_field() {
 fn frozen_history_is_kept() {
     assert_kept::<History>(
         r#"{"place": 1, "due": 2, "dependencies_left": 3, "notice": "owed", "worker": "a", "command": 4,
-            "limits": {"attempts": 5}, "started": 6, "ended": 7, "reused": 7, "is_invalidated": true, "failures": 8, "lost": 9, "declines": 10, "decliners": [11],
+            "limits": {"attempts": 5}, "started": 6, "ended": 7, "failures": 8, "lost": 9, "declines": 10, "decliners": [11],
             "cut": 12, "errors": ["b"], "report": "c", "signature": "d", "is_passed_on": true}"#,
     );
     assert_kept::<Notice>(r#""given""#);

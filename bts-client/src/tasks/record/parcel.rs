@@ -1,7 +1,7 @@
 //! A value together with the list of its files: the input or the output of a task with
 //! [files](Form::Files).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
 use bts_core::file::Root;
@@ -170,6 +170,21 @@ pub(crate) fn parse_list(lines: &[u8]) -> Option<FileList> {
 /// Returns the hash of the [lines](lines_of_list) for these files, unless there are none.
 pub(crate) fn hash_of_list(files: &FileList) -> Option<[u8; 32]> {
     (!files.is_empty()).then(|| Sha256::digest(lines_of_list(files)).into())
+}
+
+/// Returns how the files that two tasks send and return differ. Times of files do not count.
+pub(crate) fn changed_files(then: Option<&Manifest>, now: Option<&Manifest>) -> Vec<String> {
+    let version = |list: Option<&Manifest>, name| list?.files.get(name).map(Packed::version);
+    let lists = then.into_iter().chain(now);
+    let names: BTreeSet<_> = lists.flat_map(|list| list.files.keys()).collect();
+    let mut changed: Vec<_> = names
+        .into_iter()
+        .filter(|name| version(then, *name) != version(now, *name))
+        .map(|name| format!("the file {name}"))
+        .collect();
+    let [then, now] = [then, now].map(|list| list.map_or(&[][..], |list| &list.returns));
+    changed.extend((then != now).then(|| "the names of the returned files".into()));
+    changed
 }
 
 #[cfg(test)]

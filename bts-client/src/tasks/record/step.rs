@@ -61,10 +61,6 @@ pub(crate) enum Event {
     Cancel,
     /// With the new place in the queue.
     Retry(u64),
-    /// A job uses the result again, so the time for which it stays begins anew.
-    Reuse,
-    /// A job has seen that a declared file was touched while the task could read it.
-    Invalidate,
     /// Another task begins to wait for this one.
     Await,
     /// A worker begins to tell the dependants, because the client that has ended the task has not
@@ -127,10 +123,7 @@ pub(crate) enum Step {
 impl Event {
     /// Returns whether the step leaves the claim or the result as it is.
     pub(crate) fn passes_on(&self) -> bool {
-        matches!(
-            self,
-            Self::Reuse | Self::Invalidate | Self::Await | Self::Announce | Self::Announced
-        )
+        matches!(self, Self::Await | Self::Announce | Self::Announced)
     }
 }
 
@@ -173,14 +166,6 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
         }
         (_, Event::Cancel) if !task.is_finished() => next.cancel(now),
         (Failed(_) | Cancelled, Event::Retry(place)) => next.retry(*place, now),
-        (Done, Event::Reuse) => {
-            next.history.reused = Some(now);
-            Done
-        }
-        (Done, Event::Invalidate) => {
-            next.history.is_invalidated = true;
-            Done
-        }
         (Done | Discarded, Event::Await) => return Step::Impossible,
         (status, Event::Await) if task.history.notice == Notice::Unneeded => {
             next.history.notice = if task.is_finished() {

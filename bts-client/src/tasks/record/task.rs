@@ -16,7 +16,7 @@ use crate::tuple::Field;
 pub(crate) const PLACES_PER_MS: u64 = 32;
 /// The last error of a cancelled task.
 pub(crate) const CANCELLED: &str = "cancelled";
-pub(super) const ID_BYTES_MAX: usize = 200;
+pub(crate) const ID_BYTES_MAX: usize = 200;
 const QUEUE_BYTES_MAX: usize = 200;
 const KEEP_MS: u64 = 24 * 3_600_000;
 
@@ -79,7 +79,7 @@ pub(crate) struct Terms {
     pub(crate) is_trusting: bool,
 }
 
-/// What decides, together with its files, whether a later run of its job can use a task.
+/// What a job has sent with a task, besides its files. A resume compares it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Recipe {
     /// The hash of the input, of its number among equal inputs, and of the attesters that check it.
@@ -87,58 +87,9 @@ pub(crate) struct Recipe {
     /// The hash of the command that its worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) command: Option<u64>,
+    /// The hash of the program on the submitter's host. Workers ignore it.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) declared: Option<Declared>,
-    /// How often the input has run again, because it was forced or invalidated. The new task needs
-    /// an id beside that of the success.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) round: u32,
-}
-
-/// Two hashes of the files that count for an input, but do not travel.
-///
-/// A task reads these files some time after its push, and they may change, and change back. So its
-/// result counts only if their stamps are still the same after its end. A run that has seen this
-/// *confirms* the result by [reusing](History::reused) it. From then on, only the contents matter.
-/// A run that sees the opposite *invalidates* the result, because the traces of a rename fade.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Declared {
-    pub(crate) contents: String,
-    pub(crate) stamps: String,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) ancestors: Ancestors,
-}
-
-/// What the times of the directories above some files say about renames, in nanoseconds since 1970.
-///
-/// Their stamps cannot be compared, because each new file in such a directory sets both its `ctime`
-/// and its `mtime`. A rename sets only the `ctime` of the directory, and the `mtime` of its parent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Ancestors {
-    /// The latest `ctime` that differs from its `mtime`. This may also be from `chmod` or `rsync`.
-    pub(crate) touched: u64,
-    /// The latest of these times at or after which the parent was modified.
-    pub(crate) renamed: u64,
-}
-
-impl Declared {
-    /// Returns whether nobody has touched the files between an earlier reading and this one.
-    pub(crate) fn is_untouched_since(&self, earlier: &Self) -> bool {
-        self.contents == earlier.contents
-            && self.stamps == earlier.stamps
-            && !self.ancestors.were_renamed_since(earlier.ancestors)
-    }
-}
-
-impl Ancestors {
-    pub(crate) fn were_renamed_since(self, earlier: Self) -> bool {
-        self.renamed > earlier.touched
-    }
-
-    pub(crate) fn add(&mut self, other: Self) {
-        self.touched = self.touched.max(other.touched);
-        self.renamed = self.renamed.max(other.renamed);
-    }
+    pub(crate) program: Option<u64>,
 }
 
 /// The random number of a `map`, and the position of one of its inputs.
@@ -258,12 +209,6 @@ pub(crate) struct History {
     pub(crate) started: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) ended: Option<u64>,
-    /// When a run of its job has last used the result.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) reused: Option<u64>,
-    /// Whether a run of its job has [invalidated](Declared) the result.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) is_invalidated: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) failures: u32,
     /// The claims that were lost, without one that is [expired](Status::Expired) now.
@@ -436,13 +381,6 @@ impl Terms {
     }
 }
 
-impl History {
-    /// Returns when the time began for which a finished task stays.
-    pub(crate) fn kept_since(&self) -> Option<u64> {
-        self.reused.max(self.ended)
-    }
-}
-
 impl Limits {
     /// Returns the settings of a task on a worker with these settings.
     pub(crate) fn on(self, worker: Self) -> Self {
@@ -524,4 +462,9 @@ pub(crate) fn check_queue(name: &str) -> Result<(), String> {
 pub(crate) fn hash_of(name: impl AsRef<[u8]>) -> u32 {
     let hash = Sha256::digest(name);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+}
+
+/// Returns the number by which a [`Recipe`] names a command or a program.
+pub(crate) fn short_hash(sha256: [u8; 32]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|index| sha256[index]))
 }

@@ -350,7 +350,7 @@ impl Task {
         };
         let Some(timer) = self.timer(now) else {
             let stay_ms = self.terms.limits.on(self.history.limits).stay_ms();
-            let age_ms = now.saturating_sub(self.history.kept_since().unwrap_or(now));
+            let age_ms = now.saturating_sub(self.history.ended.unwrap_or(now));
             let with_time = ending_after(stay_ms.saturating_sub(age_ms), now);
             attributes.expiry = with_parent.or(self.is_finished().then_some(with_time));
             return attributes;

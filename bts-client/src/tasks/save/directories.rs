@@ -38,17 +38,29 @@ pub(crate) async fn ended(
     finished: &Found,
     name: Option<&str>,
 ) -> Result<Option<Ended<Field>>, Error> {
-    if queue.files.results_directory().is_none() {
-        return finished.ended(queue).await;
+    Ok(collect(queue, finished, name).await?.0)
+}
+
+/// Works like [`ended`], and also returns whether the files of the task are saved: the wanted ones
+/// of a success, or all that a failure has left.
+pub(crate) async fn collect(
+    queue: &Queue,
+    finished: &Found,
+    name: Option<&str>,
+) -> Result<(Option<Ended<Field>>, bool), Error> {
+    if queue.files.results_directory().is_some() {
+        return Box::pin(save(queue, finished, name)).await;
     }
-    Box::pin(save(queue, finished, name)).await
+    let ended = finished.ended(queue).await?;
+    let is_saved = ended.as_ref().is_some_and(|ended| ended.result.is_ok());
+    Ok((ended, is_saved))
 }
 
 async fn save(
     queue: &Queue,
     finished: &Found,
     name: Option<&str>,
-) -> Result<Option<Ended<Field>>, Error> {
+) -> Result<(Option<Ended<Field>>, bool), Error> {
     let info = finished.clone().info(queue);
     let id = || Names::default().next(&info.id.as_str().into());
     let names = queue
@@ -64,27 +76,30 @@ async fn save(
     let saving_in = |path| queue.with_saving(Saving::Within(ResultDirectory { path, description }));
     if info.state == TaskState::Done {
         let ended = finished.ended(&saving_in(success)).await?;
-        if ended.as_ref().is_some_and(|ended| ended.result.is_ok()) {
+        let is_saved = ended.as_ref().is_some_and(|ended| ended.result.is_ok());
+        if is_saved {
             queue
                 .entries()
                 .shared
                 .blocking(|| remove_failure(failure))
                 .await?;
         }
-        return Ok(ended);
+        return Ok((ended, is_saved));
     }
     let ended = finished.ended(queue).await?;
-    if let Err(failed) = save_remains(&saving_in(failure), finished).await? {
+    let saved = save_remains(&saving_in(failure), finished).await?;
+    if let Err(failed) = &saved {
         tracing::warn!(
             task = info.id,
             "cannot save what a failed task has left: {failed}"
         );
     }
-    Ok(ended)
+    Ok((ended, saved.unwrap_or(false)))
 }
 
-/// Saves the directory of a failure. It lacks the output and the files if these cannot be read.
-async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<Field, Failed>, Error> {
+/// Saves the directory of a failure. Returns whether it has an output or files, which it omits if
+/// they cannot be read.
+async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<bool, Failed>, Error> {
     if let Found::Ordinary(stored) = failed
         && stored.task.output != false.into()
     {
@@ -100,7 +115,7 @@ async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<Field, Fai
             queue.unpack(left, &wanted).await
         };
         if let Some(saved) = if_usable(saving.await)? {
-            return Ok(saved);
+            return Ok(saved.map(|_| true));
         }
     }
     let nothing = Parcel {
@@ -108,7 +123,8 @@ async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<Field, Fai
         manifest: None,
     };
     let saved = queue.unpack(nothing, &[]).await;
-    saved.map_err(|unusable: Unusable| unusable.into_error(Error::invalid("task")))
+    let saved = saved.map_err(|unusable: Unusable| unusable.into_error(Error::invalid("task")))?;
+    Ok(saved.map(|_| false))
 }
 
 /// A success removes the earlier failure of its input, unless the user has worked there. Blocks.

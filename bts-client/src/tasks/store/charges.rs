@@ -1,75 +1,48 @@
-//! What a worker pays for the files of a job's results, and how the submitter relieves it.
+//! What a worker pays for the files that the task of a job has returned.
 //!
-//! The files of such a result end with a *charge*: a small tuple of the worker, which has their
-//! size, and ends with the task. The worker counts its charges like its tasks. It cannot count the
-//! files in the task itself, because a run that reuses a result becomes the author of the task. The
-//! submitter may take a charge, and thus *release* its files.
+//! These files end with a *charge*: a small tuple of the worker, which has their size, and ends with
+//! the task. The worker counts its charges like its tasks. The submitter *releases* the files by
+//! taking the charge, and the small result stays.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::future::ready;
 use std::time::Duration;
 
-use bts_core::ids::{ContentHash, PublicKey, VersionId};
+use bts_core::ids::{ContentHash, VersionId};
 use bts_core::message::FoundVersion;
-use bts_core::template::Origin;
+use futures_util::{Stream, TryStreamExt};
 
 use super::queue::{Queue, Stored};
 use crate::access::{Access, WriteOptions};
 use crate::error::Error;
-use crate::mutex::lock;
-use crate::tasks::record::Group;
 use crate::tasks::record::tuple::{
     CHARGE, FIELDS, Phase, Position, Stage, VERSION, group_field, rounded_size,
 };
 use crate::tuple::{Field, Tuple};
 
-/// What a worker stores for a task. In a charge, it stands at [`Position::State`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stock {
-    /// The files that the task has returned. A host that has saved them can reuse the result
-    /// without them.
-    Outputs,
-    /// All the rest, without which the task has to run again.
-    Result,
-}
-
-impl From<Stock> for Field {
-    fn from(stock: Stock) -> Self {
-        Self::from(match stock {
-            Stock::Outputs => "outputs",
-            Stock::Result => "result",
-        })
-    }
-}
-
 /// Writes a charge for a claimed task or run. `bytes` are in the unit of the quota for tuples.
 pub(crate) async fn write(
     queue: &Queue,
     claimed: &Stored,
-    stock: Stock,
     bytes: u64,
 ) -> Result<(VersionId, ContentHash), Error> {
     let task = &claimed.task;
+    let submitter = claimed.submitter();
     let mut fields = vec![Field::from(false); FIELDS];
     for (position, field) in [
         (Position::Kind, CHARGE.into()),
         (Position::Version, VERSION.into()),
         (Position::Queue, queue.name.as_str().into()),
         (Position::Id, task.run_of().unwrap_or(&task.id).into()),
-        (Position::State, stock.into()),
         (Position::Phase, Phase::Finished.into()),
         (Position::Stage, Stage::Held.into()),
         (Position::Group, group_field(task.terms.group.as_ref())),
-        (Position::Submitter, key_field(claimed.submitter())),
+        (Position::Submitter, Field::Bytes(submitter.0.into())),
         (Position::Size, rounded_size(bytes).into()),
     ] {
         fields[position as usize] = field;
     }
-    let mut takers = BTreeSet::from([queue.me()]);
-    // The receipt of a checked task needs the rest of its runs.
-    if stock == Stock::Outputs || task.run_of().is_none() {
-        takers.insert(claimed.submitter());
-    }
+    let takers = BTreeSet::from([queue.me(), submitter]);
     let options = WriteOptions {
         access: Access {
             read: claimed.access.read.clone(),
@@ -81,42 +54,19 @@ pub(crate) async fn write(
     queue.entries().write(options.apply(Tuple(fields))).await
 }
 
-/// Removes what a worker stores for these finished tasks of this client's job. Returns the number
-/// of tasks that had any.
-///
-/// This removes only tuples of which the worker is the author. So a client that only claims to lack
-/// room can destroy nothing that it could not remove by itself.
-pub(crate) async fn release(
+/// Lists the charges that have this field, and that this client may take. Any client can write one.
+pub(crate) fn list(
     queue: &Queue,
-    job: &str,
-    worker: PublicKey,
-    stock: Stock,
-    ids: &BTreeSet<String>,
-) -> Result<u64, Error> {
-    let mut fields = vec![
-        (Position::Group, group_field(Some(&Group::Job(job.into())))),
-        (Position::Submitter, key_field(queue.me())),
-        (Position::Phase, Phase::Finished.into()),
-    ];
-    if stock == Stock::Outputs {
-        fields.extend([
-            (Position::Kind, CHARGE.into()),
-            (Position::State, stock.into()),
-        ]);
-    }
-    let template = queue.work(fields).with_origin(Origin::Author(worker));
-    let released = Mutex::new(BTreeSet::new());
-    let is_wanted = |found: &FoundVersion| match &found.tuple.0[Position::Id as usize] {
-        Field::Text(id) if ids.contains(id) => {
-            lock(&released).insert(id.clone());
-            true
-        }
-        _ => false,
-    };
-    queue.remove_all(template, is_wanted).await?;
-    Ok(lock(&released).len() as u64)
+    field: (Position, Field),
+) -> impl Stream<Item = Result<FoundVersion, Error>> + Send {
+    let entries = queue.entries();
+    let listed = entries.list(queue.tasks([(Position::Kind, CHARGE.into()), field]));
+    listed.try_filter(|charge| ready(entries.may_take(charge)))
 }
 
-fn key_field(key: PublicKey) -> Field {
-    Field::Bytes(key.0.into())
+/// Returns whether a charge ends with the task or the run in this entry.
+pub(crate) fn belongs_to(charge: &FoundVersion, entry: &VersionId) -> bool {
+    let attributes = charge.attributes.as_ref();
+    let parent = attributes.and_then(|attributes| attributes.expiry.as_ref()?.parent.as_deref());
+    parent == Some(&entry.at(u64::MAX))
 }

@@ -235,7 +235,7 @@ pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     }
 }
 
-pub(super) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
+pub(crate) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
     hash_of_opened(File::open(path)?)
 }
 

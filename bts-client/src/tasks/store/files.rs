@@ -4,33 +4,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
-use data_encoding::BASE64_NOPAD;
 use sha2::{Digest, Sha256};
 
 use super::disk::{Follow, check_count, hash_of_file, metadata_of, select};
 use super::outputs::{Content, Equal, OutputTree, Overwrite, Saver};
-use super::renames::Renames;
 use super::stamp::{Sighting, Stamp};
-use super::watched::Watched;
 use crate::error::Error;
 use crate::host;
 use crate::large::source::{Bytes, FileKey, Source};
 use crate::mutex::lock;
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Packed};
-use crate::tasks::record::{Ancestors, Declared, Form, TextTemplate};
+use crate::tasks::record::{Form, TextTemplate};
 use crate::tuple::Field;
 use crate::value::untyped;
 
 /// The directory of results that has those of failed tasks.
 pub(crate) const FAILED: &str = "failed";
-const DECLARED_HASH_BYTES: usize = 16;
 /// A handle remembers the hashes of at most this many files.
 const SCANS_MAX: usize = 4 * FILES_MAX;
 
-/// The files that each task of a queue brings, depends on and returns. See
+/// The files that each task of a queue brings and returns. See
 /// [`Tasks::with_files`](crate::tasks::Tasks::with_files).
 ///
 /// The name of a file that travels is a relative path without `..`. The task's input, which must
@@ -41,20 +36,18 @@ const SCANS_MAX: usize = 4 * FILES_MAX;
 /// # Outputs
 ///
 /// Each returned name is an *output*: a file or a directory that its task owns, and that is
-/// replaced whole. No output may [overlap](crate::tasks::Overlaps) another output, a file to send,
-/// a declared file or the [program](crate::tasks::Tasks::program). So a worker can change nothing
-/// else on this machine.
+/// replaced whole. No output may [overlap](crate::tasks::Overlaps) another output, a file to send
+/// or the [program](crate::tasks::Tasks::program). So a worker can change nothing else on this
+/// machine.
 ///
 /// An output replaces only what BTS has saved under this very name, and what is unchanged since.
 /// Otherwise its task fails with the reason
 /// [`FileExists`](crate::tasks::FailureReason::FileExists): in a `map` or a job, before it runs.
-/// BTS notes what it has saved in `~/.local/state/bts/saved`. A job also recognizes its outputs by
-/// its results, for example after their directory has moved.
+/// BTS notes what it has saved in `~/.local/state/bts/saved`.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     pub(super) directory: PathBuf,
     pub(super) sent: Vec<TextTemplate>,
-    declared: Vec<TextTemplate>,
     pub(super) returned: Vec<(TextTemplate, Need)>,
     pub(super) protected: Vec<PathBuf>,
     pub(super) saving: Saving,
@@ -62,8 +55,6 @@ pub struct Files {
     results: Option<PathBuf>,
     /// The files without a placeholder, whose scans the tasks share.
     shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
-    watched: Arc<Mutex<BTreeMap<PathBuf, Arc<Watched>>>>,
-    renames: Arc<Renames>,
 }
 
 /// Which files of a result a reader saves.
@@ -76,8 +67,6 @@ pub(crate) enum Saving {
     AsPushed,
     /// These, which it has checked already.
     Exactly(Vec<Return>),
-    /// Those of these that its own client key has asked for in the push, and has not sent.
-    Again(Vec<Return>),
     /// All that the submitter has asked for, within this directory.
     Within(ResultDirectory),
 }
@@ -109,16 +98,6 @@ impl Files {
     #[must_use]
     pub fn sending(mut self, name: &str) -> Self {
         self.sent.push(TextTemplate::parse(name));
-        self
-    }
-
-    /// Lets this file or directory count for a [job](crate::tasks::Tasks::map_job), without sending
-    /// it. Use this for all that workers read from a shared file system. The path may be absolute,
-    /// and may have placeholders. Each run reads all its bytes. A result does not count if such a
-    /// file was touched while its task could read it.
-    #[must_use]
-    pub fn depending_on(mut self, path: &str) -> Self {
-        self.declared.push(TextTemplate::parse(path));
         self
     }
 
@@ -226,7 +205,7 @@ impl Files {
             overwrite: self.overwrite,
             equal: match self.saving {
                 Saving::Named | Saving::Exactly(_) => Equal::OfUser,
-                Saving::AsPushed | Saving::Again(_) | Saving::Within(_) => Equal::Adopted,
+                Saving::AsPushed | Saving::Within(_) => Equal::Adopted,
             },
         }
     }
@@ -267,16 +246,6 @@ impl Files {
         }
     }
 
-    /// Returns the same settings, without what earlier runs have read.
-    pub(crate) fn for_new_run(&self) -> Self {
-        Self {
-            shared: Arc::default(),
-            watched: Arc::default(),
-            renames: Arc::default(),
-            ..self.clone()
-        }
-    }
-
     /// Returns the settings for a reader that knows no inputs. Unless it names files, it saves
     /// those that its pushes have asked for.
     pub(crate) fn for_collecting(&self, is_own: bool) -> Result<Self, Error> {
@@ -299,9 +268,9 @@ impl Files {
         self.returns_any() || self.results.is_some()
     }
 
-    /// Returns whether a job compares any file of an input.
+    /// Returns whether tasks bring any file.
     pub(crate) fn has_inputs(&self) -> bool {
-        !self.sent.is_empty() || !self.declared.is_empty()
+        !self.sent.is_empty()
     }
 
     pub(super) fn has_fixed_returns(&self) -> bool {
@@ -344,50 +313,15 @@ impl Files {
         Ok(())
     }
 
-    /// Returns those names of the sent and declared files for this input whose templates qualify.
+    /// Returns those names of the sent files for this input whose templates qualify.
     pub(super) fn inputs(
         &self,
         input: &Field,
         qualifies: fn(&TextTemplate) -> bool,
     ) -> Result<Vec<PathBuf>, Error> {
-        let mut names = Vec::new();
-        for name in self.sent.iter().filter(|name| qualifies(name)) {
-            names.push(name_of(name, input)?.as_path().into());
-        }
-        for name in self.declared.iter().filter(|name| qualifies(name)) {
-            names.push(text_for(name, input, <[u8]>::to_vec)?.into());
-        }
-        Ok(names)
-    }
-
-    /// Returns the hashes of the declared files for this input, as they were at some time after
-    /// `since`. Blocks.
-    pub(crate) fn hash_of_declared(
-        &self,
-        input: &Field,
-        since: Instant,
-    ) -> Result<Option<Declared>, Error> {
-        let name_for = |name| text_for(name, input, <[u8]>::to_vec);
-        let names: Result<BTreeSet<_>, _> = self.declared.iter().map(name_for).collect();
-        let mut contents = Sha256::new();
-        let mut stamps = Sha256::new();
-        let mut ancestors = Ancestors::default();
-        for name in names? {
-            let path = self.directory.join(&name);
-            let new = || Arc::new(Watched::new(path.clone(), Arc::clone(&self.renames)));
-            let watched = Arc::clone(lock(&self.watched).entry(path.clone()).or_insert_with(new));
-            let digests = watched.digests(since).map_err(Error::file("read", &path))?;
-            contents.update(Sha256::digest(name));
-            contents.update(digests.contents);
-            stamps.update(digests.stamps);
-            ancestors.add(digests.ancestors);
-        }
-        let short = |hash: Sha256| BASE64_NOPAD.encode(&hash.finalize()[..DECLARED_HASH_BYTES]);
-        Ok((!self.declared.is_empty()).then(|| Declared {
-            contents: short(contents),
-            stamps: short(stamps),
-            ancestors,
-        }))
+        let templates = self.sent.iter().filter(|name| qualifies(name));
+        let path_of = |template| Ok(name_of(template, input)?.as_path().into());
+        templates.map(path_of).collect()
     }
 
     /// Returns the hashes of the files of a task: those that are sent, and those that are returned.
@@ -525,23 +459,16 @@ fn filled<N: TryFrom<String, Error = String>>(
     input: &Field,
     escape: fn(&[u8]) -> Vec<u8>,
 ) -> Result<N, Error> {
-    N::try_from(text_for(template, input, escape)?).map_err(Error::invalid("name of a file"))
-}
-
-fn text_for(
-    template: &TextTemplate,
-    input: &Field,
-    escape: fn(&[u8]) -> Vec<u8>,
-) -> Result<String, Error> {
     let mut text = String::new();
     if !template.is_fixed() {
         text = text_of(input).map_err(Error::invalid("name of a file"))?;
     }
     let name = template.fill_escaped(text.as_bytes(), escape);
-    Ok(String::from_utf8_lossy(&name).into_owned())
+    let name = String::from_utf8_lossy(&name).into_owned();
+    N::try_from(name).map_err(Error::invalid("name of a file"))
 }
 
-pub(crate) fn text_of(input: &Field) -> Result<String, String> {
+fn text_of(input: &Field) -> Result<String, String> {
     match &*untyped(input) {
         Field::Text(text) => Ok(text.clone()),
         Field::Int(number) => Ok(number.to_string()),

@@ -1,8 +1,8 @@
 //! The list of a job: the ids of the tasks of its latest run, in the order of its inputs. With it,
 //! the name of a job suffices to collect the results.
 //!
-//! A run removes the older list before its first push, and writes its own after the last. So no
-//! list names results that are out of date.
+//! A run removes the older list before its first push, and writes its own after the last, so that
+//! nobody takes an interrupted submission for a complete job.
 
 use std::time::Duration;
 
@@ -80,8 +80,8 @@ pub(crate) async fn write(
         parent: last.map(|entry| entry.at(u64::MAX)),
     };
     let mut ids = Field::Text(ids.iter().flat_map(|id| [*id, "\n"]).collect());
-    let upload = queue.upload(&mut ids, INPUT_BYTES_MAX, &options.access);
-    let uploads: Vec<_> = upload.await?.into_iter().collect();
+    let upload = queue.upload(&[], [(&mut ids, INPUT_BYTES_MAX)], &options.access);
+    let uploads = upload.await?;
     let list = options.apply(Tuple(vec![
         JOB_LIST.into(),
         queue.name.as_str().into(),

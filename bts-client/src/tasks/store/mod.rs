@@ -5,7 +5,6 @@
 //! | `queue` | tasks |
 //! | `files`, `overlaps`, `parcels`, `disk` | the names of the files of tasks, and those that they bring |
 //! | `unpack`, `outputs`, `ledger` | how the returned files are saved, and what they may replace |
-//! | `command`, `watched`, `renames` | the program and the declared files, which a job compares |
 //! | `stamp` | whether a file must be read again |
 //! | `job_list`, `charges` | which tasks belong to a job, and what workers pay for its files |
 //! | `trust`, `junk` | who has submitted a task or delivered a result, and how to skip all other tuples |
@@ -13,7 +12,6 @@
 //! | `presence`, `drops` | what workers say about themselves, and about the results that they have dropped |
 
 pub(crate) mod charges;
-mod command;
 pub(crate) mod disk;
 pub(crate) mod drops;
 pub(crate) mod files;
@@ -26,31 +24,14 @@ pub(crate) mod overlaps;
 pub(crate) mod parcels;
 pub(crate) mod presence;
 mod queue;
-#[cfg(target_os = "linux")]
-mod renames;
 mod stamp;
 #[cfg(test)]
 mod tests;
 mod trust;
 pub(crate) mod unpack;
-mod watched;
 
-pub(crate) use command::{Command, Revision};
 pub(crate) use queue::{
     Applied, CONCURRENT, HEARTBEAT, HEARTBEAT_FIELDS, Queue, Stored, check_author, is_interrupted,
     is_temporary, next_step, patiently, recheck_after,
 };
 pub(crate) use trust::{Decided, Signed, hash_of_access, verify_access};
-
-/// Other systems report no renames.
-#[cfg(not(target_os = "linux"))]
-mod renames {
-    #[derive(Debug, Default)]
-    pub(super) struct Renames;
-
-    impl Renames {
-        pub(super) fn latest(&self, _directory: &std::path::Path) -> Option<u64> {
-            None
-        }
-    }
-}

@@ -110,13 +110,6 @@ impl Overlaps {
         self.add_paths(Some(input), inputs, outputs)
     }
 
-    /// Returns whether this is the name of a file that overlaps no input and no output.
-    pub(crate) fn is_unrelated(&self, name: &Path) -> bool {
-        let is_known =
-            |path: &PathBuf| self.inputs.find(path).is_some() || self.outputs.find(path).is_some();
-        self.base.join(name).exists() && !self.ways_to(name).iter().any(is_known)
-    }
-
     fn add_paths(
         &mut self,
         task: Option<&Field>,

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::sync::Arc;
 
-use bts_core::ids::{PublicKey, VersionId};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use bts_core::codec::encoded_len;
+use bts_core::ids::VersionId;
 
 use super::disk::read_attributes;
 use super::files::{Files, Listing, Scanned, bytes_of};
 use super::queue::{Queue, Stored};
 use super::stamp::Stamp;
+use crate::access::Access;
 use crate::error::{Error, Unusable, if_usable};
+use crate::large::reference::is_reference;
 use crate::large::source::Bytes;
 use crate::large::{self, Upload, transfer};
 use crate::space::SIZE_LIMIT;
@@ -20,8 +22,6 @@ use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::{Form, Task};
 use crate::tuple::Field;
 
-/// Number of files of one task that the client transfers at the same time.
-pub(crate) const FILES_AT_ONCE: usize = 8;
 /// For fewer bytes, an upload itself shows sooner than a question whether the quota suffices.
 const SMALL_BYTES: u64 = 256 << 10;
 
@@ -130,22 +130,28 @@ impl Queue {
         }
     }
 
-    /// Stores files that these clients may read. The files go together with their parent.
-    pub(crate) async fn upload_files(
+    /// Uploads the files of a task, and those of its fields that exceed their limits in bytes. Such
+    /// a field becomes a reference. While the call waits for quota, it holds none.
+    pub(crate) async fn upload<const N: usize>(
         &self,
         files: &[Scanned],
-        readers: &Option<Vec<PublicKey>>,
+        fields: [(&mut Field, usize); N],
+        access: &Access,
     ) -> Result<Vec<Upload>, Error> {
+        let entries = self.entries();
         let mut sources: Vec<_> = files.iter().map(|file| Arc::clone(&file.source)).collect();
         sources.retain(|source| source.root().length > 0);
-        let upload = |source| async move {
-            let upload = large::upload_source(self.entries(), &source, readers.clone());
-            upload.await.map(Upload::ending_with_parent)
-        };
-        let uploads = stream::iter(sources)
-            .map(upload)
-            .buffer_unordered(FILES_AT_ONCE);
-        Box::pin(uploads.try_collect()).await
+        let file_count = sources.len();
+        for (field, bytes_max) in fields {
+            if encoded_len(field) > bytes_max || is_reference(field) {
+                sources.push(large::move_to_file(entries, field, None)?);
+            }
+        }
+        let mut uploads = large::upload(entries, sources, access.read.clone()).await?;
+        uploads[..file_count]
+            .iter_mut()
+            .for_each(Upload::end_with_parent);
+        Ok(uploads)
     }
 
     /// Fails if a task for one of these inputs could not be pushed, because a file is missing or

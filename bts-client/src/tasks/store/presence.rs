@@ -87,8 +87,8 @@ pub(crate) struct Details {
     /// Whether it runs the files of all submitters that it serves, and not only those of its own
     /// client key.
     pub(crate) accepts_files: bool,
-    /// The submitters whose results it cannot upload, because the replicas have no room.
-    pub(crate) stuck_for: Vec<u32>,
+    /// Whether an upload waits, because the quota for files is full.
+    pub(crate) waits_for_quota: bool,
     /// The largest task that it would start at once.
     pub(crate) free: Resources,
 }

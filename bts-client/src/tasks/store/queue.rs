@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bts_core::client::TakeCallback;
-use bts_core::codec::encoded_len;
 use bts_core::content::NewTuple;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::message::FoundVersion;
@@ -20,7 +19,6 @@ use crate::access::{Access, now_ms};
 use crate::entries::{Entries, TakeOutcome};
 use crate::error::{Error, Unusable};
 use crate::large::reference::{Reference, is_reference};
-use crate::large::{self, Upload};
 use crate::space::Space;
 use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
 use crate::tasks::record::{
@@ -359,20 +357,6 @@ impl Queue {
             };
         }
         Ok(removed)
-    }
-
-    /// Moves a field into a file if it exceeds `bytes_max`, or if it looks like a reference.
-    pub(crate) async fn upload(
-        &self,
-        field: &mut Field,
-        bytes_max: usize,
-        access: &Access,
-    ) -> Result<Option<Upload>, Error> {
-        if encoded_len(field) <= bytes_max && !is_reference(field) {
-            return Ok(None);
-        }
-        let upload = large::upload(self.entries(), field, access.read.clone(), None);
-        Box::pin(upload).await.map(Some)
     }
 
     /// Returns the value of a field that may be a reference.

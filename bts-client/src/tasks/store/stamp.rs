@@ -1,18 +1,12 @@
 //! Decides whether a file must be read again, or still has the bytes of an earlier reading.
 
 use std::fs::Metadata;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-use sha2::{Digest, Sha256};
+use std::time::{Duration, Instant};
 
 use super::disk::modified_ns;
 
 /// A file that is younger than this may change again without getting a new time.
-pub(super) const TIME_RESOLUTION: Duration = Duration::from_secs(2);
-
-/// This host's clock is assumed to be less than this ahead of that of a file server. It covers a
-/// wrong time zone, and spares older files a second reading.
-const CLOCK_ERROR_MAX: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+const TIME_RESOLUTION: Duration = Duration::from_secs(2);
 
 /// What changes whenever the bytes behind a path change. The length and the time alone do not
 /// suffice: programs can set the time, and package stores give all files the same one. Git compares
@@ -20,9 +14,9 @@ const CLOCK_ERROR_MAX: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
     length: u64,
-    pub(super) modified_ns: u64,
+    modified_ns: u64,
     /// The time of the latest change of the inode, which no program can set.
-    pub(super) changed: Duration,
+    changed: Duration,
     /// The device and the inode.
     identity: (u64, u64),
 }
@@ -57,16 +51,6 @@ impl Stamp {
             identity,
         }
     }
-
-    pub(super) fn add_to(self, stamps: &mut Sha256) {
-        stamps.update(self.changed.as_nanos().to_be_bytes());
-        stamps.update(self.identity.1.to_be_bytes());
-    }
-
-    fn is_old(self) -> bool {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        now.is_ok_and(|now| now.saturating_sub(self.changed) > CLOCK_ERROR_MAX)
-    }
 }
 
 impl Sighting {
@@ -78,7 +62,7 @@ impl Sighting {
             stamp,
             first_at,
             read_at: now,
-            is_settled: now - first_at > TIME_RESOLUTION || stamp.is_old(),
+            is_settled: now - first_at > TIME_RESOLUTION,
         }
     }
 
@@ -91,6 +75,8 @@ impl Sighting {
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -106,7 +92,7 @@ mod tests {
     #[test]
     fn stamp_settles_by_the_own_clock_if_that_of_the_file_server_is_wrong() {
         let began = Instant::now();
-        for stamp in [0, 10, 14 * 3600, -3600].map(stamp_of_age) {
+        for stamp in [0, 10, 30 * 86_400, -3600].map(stamp_of_age) {
             let mut latest = None;
             for (seconds, is_settled) in [(0, false), (1, false), (3, true)] {
                 let sighting = Sighting::new(stamp, began + seconds * SECOND, latest);
@@ -117,12 +103,12 @@ mod tests {
     }
 
     #[test]
-    fn old_file_is_read_once_until_it_changes() {
+    fn changed_file_is_read_again() {
         let began = Instant::now();
         let [old, new] = [30 * 86_400, 0].map(stamp_of_age);
-        let first = Sighting::new(old, began, None);
-        assert!(first.is_current(old, began + SECOND));
-        assert!(!first.is_current(new, began + SECOND));
+        let first = Sighting::new(old, began + SECOND, None);
+        assert!(first.is_current(old, began));
+        assert!(!first.is_current(new, began));
         let second = Sighting::new(new, began + 5 * SECOND, Some(first));
         assert!(second.is_current(new, began + 4 * SECOND));
         assert!(!second.is_current(new, began + 6 * SECOND));

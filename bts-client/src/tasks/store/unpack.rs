@@ -59,7 +59,7 @@ impl Queue {
         let wants_any = match &files.saving {
             Saving::Exactly(wanted) => return Ok(wanted.clone()),
             Saving::Named => files.returns_any(),
-            Saving::AsPushed | Saving::Again(_) => is_own && input.0 == Form::Files,
+            Saving::AsPushed => is_own && input.0 == Form::Files,
             Saving::Within(_) => input.0 == Form::Files,
         };
         if !wants_any {
@@ -68,7 +68,7 @@ impl Queue {
         let (form, input) = input;
         let Parcel { value, manifest } = self.input_of(entry, form, input).await?;
         let wanted = files.wanted_of(&value, manifest.as_ref())?;
-        if let Saving::Within(_) | Saving::Again(_) = files.saving {
+        if let Saving::Within(_) = files.saving {
             return Ok(wanted);
         }
         if !is_own && !files.has_fixed_returns() {
@@ -262,15 +262,6 @@ impl Files {
     ) -> Result<Vec<Return>, Error> {
         match &self.saving {
             Saving::Named | Saving::Exactly(_) => self.returns(input),
-            Saving::Again(wanted) => {
-                let was_only_output = |one: &&Return| {
-                    brought.is_some_and(|list| {
-                        let is_sent = list.files.keys().any(|name| one.pattern.covers(name));
-                        !is_sent && list.returns.iter().any(|old| old.pattern == one.pattern)
-                    })
-                };
-                Ok(wanted.iter().filter(was_only_output).cloned().collect())
-            }
             Saving::AsPushed | Saving::Within(_) => {
                 Ok(brought.map(|list| list.returns.clone()).unwrap_or_default())
             }

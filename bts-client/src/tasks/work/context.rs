@@ -27,7 +27,7 @@ use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Form, Group, Limits, Task, hash_of};
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::presence::{Contact, Details, WorkerInfo};
-use crate::tasks::store::{Command, Queue, Stored};
+use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
 use crate::{host, large};
@@ -45,7 +45,8 @@ pub(crate) struct Setup {
     /// Has no timeout.
     pub(crate) queue: Queue,
     pub(crate) limits: Limits,
-    pub(crate) command: Option<Arc<Command>>,
+    /// The hash of the worker's command.
+    pub(crate) command: Option<u64>,
     pub(crate) scope: ClaimScope,
     pub(crate) runs: &'static dyn Runs,
 }
@@ -143,8 +144,6 @@ pub(super) struct Context {
     pub(super) contact: Arc<Contact>,
     /// The task whose attempt has failed last.
     pub(super) latest_failure: Mutex<Option<Stored>>,
-    /// The submitter of each result that the worker is uploading.
-    storing: Mutex<Vec<PublicKey>>,
     /// The tokens of the claims that the worker tries to get or holds.
     tokens: Mutex<BTreeSet<u64>>,
     /// The heartbeats that it has seen lately.
@@ -157,9 +156,6 @@ pub(super) struct Token {
     worker: Arc<Context>,
     pub(super) value: u64,
 }
-
-#[derive(Debug)]
-pub(super) struct Storing<'a>(&'a Context, PublicKey);
 
 impl ClaimScope {
     /// Returns the template for the tasks and runs in this scope that have this field.
@@ -238,7 +234,6 @@ impl Context {
             workspaces: Workspaces::default(),
             contact: Arc::default(),
             latest_failure: Mutex::default(),
-            storing: Mutex::default(),
             tokens: Mutex::default(),
             heartbeats: Mutex::default(),
         }
@@ -289,23 +284,13 @@ impl Context {
             _ => queue.trusted.as_deref(),
         };
         let served = served.filter(|served| served.len() <= SERVED_MAX);
-        let mut stuck_for = BTreeSet::new();
-        if large::waits_for_room(queue.entries()) {
-            stuck_for.extend(lock(&self.storing).iter().map(short));
-        }
         Details {
-            command: self.setup.command.as_ref().map(|command| command.latest()),
+            command: self.setup.command,
             serves_only: served.map(|served| served.iter().map(short).collect()),
             accepts_files: queue.trusted.is_some() || self.settings.files_from_anybody,
-            stuck_for: stuck_for.into_iter().take(FULL_FOR_MAX).collect(),
+            waits_for_quota: large::waits_for_room(queue.entries()),
             free: lock(&self.report).free,
         }
-    }
-
-    /// Notes that the worker uploads a result for this submitter, until the guard is dropped.
-    pub(super) fn begin_storing(&self, submitter: PublicKey) -> Storing<'_> {
-        lock(&self.storing).push(submitter);
-        Storing(self, submitter)
     }
 
     pub(super) fn report(&self) -> WorkerStatus {
@@ -391,14 +376,5 @@ impl Context {
 impl Drop for Token {
     fn drop(&mut self) {
         lock(&self.worker.tokens).remove(&self.value);
-    }
-}
-
-impl Drop for Storing<'_> {
-    fn drop(&mut self) {
-        let mut all = lock(&self.0.storing);
-        if let Some(index) = all.iter().position(|submitter| *submitter == self.1) {
-            all.swap_remove(index);
-        }
     }
 }

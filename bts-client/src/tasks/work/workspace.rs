@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 
 use crate::error::{Error, Unusable};
 use crate::host;
+use crate::large::FILES_AT_ONCE;
 use crate::large::reference::Reference;
 use crate::large::source::{Bytes, Directory};
 use crate::mutex::lock;
@@ -24,7 +25,7 @@ use crate::tasks::record::parcel::{FILES_MAX, Manifest, Packed};
 use crate::tasks::store::Queue;
 use crate::tasks::store::disk::{Confined, read_attributes, write_attributes};
 use crate::tasks::store::files::{Scanned, total_length};
-use crate::tasks::store::parcels::{Direction, FILES_AT_ONCE};
+use crate::tasks::store::parcels::Direction;
 
 /// A worker keeps this many shared files, as far as they fit into this many times its size limit,
 /// or the files of its latest task.

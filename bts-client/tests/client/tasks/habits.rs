@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::admin::{AdminError, Operator};
-use bts_client::tasks::{Attempt, Handle, Outcome, Runner, TaskState};
+use bts_client::tasks::{Attempt, Handle, Outcome, Resume, Runner, TaskState};
 use bts_client::{Error, Field};
 use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize, Serializer};
@@ -313,7 +313,7 @@ async fn calls_with_borrowing_iterators_can_be_spawned() -> Tested {
                 .map_stream(futures_util::stream::iter(words()).map(|word| word.len() + 1))
                 .await?,
         );
-        tasks.map_job("j", firsts()).await.map(drop)
+        tasks.map_job("j", firsts(), Resume::Yes).await.map(drop)
     };
     Ok(tokio::spawn(program).await??)
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bts_client::Error;
-use bts_client::tasks::{Cause, Outcome, Reuse, Tasks};
+use bts_client::tasks::{Cause, JobConflict, Outcome, Resume, Tasks};
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::*;
@@ -31,9 +31,10 @@ async fn run_job(
     tasks: &Tasks<u32, u32>,
     version: u32,
     inputs: &[u32],
+    resume: Resume,
 ) -> Result<(Vec<Option<u32>>, Vec<u32>), Error> {
     let tasks = tasks.clone().attempts(1).command(version.to_string());
-    let job = tasks.map_job("night", inputs).await?;
+    let job = tasks.map_job("night", inputs, resume).await?;
     let runs = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&runs);
     let multiply = move |input: u32, _| {
@@ -55,7 +56,10 @@ async fn run_job(
 #[tokio::test]
 async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested {
     let (client, space) = connect("job").await;
-    let first = space.tasks::<u32, u32>("q").map_job("night", 0..20).await?;
+    let first = space
+        .tasks::<u32, u32>("q")
+        .map_job("night", 0..20, Resume::Yes)
+        .await?;
     drop(first);
     client.close().await;
 
@@ -68,7 +72,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
         .await?
         .finish(Outcome::Done(0))
         .await?;
-    let mut again = tasks.map_job("night", 0..20).await?;
+    let mut again = tasks.map_job("night", 0..20, Resume::Yes).await?;
     let runs = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&runs);
     tokio::spawn(
@@ -98,13 +102,13 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
         .await
         .1
         .tasks::<u32, u32>("q");
-    drop(tasks.map_job("night", [1, 2]).await?);
-    drop(of_bob.map_job("night", [7, 8]).await?);
+    drop(tasks.map_job("night", [1, 2], Resume::Yes).await?);
+    drop(of_bob.map_job("night", [7, 8], Resume::Yes).await?);
     remove_input(&tasks, 2).await?;
-    let other_inputs = of_bob.map_job("alice/night", [7, 8]).await;
+    let other_inputs = of_bob.map_job("alice/night", [7, 8], Resume::Yes).await;
     assert!(matches!(other_inputs, Err(Error::Invalid { .. })));
 
-    let mut job = of_bob.map_job("alice/night", [1, 2]).await?;
+    let mut job = of_bob.map_job("alice/night", [1, 2], Resume::Yes).await?;
     let local = of_bob.worker_for(&job).until_empty();
     assert_eq!(local.run(async |number, _| number).await?.finished, 1);
     assert_eq!(job.next().await.transpose()?, Some(1));
@@ -119,62 +123,45 @@ async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Teste
 }
 
 #[tokio::test]
-async fn job_runs_only_what_is_out_of_date() -> Tested {
+async fn resume_runs_only_inputs_without_a_success() -> Tested {
     let tasks = queue::<u32, u32>("job-inputs").await;
-    // The version of the worker, the inputs, those that must run, and the number of tasks
-    // afterwards.
-    let runs: [(u32, &[u32], &[u32], usize); 6] = [
-        (2, &[1, 2], &[1, 2], 2),
-        (2, &[13, 2, 1, 2], &[2, 13], 4),
-        (2, &[13], &[], 4),
-        // The success of 13 stays beside its failure.
-        (1, &[1, 13], &[1, 13], 5),
-        (1, &[1, 13], &[13], 5),
-        (2, &[1, 2, 2, 13], &[1], 4),
-    ];
-    for (version, inputs, out_of_date, count) in runs {
-        let fresh = |input: &u32| Some(input * version).filter(|product| *product != 13);
-        let expected = (inputs.iter().map(fresh).collect(), out_of_date.to_vec());
-        assert_eq!(run_job(&tasks, version, inputs).await?, expected);
-        assert_eq!(listed(&tasks).await?, count, "{version} {inputs:?}");
-    }
+    let first = run_job(&tasks, 1, &[1, 13], Resume::No).await?;
+    assert_eq!(first, (vec![Some(1), None], vec![1, 13]));
+    let longer = run_job(&tasks, 1, &[13, 2, 1, 2], Resume::Yes).await?;
+    let results = vec![None, Some(2), Some(1), Some(2)];
+    assert_eq!(longer, (results, vec![2, 2, 13]));
+    let corrected = run_job(&tasks, 2, &[1, 13], Resume::KeepDone).await?;
+    assert_eq!(corrected, (vec![Some(1), Some(26)], vec![13]));
+    assert_eq!(listed(&tasks).await?, 4);
     Ok(())
 }
 
 #[tokio::test]
-async fn job_says_what_it_cannot_notice_and_what_it_removes() -> Tested {
-    let tasks = queue::<u32, u32>("job-notes").await;
-    run_job(&tasks, 1, &[1, 2]).await?;
-    let trial = tasks.plan_job("night", [1], Reuse::UpToDate).await?;
-    let notes = trial.notes();
-    assert!(notes[0].contains("cannot notice") && notes[1].contains("1 further input"));
-    let plan = trial.prune().plan();
-    assert_eq!(plan.to_string(), "1 done; removes 1 earlier task");
-    Ok(())
-}
-
-#[tokio::test]
-async fn job_renews_the_results_that_it_reuses() -> Tested {
-    let (_, space) = connect("job-renewal").await;
-    let keep = Duration::from_secs(300);
-    let tasks = space.tasks::<u32, u32>("q").keep_results(keep);
-    run_job(&tasks, 1, &[1, 2]).await?;
-    tokio::time::sleep(keep / 90).await;
-    assert_eq!(run_job(&tasks, 1, &[1]).await?, (vec![Some(1)], Vec::new()));
-    for (input, is_renewed) in [(1, true), (2, false)] {
-        let task = space.rd(having(INPUT, input)).await?;
-        assert_eq!(
-            format!("{:?}", task.0[RECORD]).contains("reused"),
-            is_renewed
-        );
-    }
+async fn refused_job_changes_nothing() -> Tested {
+    let tasks = queue::<u32, u32>("job-refused").await;
+    run_job(&tasks, 1, &[1, 13], Resume::No).await?;
+    let repeated = run_job(&tasks, 1, &[3], Resume::No).await;
+    assert!(matches!(
+        repeated,
+        Err(Error::JobConflict(JobConflict::Exists { .. }))
+    ));
+    let changed = run_job(&tasks, 2, &[1, 3, 13], Resume::Yes).await;
+    let message = changed.expect_err("the command differs").to_string();
+    assert!(message.contains("the command changed") && message.contains("Resume::KeepDone"));
+    assert_eq!(listed(&tasks).await?, 2);
+    assert_eq!(tasks.list(TaskState::Failed).count().await, 1);
+    assert_eq!(tasks.collect_job("night").await?.inputs().len(), 2);
     Ok(())
 }
 
 #[tokio::test]
 async fn worker_with_another_command_declines_the_tasks_of_a_job() -> Tested {
     let tasks = queue::<u32, u32>("job-command").await;
-    let job = tasks.clone().command("new").map_job("night", [1]).await?;
+    let job = tasks
+        .clone()
+        .command("new")
+        .map_job("night", [1], Resume::Yes)
+        .await?;
     tokio::spawn(tasks.command("old").worker().run(async |input, _| input));
     until(async || {
         let holdups = job.holdups().await.expect("an answer");
@@ -189,7 +176,7 @@ async fn worker_with_another_command_declines_the_tasks_of_a_job() -> Tested {
 async fn local_worker_of_a_job_runs_no_other_input() -> Tested {
     let tasks = queue::<u32, u32>("job-local").await;
     let (_, bob) = connect_as("bob", "job-local").await;
-    let job = tasks.map_job("night", [1, 2]).await?;
+    let job = tasks.map_job("night", [1, 2], Resume::Yes).await?;
     bob.swap(having(INPUT, 2), |task| {
         with(task, vec![(INPUT, 66.into())])
     })

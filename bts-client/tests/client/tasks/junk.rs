@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use bts_client::tasks::{Attempt, Files, Outcome, Push};
+use bts_client::tasks::{Attempt, Files, Outcome, Push, Resume};
 use bts_client::{Access, Error, Query, template};
 use futures_util::TryStreamExt;
 
@@ -95,15 +95,15 @@ async fn job_leaves_that_of_another_client_with_its_name_alone() -> Tested {
     let tasks: Texts = alice.tasks("q");
     let of_bob: Texts = bob.tasks("q");
     let inputs = ["a", "b"].map(String::from);
-    drop(of_bob.map_job("night", &inputs).await?);
+    drop(of_bob.map_job("night", &inputs, Resume::Yes).await?);
     let first = of_bob.list(TaskState::Waiting).try_next().await?;
     let id = first.ok_or("a task")?.id;
     let junk = bob.rd(having(ID, id.as_str())).await?;
     bob.out(with(junk, vec![(VERSION, 2.into())])).await?;
-    let missing = of_bob.map_job("alice/night", &inputs).await;
+    let missing = of_bob.map_job("alice/night", &inputs, Resume::Yes).await;
     assert!(matches!(missing, Err(Error::Invalid { .. })));
 
-    let job = tasks.map_job("night", &inputs).await?;
+    let job = tasks.map_job("night", &inputs, Resume::Yes).await?;
     let local = tasks.worker_for(&job).until_empty();
     assert_eq!(local.run(async |input, _| input + "!").await?.finished, 2);
     assert_eq!(job.try_collect::<Vec<_>>().await?, ["a!", "b!"]);
@@ -180,7 +180,9 @@ async fn more_names_than_a_count_may_have_stop_no_job_and_no_listing() -> Tested
     assert_eq!(alice.queues().await?, []);
     bob.out_all((1..290).map(named)).await?;
 
-    let mut job = tasks.map_job("night", ["a".to_owned()]).await?;
+    let mut job = tasks
+        .map_job("night", ["a".to_owned()], Resume::Yes)
+        .await?;
     let queues = alice.queues().await?;
     let totals = queues.iter().map(|queue| (queue.total(), queue.jobs.len()));
     assert_eq!(totals.collect::<Vec<_>>(), [(1, 1)]);

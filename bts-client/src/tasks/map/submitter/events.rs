@@ -3,14 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use bts_core::ids::PublicKey;
-
 use crate::failed::Failed;
 use crate::tasks::inspect::found::{Ended, Target};
 use crate::tasks::ordinary::parts::Part;
 use crate::tasks::record::parts::Layout;
-use crate::tasks::record::{Declared, InputId, Recipe, Task};
-use crate::tasks::store::charges::Stock;
+use crate::tasks::record::{InputId, Recipe, Task, TaskState};
 use crate::tuple::Field;
 
 /// How long the tasks live.
@@ -71,41 +68,26 @@ pub(crate) struct Input {
     pub(crate) recipe: Option<Recipe>,
     /// The task that an earlier run has pushed for it.
     pub(crate) task: Option<Queued>,
-    /// Outdated successes, which go once this input has succeeded.
-    pub(crate) replaces: Vec<Queued>,
-    pub(crate) past: Past,
+    pub(crate) retention: Retention,
+    /// Whether this run has pushed it again, because its result could not be read.
+    pub(crate) was_lost: bool,
 }
 
-/// The result that an input of a job has had before this run.
+/// How long the cluster keeps the files that the task of a job has returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Past {
+pub(crate) enum Retention {
     #[default]
-    None,
-    UpToDate,
-    /// It may have other outputs than those that this run saves.
-    OutOfDate,
-    /// It could not be read, so this run has pushed the input again.
-    Lost,
-}
-
-/// The workers that have no room for further results of a job.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Shortage {
-    pub(crate) workers: BTreeSet<PublicKey>,
-    /// Whether no other worker serves the job.
-    pub(crate) is_total: bool,
+    WithTask,
+    /// This client has begun the job, and saves all these files.
+    UntilSaved,
 }
 
 /// Where the result of a task goes on the disk.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Destination {
-    /// The input, if the task has or declares files, because it may be a part of their names.
+    /// The input, if the task has files, because it may be a part of their names.
     pub(crate) input: Field,
     pub(crate) directory: Option<String>,
-    /// What the declared files must still be, if the task may have read them during this run.
-    pub(crate) declared: Option<Declared>,
-    /// The older results whose outputs may be there.
-    pub(crate) replaces: Vec<Queued>,
 }
 
 /// The end of one input.
@@ -124,6 +106,8 @@ pub(crate) enum Report {
     Whole(Ended<Field>),
     /// It is an ordinary task that is done, with its output downloaded.
     Done(Box<Task>),
+    /// It stays, and its files are on this host's disk.
+    Saved(Ended<Field>),
     /// It is done, but its result cannot be read any more.
     Lost(Ended<Field>),
 }
@@ -136,18 +120,17 @@ pub(crate) enum Event {
     /// The program no longer wants the input at this position.
     Unwanted(u64),
     /// This task of an earlier run must go before any other is pushed.
-    Obsolete(Queued, Removal),
+    Obsolete(Queued),
     /// The workers have this many slots.
     Slots(usize),
-    /// The driver has looked whether the tasks of a job wait for room.
-    Room(Option<Shortage>),
-    /// Answers [`Effect::Release`] with the number of results that had anything to release.
-    Released(u64),
+    /// The cluster seems to store returned files for the tasks with these ids.
+    Charged(BTreeSet<String>),
     /// The error says why the task cannot be pushed, for example because a file is missing.
     Pushed(TaskNumber, Result<Queued, Failed>),
     /// A worker runs only this many inputs of the batch with this id.
     Cut(String, usize),
     Collected(TaskNumber, Report),
+    /// Answers [`Effect::Remove`] and [`Effect::Release`].
     Removed(TaskNumber),
     /// The two answers to [`Effect::Withdraw`].
     Withdrawn(TaskNumber),
@@ -163,20 +146,12 @@ pub(crate) enum Effect {
     Push(TaskNumber, Box<Task>, Option<Layout<Part>>),
     /// Waits for the end of a task, and reads its result.
     Collect(TaskNumber, Queued, Destination),
-    Remove(TaskNumber, Queued, Removal),
+    Remove(TaskNumber, Queued),
     /// Removes a task unless a worker has it. An earlier [`Collect`](Self::Collect) of it gets no
     /// answer.
     Withdraw(TaskNumber, Queued),
-    /// Removes what these workers store for the finished tasks with these ids.
-    Release(BTreeSet<PublicKey>, Stock, BTreeSet<String>),
-}
-
-/// The state of a task may change before its removal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Removal {
-    Always,
-    UnlessDone,
-    IfFailed,
+    /// Deletes the returned files of a task, if the task is still in this state.
+    Release(TaskNumber, Queued, TaskState),
 }
 
 /// What the driver is to do after some events.
@@ -200,8 +175,8 @@ impl From<Field> for Input {
             directory: None,
             recipe: None,
             task: None,
-            replaces: Vec::new(),
-            past: Past::None,
+            retention: Retention::WithTask,
+            was_lost: false,
         }
     }
 }
@@ -215,12 +190,9 @@ impl fmt::Display for Effect {
             }
             Self::Push(..) => f.write_str("pushes a task"),
             Self::Collect(_, task, _) => write!(f, "waits for task {}", task.id),
-            Self::Remove(_, task, _) => write!(f, "removes task {}", task.id),
+            Self::Remove(_, task) => write!(f, "removes task {}", task.id),
             Self::Withdraw(_, task) => write!(f, "tries to withdraw task {}", task.id),
-            Self::Release(_, Stock::Outputs, _) => {
-                f.write_str("releases the files that it has saved")
-            }
-            Self::Release(_, Stock::Result, ids) => write!(f, "gives up {} results", ids.len()),
+            Self::Release(_, task, _) => write!(f, "releases the files of task {}", task.id),
         }
     }
 }

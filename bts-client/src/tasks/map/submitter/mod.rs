@@ -7,14 +7,13 @@
 //! | module | contents |
 //! |---|---|
 //! | `events` | the inputs and outputs |
-//! | `memory`, `room` | how many bytes it holds, and what a job gives up when workers lack room |
+//! | `memory` | how many bytes it holds |
 //! | `pushes`, `outcomes`, `withdrawals` | the rules: which task to push next, what follows from the end of one, and how an input is taken back |
 
 mod events;
 mod memory;
 mod outcomes;
 mod pushes;
-mod room;
 #[cfg(test)]
 mod tests;
 mod withdrawals;
@@ -25,16 +24,15 @@ use rand::rngs::StdRng;
 
 pub use events::Batching;
 pub(super) use events::{
-    Destination, Effect, Event, Input, Lifetime, Order, Output, Past, Plan, Queued, Removal,
-    Report, Shortage, TaskNumber,
+    Destination, Effect, Event, Input, Lifetime, Order, Output, Plan, Queued, Report, Retention,
+    TaskNumber,
 };
 pub(super) use withdrawals::Whereabouts;
 
 use crate::failed::Failed;
 use crate::tasks::inspect::found::failure;
-use crate::tasks::record::{Form, Task};
+use crate::tasks::record::{Form, Task, TaskState};
 use memory::Memory;
-use room::Room;
 
 /// Number of inputs that are read at once.
 pub(super) const CHUNK: usize = 1024;
@@ -68,7 +66,6 @@ pub(super) struct Submitter {
     pub(super) done: u64,
     pub(super) failed: u64,
     memory: Memory,
-    room: Room,
     /// An input is in one of these four, in this order.
     unsent: VecDeque<Placed>,
     /// Inputs that need a task of their own, each with this task.
@@ -79,10 +76,21 @@ pub(super) struct Submitter {
     unwanted: BTreeSet<u64>,
     /// The tasks in `sent` that wait to be collected, by the positions of their first inputs.
     uncollected: BTreeMap<u64, TaskNumber>,
-    /// The tasks of earlier runs whose removal has not begun.
-    outdated: VecDeque<(Queued, Removal)>,
+    /// The positions in `uncollected` whose returned files use the quota of a worker.
+    charged: BTreeSet<u64>,
+    /// The successes whose files this run has saved, by their ids.
+    saved: BTreeMap<String, Queued>,
+    /// The removals and releases of a job that have not begun.
+    cleanups: VecDeque<(Queued, Cleanup)>,
     load: Load,
     next_task: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Cleanup {
+    Remove,
+    /// The task was in this state when its files were saved.
+    Release(TaskState),
 }
 
 /// An input with its position.
@@ -139,14 +147,15 @@ impl Submitter {
             done: 0,
             failed: 0,
             memory: Memory::default(),
-            room: Room::default(),
             unsent: VecDeque::new(),
             singles: VecDeque::new(),
             sent: BTreeMap::new(),
             outputs: BTreeMap::new(),
             unwanted: BTreeSet::new(),
             uncollected: BTreeMap::new(),
-            outdated: VecDeque::new(),
+            charged: BTreeSet::new(),
+            saved: BTreeMap::new(),
+            cleanups: VecDeque::new(),
             load: Load::default(),
             next_task: 0,
         }
@@ -158,10 +167,9 @@ impl Submitter {
             Event::Input(input) => self.on_input(input),
             Event::InputsEnded => self.has_all_inputs = true,
             Event::Unwanted(position) => self.on_unwanted(position),
-            Event::Obsolete(task, removal) => self.outdated.push_back((task, removal)),
+            Event::Obsolete(task) => self.cleanups.push_back((task, Cleanup::Remove)),
             Event::Slots(slots) => self.slots = slots,
-            Event::Room(shortage) => self.plan.effects.extend(self.room.on_look(shortage)),
-            Event::Released(results) => self.room.on_released(results),
+            Event::Charged(ids) => self.on_charged(&ids),
             Event::Pushed(number, pushed) => self.on_pushed(number, pushed),
             Event::Cut(id, kept) => self.on_cut(&id, kept),
             Event::Collected(number, report) => self.on_collected(now, number, report),
@@ -177,7 +185,7 @@ impl Submitter {
 
     /// Returns the effects of the events since the last plan.
     pub(super) fn plan(&mut self) -> Plan {
-        self.remove_outdated();
+        self.clean_up();
         self.withdraw();
         self.plan.waits_because = self.push().err();
         let is_quiet = self.load.pushing == 0 && self.load.removing == 0;
@@ -218,10 +226,7 @@ impl Submitter {
     /// Returns where the result of a task goes that has not ended.
     pub(super) fn destination_of(&self, number: TaskNumber) -> Destination {
         let (_, first) = &self.sent[&number].inputs[0];
-        let is_running = matches!(first.past, Past::None | Past::Lost);
-        let recipe = first.recipe.as_ref().filter(|_| is_running);
-        let declared = recipe.and_then(|recipe| recipe.declared.clone());
-        let has_files = self.template.terms.form == Form::Files || declared.is_some();
+        let has_files = self.template.terms.form == Form::Files;
         Destination {
             input: if has_files {
                 first.value.clone()
@@ -229,9 +234,13 @@ impl Submitter {
                 false.into()
             },
             directory: first.directory.clone(),
-            declared,
-            replaces: first.replaces.clone(),
         }
+    }
+
+    /// Returns whether a submitted job needs [`Event::Charged`].
+    pub(super) fn releases_files(&self) -> bool {
+        let mut inputs = self.sent.values().flat_map(|sent| &sent.inputs);
+        inputs.any(|(_, input)| input.retention == Retention::UntilSaved)
     }
 
     pub(super) fn has_tasks(&self) -> bool {
@@ -239,7 +248,7 @@ impl Submitter {
     }
 
     pub(super) fn has_finished(&self) -> bool {
-        let is_tidy = !self.has_tasks() && self.outdated.is_empty();
+        let is_tidy = !self.has_tasks() && self.cleanups.is_empty();
         self.has_all_inputs && self.passed == self.read && is_tidy
     }
 
@@ -268,7 +277,6 @@ impl Submitter {
             Err(failed) => return self.add_output(position, failure(failed), None),
         };
         self.memory.add_input(&mut input);
-        self.room.add_input(position, &input);
         let Some(queued) = input.task.take() else {
             return self.unsent.push_back((position, input));
         };
@@ -285,7 +293,6 @@ impl Submitter {
         match pushed {
             Ok(queued) => {
                 let sent = self.sent.get_mut(&number).expect("it was being pushed");
-                self.room.forget_outdated(&queued.id);
                 sent.queued = Some(queued);
                 self.uncollected.insert(sent.inputs[0].0, number);
             }
@@ -293,6 +300,22 @@ impl Submitter {
                 let inputs = self.forget(number).inputs;
                 self.on_whole(inputs, failure(failed), None);
             }
+        }
+    }
+
+    /// Collects these tasks out of turn, because earlier tasks may wait for the quota that they use.
+    /// Also releases saved files again, because an attester may have answered late.
+    fn on_charged(&mut self, ids: &BTreeSet<String>) {
+        let is_charged = |number| {
+            let queued = self.sent[number].queued.as_ref();
+            queued.is_some_and(|task| ids.contains(&task.id))
+        };
+        let charged = self.uncollected.iter().filter(|task| is_charged(task.1));
+        self.charged = charged.map(|(position, _)| *position).collect();
+        if self.cleanups.is_empty() {
+            let saved = ids.iter().filter_map(|id| self.saved.get(id));
+            let release = |task: &Queued| (task.clone(), Cleanup::Release(TaskState::Done));
+            self.cleanups.extend(saved.map(release));
         }
     }
 
@@ -311,7 +334,7 @@ impl Submitter {
         while let Some((position, reason)) = self.next_to_collect()
             && let Some(number) = self.uncollected.remove(&position)
         {
-            self.room.uncollected.remove(&position);
+            self.charged.remove(&position);
             let queued = self.sent[&number].queued.clone();
             let queued = queued.expect("its push has ended");
             let destination = self.destination_of(number);
@@ -326,9 +349,8 @@ impl Submitter {
         }
         let has_room =
             self.memory.bytes < HELD_BYTES_MAX && self.collecting() < COLLECTED_MAX + AT_ONCE;
-        let later = self.room.uncollected.first();
-        let later = later.filter(|_| self.room.is_stalled() && has_room)?;
-        Some((*later, "earlier tasks need its room"))
+        let later = self.charged.first().filter(|_| has_room)?;
+        Some((*later, "its files use the quota of a worker"))
     }
 
     fn collecting(&self) -> usize {
@@ -350,23 +372,19 @@ impl Submitter {
             .then_some("its turn has come")
     }
 
-    fn remove_outdated(&mut self) {
+    fn clean_up(&mut self) {
         while self.load.removing < AT_ONCE
-            && let Some((task, removal)) = self.outdated.pop_front()
+            && let Some((task, cleanup)) = self.cleanups.pop_front()
         {
-            let reason = match removal {
-                Removal::Always => "no later run can use it",
-                Removal::UnlessDone => "no input has its recipe today",
-                Removal::IfFailed => "its input is to run again",
-            };
             let number = self.remember(Sent::default());
-            self.remove(number, task, removal, reason);
+            self.load.removing += 1;
+            match cleanup {
+                Cleanup::Remove => self.emit(Effect::Remove(number, task), "its input runs again"),
+                Cleanup::Release(state) => {
+                    self.emit(Effect::Release(number, task, state), "they are saved");
+                }
+            }
         }
-    }
-
-    fn remove(&mut self, number: TaskNumber, task: Queued, removal: Removal, reason: &'static str) {
-        self.load.removing += 1;
-        self.emit(Effect::Remove(number, task, removal), reason);
     }
 
     fn remember(&mut self, sent: Sent) -> TaskNumber {

@@ -6,11 +6,13 @@
 
 use rand::RngExt;
 
-use super::{Lifetime, Output, Past, Placed, Queued, Removal, Report, Submitter, TaskNumber};
+use super::{
+    Cleanup, Effect, Lifetime, Output, Placed, Queued, Report, Retention, Submitter, TaskNumber,
+};
 use crate::failed::Failed;
 use crate::tasks::inspect::found::{Ended, failure};
 use crate::tasks::record::{
-    Claimant, Event, Failure, FailureKind, FailureReason, Step, Task, batch, step,
+    Claimant, Event, Failure, FailureKind, FailureReason, Step, Task, TaskState, batch, step,
 };
 use crate::tuple::Field;
 
@@ -22,28 +24,47 @@ impl Submitter {
         let queued = sent.queued.take().expect("its push has ended");
         let lasting_id = match self.lifetime {
             Lifetime::Ephemeral { .. } => {
-                self.remove(number, queued, Removal::Always, "it has ended");
+                self.load.removing += 1;
+                self.emit(Effect::Remove(number, queued), "it has ended");
                 None
             }
             Lifetime::Job => {
                 self.forget(number);
                 let may_repeat =
-                    |(_, input): &mut Placed| input.recipe.is_some() && input.past != Past::Lost;
+                    |(_, input): &mut Placed| input.recipe.is_some() && !input.was_lost;
                 if let Report::Lost(_) = report
                     && let Some((position, mut input)) = inputs.pop_if(may_repeat)
                 {
                     // The new task will have its id.
-                    self.outdated.push_back((queued, Removal::Always));
-                    input.past = Past::Lost;
+                    self.cleanups.push_back((queued, Cleanup::Remove));
+                    input.was_lost = true;
                     return self.unsent.push_back((position, input));
+                }
+                if let Report::Saved(ended) = &report
+                    && inputs[0].1.retention == Retention::UntilSaved
+                {
+                    self.release(queued.clone(), ended);
                 }
                 Some(queued.id)
             }
         };
         match report {
             Report::Done(task) => self.on_done(now, inputs, *task),
-            Report::Whole(ended) | Report::Lost(ended) => self.on_whole(inputs, ended, lasting_id),
+            Report::Whole(ended) | Report::Saved(ended) | Report::Lost(ended) => {
+                self.on_whole(inputs, ended, lasting_id)
+            }
         }
+    }
+
+    fn release(&mut self, task: Queued, ended: &Ended<Field>) {
+        let state = match ended.result {
+            Ok(_) => {
+                self.saved.insert(task.id.clone(), task.clone());
+                TaskState::Done
+            }
+            Err(_) => TaskState::Failed,
+        };
+        self.cleanups.push_back((task, Cleanup::Release(state)));
     }
 
     pub(super) fn on_whole(
@@ -147,20 +168,6 @@ impl Submitter {
         self.memory.remove_input(&input);
         if self.unwanted.remove(&position) {
             self.plan.not_withdrawn.push(position);
-        }
-        match (&ended.result, &task) {
-            (Ok(_), Some(id)) if input.past != Past::OutOfDate => self.room.add_success(id),
-            // A result that could not be saved exists nowhere else.
-            (Err(failed), Some(id)) if failed.reason.is_of_attempt() => self.room.add_failure(id),
-            _ => {}
-        }
-        // The push may have found that one of them has today's recipe after all.
-        let is_other = |older: &Queued| Some(&older.id) != task.as_ref();
-        for older in input.replaces.into_iter().filter(is_other) {
-            self.room.forget_outdated(&older.id);
-            if ended.result.is_ok() {
-                self.outdated.push_back((older, Removal::Always));
-            }
         }
         self.add_output(position, ended, task);
     }

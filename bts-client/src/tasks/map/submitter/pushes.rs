@@ -48,7 +48,7 @@ impl Submitter {
                 Lifetime::Job if self.load.pushing >= AT_ONCE => {
                     return Err("enough pushes are under way");
                 }
-                Lifetime::Job => self.push_unsent(1, "the job has none for today's recipe"),
+                Lifetime::Job => self.push_unsent(1, "the job has none for this input"),
             }
         }
         Ok(())

@@ -73,8 +73,10 @@ fn settle(submitter: &mut Submitter) -> Vec<(TaskNumber, Task)> {
                     submitter.handle(0, Event::Pushed(number, Ok(queued(number.0))));
                     pushed.push((number, *task));
                 }
-                Effect::Remove(number, ..) => submitter.handle(0, Event::Removed(number)),
-                Effect::Collect(..) | Effect::Withdraw(..) | Effect::Release(..) => {}
+                Effect::Remove(number, ..) | Effect::Release(number, ..) => {
+                    submitter.handle(0, Event::Removed(number))
+                }
+                Effect::Collect(..) | Effect::Withdraw(..) => {}
             }
         }
     }
@@ -203,7 +205,7 @@ fn submitter_pushes_only_unfinished_inputs_for_a_new_heartbeat() {
 #[test]
 fn submitter_of_a_job_removes_then_pushes_all_and_then_collects_the_first() {
     let mut submitter = new(Lifetime::Job);
-    submitter.handle(0, Event::Obsolete(queued("old"), Removal::UnlessDone));
+    submitter.handle(0, Event::Obsolete(queued("old")));
     let reused = Input {
         task: Some(queued("reused")),
         ..Field::from(0).into()
@@ -213,7 +215,7 @@ fn submitter_of_a_job_removes_then_pushes_all_and_then_collects_the_first() {
         submitter.handle(0, Event::Input(Ok(Field::from(number).into())));
     }
     submitter.handle(0, Event::InputsEnded);
-    let [Effect::Remove(number, _, Removal::UnlessDone)] = effects(&mut submitter)[..] else {
+    let [Effect::Remove(number, _)] = effects(&mut submitter)[..] else {
         panic!("only the removal begins");
     };
     assert!(!submitter.has_submitted());
@@ -231,24 +233,6 @@ fn submitter_of_a_job_removes_then_pushes_all_and_then_collects_the_first() {
 }
 
 #[test]
-fn submitter_removes_a_success_only_after_its_replacement_has_succeeded() {
-    for (report, removals) in [(lost(), 0), (ended(Ok(0.into())), 1)] {
-        let mut submitter = new(Lifetime::Job);
-        let input = Input {
-            replaces: vec![queued("old")],
-            ..Field::from(0).into()
-        };
-        submitter.handle(0, Event::Input(Ok(input)));
-        submitter.handle(0, Event::InputsEnded);
-        let (number, _) = settle(&mut submitter).remove(0);
-        submitter.handle(0, Event::Collected(number, report));
-        assert_eq!(told(&mut submitter), vec!["removes task old"; removals]);
-        let output = submitter.next_output().expect("it has ended");
-        assert_eq!(output.task.as_deref(), Some("0"));
-    }
-}
-
-#[test]
 fn submitter_pushes_the_input_of_a_lost_result_again_but_only_once() {
     let mut submitter = new(Lifetime::Job);
     let input = Input {
@@ -256,10 +240,8 @@ fn submitter_pushes_the_input_of_a_lost_result_again_but_only_once() {
         recipe: Some(Recipe {
             input: "a".into(),
             command: None,
-            declared: None,
-            round: 0,
+            program: None,
         }),
-        past: Past::UpToDate,
         ..Field::from(0).into()
     };
     submitter.handle(0, Event::Input(Ok(input)));
@@ -275,45 +257,52 @@ fn submitter_pushes_the_input_of_a_lost_result_again_but_only_once() {
     assert_eq!(outputs(&mut submitter), [(0, Some(FailureReason::Invalid))]);
 }
 
-#[test]
-fn submitter_gives_up_results_only_after_releasing_files_has_not_helped() {
+/// Returns a job that collects 100 tasks, whose ids are their positions.
+fn collecting(retention: Retention) -> Submitter {
     let mut submitter = new(Lifetime::Job);
     for number in 0..100 {
         let input = Input {
             task: Some(queued(number)),
-            replaces: (number == 2).then(|| queued("old")).into_iter().collect(),
-            past: if number < 99 {
-                Past::None
-            } else {
-                Past::UpToDate
-            },
+            retention,
             ..Field::from(number).into()
         };
         submitter.handle(0, Event::Input(Ok(input)));
     }
     submitter.handle(0, Event::InputsEnded);
     settle(&mut submitter);
-    let unsaved = Failed::new(FailureReason::FileExists, String::new());
-    submitter.handle(0, Event::Collected(TaskNumber(0), ended(Ok(0.into()))));
-    submitter.handle(0, Event::Collected(TaskNumber(1), ended(Err(unsaved))));
-    settle(&mut submitter);
-    let mut look = |is_total| {
-        let workers = [bts_core::ids::PublicKey([1; 32])].into();
-        submitter.handle(0, Event::Room(Some(Shortage { workers, is_total })));
-        let describe = |effect| match effect {
-            Effect::Release(_, stock, ids) => format!("{stock:?} {ids:?}"),
-            other => other.to_string(),
-        };
-        let told: Vec<_> = effects(&mut submitter).into_iter().map(describe).collect();
-        submitter.handle(0, Event::Released(0));
-        told.join(", ")
-    };
-    let files = r#"Outputs {"0"}"#;
-    assert!((0..20).all(|_| look(false) == files));
-    assert_eq!(look(true), format!("{files}, waits for task 99"));
-    assert!((0..4).all(|_| look(true) == files));
-    let results = [look(true), look(true), look(true)];
-    assert_eq!(results, [r#"Result {"old"}"#, r#"Result {"0"}"#, ""]);
+    submitter
+}
+
+fn saved() -> Report {
+    Report::Saved(Ended {
+        result: Ok(0.into()),
+        verdict: None,
+    })
+}
+
+#[test]
+fn job_releases_only_saved_files() {
+    let unsaved = || ended(Err(Failed::new(FailureReason::FileExists, String::new())));
+    for (retention, report, is_released) in [
+        (Retention::UntilSaved, saved(), true),
+        (Retention::UntilSaved, unsaved(), false),
+        (Retention::WithTask, saved(), false),
+    ] {
+        let mut submitter = collecting(retention);
+        submitter.handle(0, Event::Collected(TaskNumber(0), report));
+        let release = "releases the files of task 0".to_owned();
+        assert_eq!(told(&mut submitter).contains(&release), is_released);
+        // A late attester has stored its copy.
+        submitter.handle(0, Event::Charged(["0".into()].into()));
+        assert_eq!(told(&mut submitter).contains(&release), is_released);
+    }
+}
+
+#[test]
+fn job_collects_charged_tasks_first() {
+    let mut submitter = collecting(Retention::UntilSaved);
+    submitter.handle(0, Event::Charged(["1", "99", "x"].map(String::from).into()));
+    assert_eq!(told(&mut submitter), ["waits for task 99"]);
 }
 
 /// Returns a map whose inputs have not ended.

@@ -21,7 +21,8 @@ use crate::tasks::record::{
     Activity, Event, Failure, FailureKind, FailureReason, Group, Parent, Renewal, Step, Success,
     Task, batch, step,
 };
-use crate::tasks::store::charges::{self, Stock};
+use crate::tasks::store::charges;
+use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
 use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
 use crate::tasks::work::context::Context;
@@ -44,8 +45,8 @@ pub(super) struct Held {
     sent_at: Duration,
     /// Steps take turns.
     state: Mutex<State>,
-    /// The charges that this claim has written, each with its bytes.
-    charges: Mutex<Vec<(VersionId, ContentHash, u64)>>,
+    /// The charge that this claim has written, with its bytes.
+    charge: Mutex<Option<(VersionId, ContentHash, u64)>>,
 }
 
 #[derive(Debug)]
@@ -72,14 +73,13 @@ impl Held {
             is_doubtful: taken.is_doubtful,
             sent_at: taken.sent_at,
             state: Mutex::new(State::Holding(taken.stored)),
-            charges: Mutex::default(),
+            charge: Mutex::default(),
         }
     }
 
-    /// Also returns the bytes of its charges.
+    /// Also returns the bytes of its charge.
     pub(super) fn into_state(self) -> (State, u64) {
-        let charges = self.charges.into_inner();
-        let bytes = charges.iter().map(|(.., bytes)| bytes).sum();
+        let bytes = self.charge.into_inner().map_or(0, |(.., bytes)| bytes);
         (self.state.into_inner(), bytes)
     }
 
@@ -410,54 +410,51 @@ impl Held {
         };
         if !files.is_empty() && is_unused(&*self.state.lock().await) {
             files.into_iter().for_each(Attached::discard_in_background);
-            self.remove_charges().await;
+            self.remove_charge().await;
         }
         delivered.map_err(Unusable::Failed)
     }
 
     /// Uploads the returned files and a large output. They end with the task.
     async fn store(&self, delivery: &Delivery) -> Result<(Field, Vec<Attached>), Error> {
-        let _storing = self.worker.begin_storing(self.claimed.submitter());
-        self.remove_charges().await;
+        self.remove_charge().await;
         let queue = self.worker.queue();
         let access = &self.claimed.access;
         let mut output = delivery.output.clone();
-        let mut uploads = queue.upload_files(&delivery.files, &access.read).await?;
-        let list = delivery.list.as_slice();
-        let mut rest = queue.upload_files(list, &access.read).await?;
-        rest.extend(queue.upload(&mut output, OUTPUT_BYTES_MAX, access).await?);
+        let files = [&delivery.files[..], delivery.list.as_slice()].concat();
+        let large_output = [(&mut output, OUTPUT_BYTES_MAX)];
+        let mut uploads = queue.upload(&files, large_output, access).await?;
+        let mut attached = Vec::new();
         if let Some(Group::Job(_)) = self.claimed.task.terms.group {
-            let mut files = Box::pin(self.charge(Stock::Outputs, uploads)).await?;
-            files.extend(Box::pin(self.charge(Stock::Result, rest)).await?);
-            return Ok((output, files));
+            let stored = |file: &&Scanned| file.packed.root.length > 0;
+            let returned = uploads.drain(..delivery.files.iter().filter(stored).count());
+            attached = Box::pin(self.charge(returned.collect())).await?;
         }
-        uploads.extend(rest);
         let roots: Vec<_> = uploads.iter().map(Upload::root).collect();
-        let files = large::attach_all(uploads, &self.claimed.version.at(u64::MAX)).await?;
+        attached.extend(large::attach_all(uploads, &self.claimed.version.at(u64::MAX)).await?);
         self.add_files(&roots).await?;
-        Ok((output, files))
+        Ok((output, attached))
     }
 
-    /// Lets uploads end with a new [charge](charges).
-    async fn charge(&self, stock: Stock, uploads: Vec<Upload>) -> Result<Vec<Attached>, Error> {
+    /// Lets the returned files end with a new [charge](charges).
+    async fn charge(&self, uploads: Vec<Upload>) -> Result<Vec<Attached>, Error> {
         if uploads.is_empty() {
             return Ok(Vec::new());
         }
         let roots: Vec<_> = uploads.iter().map(Upload::root).collect();
         let bytes = self.cost_of(&roots).await?;
-        let queue = self.worker.queue();
-        let (entry, hash) = charges::write(queue, &self.claimed, stock, bytes).await?;
+        let (entry, hash) = charges::write(self.worker.queue(), &self.claimed, bytes).await?;
         let parent = entry.at(u64::MAX);
-        self.charges.lock().await.push((entry, hash, bytes));
-        let uploads = uploads.into_iter().map(Upload::ending_with_parent);
-        large::attach_all(uploads.collect(), &parent).await
+        *self.charge.lock().await = Some((entry, hash, bytes));
+        large::attach_all(uploads, &parent).await
     }
 
-    /// Removes the charges for files to which no result refers. If this fails, they end with the
-    /// task.
-    async fn remove_charges(&self) {
+    /// Removes the charge for files to which no result refers. If this fails, the files end with
+    /// the task.
+    async fn remove_charge(&self) {
         let entries = self.worker.queue().entries();
-        for (entry, hash, _) in std::mem::take(&mut *self.charges.lock().await) {
+        let charge = self.charge.lock().await.take();
+        if let Some((entry, hash, _)) = charge {
             let _ = Box::pin(entries.compare_and_swap(&entry, hash, None)).await;
         }
     }

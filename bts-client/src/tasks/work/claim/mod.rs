@@ -35,7 +35,7 @@ use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{Event, FailureReason, LOST_BEFORE_ALONE, TaskState};
 use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
 use held::{Held, State};
-use prepare::{Obstacle, Ready, doubt_program, is_wanted, prepare};
+use prepare::{Obstacle, Ready, is_wanted, prepare};
 use take::{Take, Taken, take};
 
 /// How long the log stays open for a task that cleans up after its time limit.
@@ -171,7 +171,7 @@ impl ClaimDriver {
         let _ = self.mailbox.send(Message::Event(event));
     }
 
-    /// Keeps the claim until it ends. Also returns the bytes of its charges.
+    /// Keeps the claim until it ends. Also returns the bytes of its charge.
     async fn hold(&mut self, taken: Taken) -> Result<(State, u64), Error> {
         let was_declined = taken.was_declined;
         let held = Held::new(&self.worker, taken);
@@ -296,14 +296,6 @@ impl ClaimDriver {
                 held.apply(&event).await
             }
             Some(Disposition::Outcomes(outcomes)) => {
-                if let Some(event) = doubt_program(&held.worker, &held.claimed.task, &means).await?
-                {
-                    tracing::warn!(
-                        task = held.execution.task_id,
-                        "returning a task, because the program has changed while it ran"
-                    );
-                    return held.apply(&event).await;
-                }
                 match held.record(outcomes, means).await {
                     Ok(worked) => self.end.worked = worked,
                     Err(error) => return Err(held.give_up(error).await),

@@ -10,8 +10,8 @@ use crate::error::{Error, Unusable};
 use crate::large::reference::Reference;
 use crate::tasks::record::parcel::{Inventory, Manifest, Packed, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
+use crate::tasks::store::Stored;
 use crate::tasks::store::latch::Progress;
-use crate::tasks::store::{Revision, Stored};
 use crate::tasks::work::context::{ClaimScope, Context, Wanted};
 use crate::tasks::work::parts::PendingInput;
 use crate::tasks::work::workspace::Workspace;
@@ -36,8 +36,6 @@ pub(super) struct Means {
     /// What the run of a checked task signs with its result.
     pub(super) input: Option<Inventory>,
     pub(super) workspace: Option<Arc<Workspace>>,
-    /// The command before the attempt, for the task of a job.
-    program: Option<Revision>,
 }
 
 /// Why a task does not run now.
@@ -74,7 +72,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let task = &claimed.task;
     check_origin(worker, claimed).await?;
     check_files(worker, claimed).map_err(Obstacle::Declined)?;
-    let program = check_command(worker, task).await?;
+    check_command(worker, task).map_err(Obstacle::Declined)?;
     if task.has_dependencies() {
         Box::pin(check_dependencies(worker, claimed)).await?;
     }
@@ -100,7 +98,9 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         None => None,
     };
     let mut own_files = Vec::new();
-    if claimed.submitter() == queue.me() && task.run_of().is_none() {
+    // A job has uploaded all its files before, so leaving its tasks waiting would free no quota.
+    let is_of_job = matches!(task.terms.group, Some(Group::Job(_)));
+    if claimed.submitter() == queue.me() && task.run_of().is_none() && !is_of_job {
         let large = Reference::parse(&task.input);
         let brought = workspace
             .iter()
@@ -114,7 +114,6 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         means: Means {
             input: inventory,
             workspace,
-            program,
         },
     })
 }
@@ -133,43 +132,12 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
 }
 
 /// A job stores a result as that of its own command.
-async fn check_command(worker: &Context, task: &Task) -> Result<Option<Revision>, Obstacle> {
-    let program = program_for(worker, task).await?;
-    let has_changed = program.is_some_and(|program| Some(program.hash) != task.history.command);
+fn check_command(worker: &Context, task: &Task) -> Result<(), String> {
     let wanted = task.terms.recipe.as_ref().and_then(|recipe| recipe.command);
-    if has_changed {
-        return Err(Obstacle::Event(Event::Release));
+    if wanted.is_none() || wanted == worker.setup.command {
+        return Ok(());
     }
-    if wanted.is_some() && wanted != task.history.command {
-        let why = "its job has another command or another version of the program: start the worker with the same one, or repeat the job with today's";
-        return Err(Obstacle::Declined(why.into()));
-    }
-    Ok(program)
-}
-
-/// Returns the event that discards the outcome of an attempt, if nobody knows which version of the
-/// program has made it.
-pub(super) async fn doubt_program(
-    worker: &Context,
-    task: &Task,
-    means: &Means,
-) -> Result<Option<Event>, Error> {
-    Ok(match means.program.zip(program_for(worker, task).await?) {
-        Some((before, after)) if before.hash != after.hash => Some(Event::Release),
-        // It may have changed and changed back. Lost claims are limited, so a program that touches
-        // itself does not run for ever.
-        Some((before, after)) if !after.is_untouched_since(&before) => Some(Event::Lose),
-        _ => None,
-    })
-}
-
-/// Returns the worker's command as it is now, if this is the task of a job.
-async fn program_for(worker: &Context, task: &Task) -> Result<Option<Revision>, Error> {
-    let is_of_job = matches!(task.terms.group, Some(Group::Job(_))) && task.run_of().is_none();
-    match &worker.setup.command {
-        Some(command) if is_of_job => command.current(worker.queue()).await.map(Some),
-        _ => Ok(None),
-    }
+    Err("its job has another command: start the worker with the same one".into())
 }
 
 /// The local worker of a job runs only its inputs.

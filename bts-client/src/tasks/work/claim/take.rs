@@ -132,11 +132,7 @@ fn event_for(worker: &Context, task: &Task, token: u64, is_ahead: bool) -> Event
         _ if task.is_finished() => Event::Announce,
         _ => Event::Claim(Claimant {
             worker: worker.name.clone(),
-            command: worker
-                .setup
-                .command
-                .as_ref()
-                .map(|command| command.latest()),
+            command: worker.setup.command,
             token,
             ttl_ms: millis(worker.settings.claim_ttl),
             is_ahead,

@@ -8,7 +8,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Check, Handle, Push, Stance, TaskOutput, TaskState, Tasks, Verdict};
+use bts_client::tasks::{
+    Check, Handle, Push, Resume, Stance, TaskOutput, TaskState, Tasks, Verdict,
+};
 use bts_client::{Field, PublicKey, Space};
 use bts_cluster::Cluster;
 use futures_util::TryStreamExt;
@@ -395,15 +397,21 @@ async fn late_answers_decide_nothing_even_if_nobody_has_looked() -> Outcome {
 async fn checked_job_is_continued_with_its_receipts() -> Outcome {
     let [alice, paris, ..] = parties("checked-job").await;
     let queue = alice.checked_by(&[&paris]);
-    drop(queue.map_job("night", [text("a"), text("b")]).await?);
+    drop(
+        queue
+            .map_job("night", [text("a"), text("b")], Resume::Yes)
+            .await?,
+    );
     assert_eq!(paris.answer(text("good")).await, 2);
-    let mut job = queue.map_job("night", [text("a"), text("b")]).await?;
+    let mut job = queue
+        .map_job("night", [text("a"), text("b")], Resume::Yes)
+        .await?;
     assert_eq!(job.next_outcome().await?, Some(Ok(text("good"))));
     assert!(
         job.verdict()
             .is_some_and(|verdict| verdict.receipt.is_some())
     );
-    let fewer = queue.map_job("night", [text("a")]).await?;
+    let fewer = queue.map_job("night", [text("a")], Resume::Yes).await?;
     assert_eq!(fewer.plan().map(|plan| plan.done), Some(1));
     assert_eq!(queue.remove_job("night").await?, 2);
     Ok(())
