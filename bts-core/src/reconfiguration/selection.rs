@@ -45,16 +45,17 @@ impl Selection {
             (_, EntryKind::Key(_)) if expiry.is_some_and(Expiry::is_short) => false,
             (Self::Client(client), EntryKind::Key(key)) => author == client && !key.is_log,
             (Self::Client(key), EntryKind::Tuple) => {
-                let is_protected = |attributes: &Attributes| {
-                    // A patch keeps the access lists.
-                    let mut lists = attributes.take.iter().chain(&attributes.read);
-                    lists.any(|list| attributes.patch.is_none() || !list.contains(id.origin()))
-                };
                 // Without its record, a decided commit of another client would stay incomplete.
                 let is_record = matches!(
                     State::of(attributes),
                     State::Committed(_) | State::Unfinished(_)
                 );
+                let is_protected = |attributes: &Attributes| {
+                    // A patch keeps the access lists, and the tuple then goes with its creator.
+                    let goes_with_creator = attributes.patch.is_some() && !is_record;
+                    let mut lists = attributes.take.iter().chain(&attributes.read);
+                    lists.any(|list| !goes_with_creator || !list.contains(id.origin()))
+                };
                 let is_created = id.origin() == key && (author == key || !is_record);
                 is_created || (author == key && attributes.is_some_and(is_protected))
             }

@@ -133,4 +133,9 @@ fn dropping_the_creator_spares_commit_records() {
     assert!(is_dropped(&SIGNER, &claimed));
     assert!(!is_dropped(&SIGNER, &record));
     assert!(is_dropped(id.origin(), &record));
+
+    // Otherwise no drop would remove a record that only the creator may take.
+    let mut protected = record.attributes.expect("it is hidden");
+    protected.take = Some(vec![*id.origin()]);
+    assert!(Selection::Client(SIGNER).contains(&id, &SIGNER, Some(&protected)));
 }
