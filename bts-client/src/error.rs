@@ -42,7 +42,8 @@ use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 /// tuple stays in the space.
 ///
 /// - [`WrongType`](Self::WrongType) if no match has the type of the query. A search that waits
-///   logs a warning and keeps waiting, and returns this error instead of a timeout.
+///   logs a warning and keeps waiting, and returns this error instead of a timeout. A client
+///   downloads a large tuple of another type only once, and later searches skip that tuple.
 /// - [`BadValue`](Self::BadValue) if the template names the value of a large or hidden field, and
 ///   the candidates differ only in that field. Use a wildcard there. A search that waits also
 ///   returns this error only instead of a timeout.

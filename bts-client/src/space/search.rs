@@ -144,6 +144,13 @@ impl<M: Mode> Space<M> {
             && is_decoded
             && has_foreign_reference(&found.tuple, &[found.signer])
         {
+            let reason =
+                "it refers to a large value of another client, so only a raw handle takes it"
+                    .into();
+            self.warn_of_skipped(&Error::Unreadable {
+                signer: found.signer,
+                reason,
+            });
             return Ok(None);
         }
         let mistyped = Suspect::Mistyped(found.hash, search.check_type as usize);
@@ -156,7 +163,7 @@ impl<M: Mode> Space<M> {
         let Err(error) = (search.check_type)(&found) else {
             return Ok(Some(found));
         };
-        self.warn_of_wrong_type(&error);
+        self.warn_of_skipped(&error);
         // Each further listing would download the values again.
         if large_bytes(&found.tuple) > 0 {
             self.remember_unreadable(mistyped);
@@ -165,7 +172,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Logs at most one warning a minute for each space.
-    fn warn_of_wrong_type(&self, error: &Error) {
+    fn warn_of_skipped(&self, error: &Error) {
         let minute = crate::clock::uptime().as_secs() / 60;
         if self.entries.is_news("wrong type", minute) {
             let space = self.name();

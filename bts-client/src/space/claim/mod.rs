@@ -109,8 +109,11 @@ impl<M: Mode> Space<M> {
     ///
     /// Dropping the future holds nothing: if the client still wins a claim, it returns the tuple.
     pub async fn claim<Q: Query>(&self, query: Q) -> Result<Claim<Q::Found, M>, Error> {
-        let (found, held) =
-            calls::run(self.claim_one(query.template(), check_claimable::<Q>)).await?;
+        let check_type: TypeCheck = match self.encoding {
+            Encoding::Plain => check_unsealed_type::<Q>,
+            _ => check_type::<Q>,
+        };
+        let (found, held) = calls::run(self.claim_one(query.template(), check_type)).await?;
         let tuple = read::<Q>(found)?;
         Ok(Claim { tuple, held })
     }
@@ -387,6 +390,10 @@ impl<M: Mode> Held<M> {
     /// Uploads and stages all that the commit needs before its decision.
     async fn prepare(&self, mut tuples: Vec<Tuple>) -> Result<Commit, Error> {
         let invalid = Error::invalid("commit");
+        if matches!(self.space.encoding, Encoding::Plain) && tuples.iter().any(is_sealed) {
+            let reason = "the last field of a tuple begins with `bts-sealed:`, which marks sealed tuples: add a further field";
+            return Err(invalid(reason.into()));
+        }
         let can_be_finished = self.lists_include_all_takers();
         match tuples.as_slice() {
             [] => return Ok(Commit::Remove),
@@ -435,16 +442,21 @@ impl<M: Mode> Held<M> {
     }
 }
 
-/// Fails unless a decoded tuple has the caller's type, and is not sealed. A seal authenticates the
-/// signer, so a claim without the sealing key would make the tuple unreadable.
-fn check_claimable<Q: Query>(found: &FoundVersion) -> Result<(), Error> {
-    match found.tuple.fields().last() {
-        Some(Field::Bytes(last)) if last.starts_with(ENVELOPE_PREFIX) => Err(Error::BadValue {
+/// Fails unless a decoded tuple has the caller's type, and is not sealed.
+fn check_unsealed_type<Q: Query>(found: &FoundVersion) -> Result<(), Error> {
+    if is_sealed(&found.tuple) {
+        return Err(Error::BadValue {
             name: "a matching tuple".into(),
             reason: "it is sealed: claim it with the sealing key".into(),
-        }),
-        _ => check_type::<Q>(found),
+        });
     }
+    check_type::<Q>(found)
+}
+
+/// Returns whether a tuple ends with a seal. A seal authenticates the signer, so a handle without
+/// the sealing key would make the tuple unreadable by writing it again.
+fn is_sealed(tuple: &Tuple) -> bool {
+    matches!(tuple.fields().last(), Some(Field::Bytes(last)) if last.starts_with(ENVELOPE_PREFIX))
 }
 
 /// Returns the parent of the files that a claim of this version refers to. No entry reaches such a

@@ -21,7 +21,7 @@ use bts_core::state::{Note, State};
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 
-use super::{COMMIT_TUPLES_MAX, content_of};
+use super::{COMMIT_TUPLES_MAX, content_of, is_sealed};
 use crate::access::{WriteOptions, millis, now_ms};
 use crate::calls::{self, CallState};
 use crate::client::Suspect;
@@ -169,6 +169,12 @@ impl<M: Mode> Space<M> {
             .decode_stored(&staged.id, stored, staged.signer)
             .await?
         {
+            Decoded::Tuple(tuple)
+                if matches!(self.encoding, Encoding::Plain) && is_sealed(&tuple) =>
+            {
+                self.remember_unreadable(Suspect::Content(record.hash));
+                Ok(None)
+            }
             Decoded::Tuple(tuple) => Ok(Some(tuple)),
             Decoded::Removed => Ok(None),
             Decoded::Unreadable(defect) => {
@@ -296,4 +302,43 @@ fn revealed(mut staged: NewTuple) -> NewTuple {
         });
     }
     staged
+}
+
+#[cfg(all(test, feature = "seal"))]
+mod tests {
+    use bts_cluster::Cluster;
+
+    use super::*;
+    use crate::seal::Protection;
+    use crate::{Client, Config, template};
+
+    /// The holder dies after its decision. Bob does not know that Alice has sealed the space.
+    #[tokio::test]
+    async fn plain_handle_finishes_no_sealed_commit() -> Result<(), Box<dyn std::error::Error>> {
+        let cluster = Cluster::start(4, &["alice", "bob"])?;
+        let connect = async |name| Client::connect(Config::load(cluster.settings(name))?).await;
+        let plain = connect("alice").await?.space("default")?.without_timeout();
+        let sealed = plain.sealed(&plain.create_sealing_key(&[Protection::Open], &[]).await?);
+        sealed.out(("scan", 1)).await?;
+        let stored = template!["scan", _, _];
+        let free = plain
+            .entries
+            .find(crate::Query::template(&stored), false)
+            .await?;
+        let free = free.ok_or("it exists")?;
+        let child = Tuple(vec!["child".into(), 2.into()]);
+        let staged = sealed.stage(vec![child; 2], &free.id.at(u64::MAX)).await?;
+        let record = content_of(&free).claimed(1).committed(staged.note());
+        let deciding = sealed
+            .entries
+            .compare_and_swap(&free.id, free.hash, Some(record));
+        assert!(deciding.await?.is_some());
+
+        let bob = connect("bob").await?.space("default")?;
+        let impatient = bob.with_timeout(Duration::from_secs(3));
+        assert!(impatient.wait_none(stored).await.is_err());
+        sealed.wait_none(template!["scan", _]).await?;
+        assert_eq!(sealed.rd_all(template!["child", _]).await?.len(), 2);
+        Ok(())
+    }
 }
