@@ -15,8 +15,8 @@ pub(crate) struct Transfers {
     pub(crate) links: Mutex<Option<(u64, Vec<FileLink>)>>,
     /// The quota for files, and the uptime at which the replicas have said so.
     pub(crate) quota: Mutex<Option<(u64, Duration)>>,
-    /// The uptime at which an upload has last found no room.
-    pub(crate) lacked_room_at: Mutex<Option<Duration>>,
+    /// The uptime until which an upload counts as waiting for quota.
+    pub(crate) waits_until: Mutex<Duration>,
     /// An upload holds this lock while it retries after a full quota.
     pub(crate) retry_turn: tokio::sync::Mutex<()>,
 }

@@ -187,8 +187,8 @@ impl Queue {
 
     fn collect_job(&self, name: String) -> Call {
         call!(self, |queue| {
-            let job = queue.tasks.collect_job(&name).await?;
-            Map::of_job(queue.client.runtime, job.start()?)
+            let (_, map) = queue.tasks.collect_job(&name).await?;
+            Map::of_job(queue.client.runtime, map)
         })
     }
 

@@ -161,7 +161,6 @@ async fn upload_with_retry(
             Err(error @ Error::NoRoomForFile(_)) if may_retry => error,
             other => return other,
         };
-        *lock(&transfers.lacked_room_at) = Some(uptime());
         let period = uptime().as_secs() / ROOM_WAIT.as_secs();
         if waited >= ROOM_PAUSE && entries.is_news("no room for a file", period) {
             tracing::warn!("{error}; waiting for room");
@@ -169,6 +168,7 @@ async fn upload_with_retry(
         // An attempt that has sent many files in vain is repeated less often.
         let pause = uptime().saturating_sub(began).clamp(ROOM_PAUSE, ROOM_WAIT);
         let pause = pause.min(left / 3).mul_f64(0.5 + host::random::<f64>());
+        *lock(&transfers.waits_until) = uptime() + pause + 3 * ROOM_PAUSE;
         entries.shared.sleep(pause).await;
         waited += pause;
     }
@@ -220,8 +220,7 @@ async fn try_upload_all(
 /// Returns whether an upload of this client waits for room.
 #[cfg(feature = "tasks")]
 pub(crate) fn waits_for_room(entries: &Entries) -> bool {
-    let latest = *lock(&entries.shared.transfers.lacked_room_at);
-    latest.is_some_and(|latest| uptime() < latest + 3 * ROOM_PAUSE)
+    uptime() < *lock(&entries.shared.transfers.waits_until)
 }
 
 /// Stores one file. Stops, and removes the partial file, when `cancelled` returns its error.

@@ -81,7 +81,7 @@ pub use inspect::info::TaskInfo;
 pub(crate) use inspect::internal::{files_of, queue_and_id};
 pub use inspect::internal::{is_internal, is_internal_template};
 pub use inspect::logs::LogPart;
-pub use map::{Batching, Feed, Job, JobPlan, Map, MapProgress, Resume};
+pub use map::{Batching, Feed, JobPlan, Map, MapProgress, Resume};
 pub use ordinary::parts::Part;
 pub use record::{Priority, Resources, TaskState, TextTemplate};
 pub use save::answers::SavedAnswer;

@@ -129,7 +129,7 @@ async fn check_job(
     let _: Vec<_> = job.try_collect().await?;
     program.lab.ledger().note_progress();
     // A collector repeats no input, so it fails if a result has lost its files.
-    let collected = queue.collect_job(JOB).await?.start()?;
+    let (_, collected) = queue.collect_job(JOB).await?;
     let _: Vec<_> = collected.try_collect().await?;
     let is_saved = |(name, bytes): (&String, &Vec<u8>)| {
         fs::read(directory.join(format!("{name}.out"))).is_ok_and(|saved| saved == *bytes)

@@ -65,7 +65,7 @@ impl Explainer {
             .extend(holdups.iter().map(|holdup| discriminant(&holdup.cause)));
         let describe = |holdup: &Holdup| match holdup.cause {
             Cause::QuotaFull { .. } if self.is_job => format!(
-                "{holdup}; standard output stays with the job, so write large outputs to files, and name them with --return"
+                "{holdup}; standard output stays with the job, so write large outputs to files, and name them with --return. The files of failed tasks stay unless --results saves them"
             ),
             _ => holdup.to_string(),
         };

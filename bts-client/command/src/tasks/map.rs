@@ -128,7 +128,7 @@ pub(super) async fn run(
     Ok(exit)
 }
 
-/// `bts tasks wait --job`: prints what the latest `map` of a job would print.
+/// `bts tasks wait --job`: prints the results of all tasks of a job.
 pub(super) async fn collect(
     client: &Client,
     queue: &Queue,
@@ -137,16 +137,16 @@ pub(super) async fn collect(
     suggester: &Suggester,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let job = queue.collect_job(name).await?;
-    let count = job.inputs().len();
-    output.message(&summary_of(name, count, job.plan()));
+    let (values, map) = queue.collect_job(name).await?;
+    let count = values.len();
+    output.message(&summary_of(name, count, map.plan().unwrap_or_default()));
     let (sender, inputs) = mpsc::channel();
-    for input in job.inputs() {
+    for input in values {
         let _ = sender.send(input);
     }
     let reading = Arc::new(Reading::ended_after(count as u64));
     set_bar(terminal::progress_bar(queue.name(), TEMPLATE));
-    let mut printer = Printer::new(job.start()?, inputs, reading, output);
+    let mut printer = Printer::new(map, inputs, reading, output);
     let ended = printer.run().await;
     clear_bar();
     ended?;
@@ -227,7 +227,7 @@ fn submission(
     map: &Map<Field>,
 ) -> Option<String> {
     map.plan()
-        .filter(|plan| plan.pushed() + plan.unfinished > 0)?;
+        .filter(|plan| plan.new + plan.repeated + plan.unfinished > 0)?;
     let mut job = options.job.clone()?;
     if !job.contains('/') {
         job = format!("{}/{job}", own_name(client));

@@ -84,7 +84,7 @@ fn shell_corrected_script_repeats_only_failures() {
         printf 'a\nb\n' | job --resume --keep-done; grep -c '1 done, 1 to run again' errors
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
         echo a | push q --id x --file script --file a --return a --results r; bts tasks show q x | grep -c '^files\|^returns'
-        code bts tasks wait q x 2> errors; grep -c 'only --results or --return save' errors
+        code bts tasks wait q x 2> errors; grep -c 'only a reader with the option .results.' errors
         echo b | push q --id y --file b; echo > b; echo b | push q --id y --file b 2>&1 | grep -c 'older version'"#;
     with_workers(
         &site,

@@ -51,7 +51,7 @@ fn shell_output_replaces_only_what_bts_has_saved() {
     let site = Site::start();
     let script = r#"map() { text=$1; shift; echo a | code bts tasks map q --return {}.out "$@" -- sh -c "echo $text > \$0.out; echo ran" {} 2> errors; }
         map first; map corrected; cat a.out
-        echo edited >> a.out; map again; map again --job j; grep -c 'cannot replace a.out.*--overwrite' errors; cat a.out
+        echo edited >> a.out; map again; map again --job j; grep -c 'cannot replace a.out.*option .overwrite' errors; cat a.out
         chmod 600 a.out; map again --job j --resume --overwrite; cat a.out; stat -c %a a.out
         echo mine > target; ln -sf target a.out; id=$(bts --json tasks ls q --state done | grep -o 'j:[0-9a-f]*')
         code bts tasks wait q $id --return a.out 2> errors; cat a.out
@@ -132,7 +132,7 @@ fn shell_missing_and_oversize_files_are_refused_before_any_upload() {
     let site = Site::with_processes(1, "", "[limits]\nfile_bytes_per_client = 2000000");
     let script = r#"head -c 1500000 /dev/urandom | tee a > b; echo > c; echo first | push q
         refused() { text=$1; lines=$2; shift 2; printf "$lines" > lines; code bts "$@" < lines 2> log; grep -q "$text" log; ! grep 'take effect\|perhaps' log; }
-        refused 'cannot send a: .*raise --size-limit' 'x\n' --size-limit 1M tasks map q --file a -- true
+        refused 'cannot send a: .*raise the size limit' 'x\n' --size-limit 1M tasks map q --file a -- true
         refused 'raise `file_bytes_per_client`' 'x\n' tasks push q --file a --file b
         refused 'cannot read later' 'x\n' tasks push q --after $(cat ids) --file later
         refused 'cannot read later' "$(yes c | head -n 500)\nlater\n" tasks push q --file {}

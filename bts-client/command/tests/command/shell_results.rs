@@ -14,7 +14,7 @@ fn shell_results_fill_as_tasks_end_and_replace_only_their_like() {
         LC_ALL=C ls -A r | xargs; (cd r/d%2Fx; cat stdout stderr files/out/a)
         grep -c '"exit_code": 0\|"worker": "alice@\|"duration": [0-9]\|"attempts": 1' r/slow/status.json
         echo d/x > in; rm -r r/d%2Fx; job; cat r/d%2Fx/files/out/a
-        touch r/d%2Fx/notes; job; sed -i s/out.a/out\\/b/ p; name=k; code job; grep -c 'cannot replace r/d%2Fx.*--overwrite' log; ls r/d%2Fx | xargs
+        touch r/d%2Fx/notes; job; sed -i s/out.a/out\\/b/ p; name=k; code job; grep -c 'cannot replace r/d%2Fx.*option .overwrite' log; ls r/d%2Fx | xargs
         job --overwrite; find r/d%2Fx/* -type f | sort | xargs
         echo x | bts tasks map plain --results plain -- echo {} > out; cat plain/x/stdout"#;
     let printed = "%2E. d%2Fx d%2Fx#2 failed#1 slow\nd/x\nsaid\n1\n4\n1\ncode 1\n1\n\
@@ -70,7 +70,7 @@ fn shell_results_take_any_names_but_only_within_their_directories() {
     let site = Site::start();
     let script = r#"job() { seq 2 | bts tasks map q --job ${2:-j} --file in --return '*' --results r -- sh -c "$1" {} 2> log; }
         echo mine > in; job 'echo $0 > fixed; echo changed >> in'; cat r/*/files/* in | xargs
-        code bts tasks wait q --job j 2> log; grep -c 'use --results' log; test ! -e fixed
+        code bts tasks wait q --job j 2> log; grep -c 'use the option .results.' log; test ! -e fixed
         job 'touch other' k; ls r/1/files
         echo c | bts tasks map q --attempts 1 --file in --return 'i*' --results r -- true 2>&1 | grep -c 'has not created'
         mkdir -p tree/empty; touch tree/file; find() { echo x | bts tasks map q --job t$# --file tree --return o "$@" -- sh -c 'mkdir -p o/e; ls tree' 2> log | xargs; }

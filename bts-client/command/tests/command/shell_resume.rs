@@ -56,14 +56,32 @@ fn shell_resume_repeats_an_input_whose_outputs_are_gone() {
 }
 
 #[test]
+fn shell_resume_keeps_a_success_that_it_cannot_replace() {
+    let site = Site::with_processes(1, "", "");
+    let script = r#"job() { echo a | code bts tasks map q --job j --resume "$@" -- sh -c "mkdir d; echo 1 > d/x; echo 2 > d/y; echo ran >> $PWD/ran" 2> log; }
+        job --return d; eventually '! ls ../replica-0.data/files | grep "^[0-9a-f]\{64\}"'
+        job --keep-done --return d --return e; mv d/y y; job --return d; mv y d/y; job --return d; cat ran"#;
+    step(&site, script, "code 0\ncode 1\ncode 1\ncode 0\nran\n");
+}
+
+#[test]
+fn shell_resume_considers_the_inputs_of_earlier_runs() {
+    let site = Site::start();
+    let script = r#"job() { echo $1 | code bts tasks map q --job j --resume --file model --return {/}.out -- sh -c 'echo $0 > $1.out' {} {/} 2> log; }
+        echo 1 > model; job a/x; job b/x; grep -c 'would both return' log; cat x.out
+        echo 2 > model; job y; grep -c 'the file "model" changed' log; echo 1 > model; job y"#;
+    step(&site, script, "code 0\ncode 2\n1\na/x\ncode 2\n1\ncode 0\n");
+}
+
+#[test]
 fn shell_trial_leaves_the_other_tasks_of_its_job_alone() {
     let site = Site::start();
     let script = r#"seq 5 > in; input=in; start map q --job j -j 0 -- echo {}; eventually 'grep submitted log'; kill $w; wait $w || :
         job() { printf "$1" | bts tasks map q --job j --resume -- echo {} 2> log; }
         job '4\n'; grep -c '4 more not in this run' log; counts q; bts --json tasks ls q --state waiting | grep -c declined || :
-        work q -- echo {} > out; bts tasks wait q --job j 2> log | xargs
+        work q -- echo {} > out; bts tasks wait q --job j 2> log > all; head -n 1 all; sort all | xargs
         job '6\n'; bts tasks wait q --job j 2> log > all; head -n 1 all; sort all | xargs"#;
-    let printed = "4\n1\nq 0 0 4 0 1 0 0 0\n0\n1 2 3 4 5\n6\n6\n1 2 3 4 5 6\n";
+    let printed = "4\n1\nq 0 0 4 0 1 0 0 0\n0\n4\n1 2 3 4 5\n6\n6\n1 2 3 4 5 6\n";
     step(&site, script, printed);
 }
 

@@ -204,7 +204,7 @@ impl<R> Handle<R> {
         let (queue, _) = self.for_reading();
         let mut ended = None;
         if let Some(finished) = &found {
-            ended = directories::ended(&queue, finished, None).await?;
+            (ended, _) = directories::collect(&queue, finished, None).await?;
         }
         if let Some((finished, ended)) = found.as_ref().zip(ended.as_mut())
             && finished.as_pushed().1.form == Form::Files
@@ -552,7 +552,7 @@ async fn fail_if_unsaved(
     let why = match returns.as_deref() {
         Some([]) => return Ok(()),
         Some([first, ..]) => format!(
-            "it has succeeded, but returns files such as {}, which only --results or --return save",
+            "it has succeeded, but returns files such as {}, which only a reader with the option `results`, or with their names, saves",
             first.pattern
         ),
         None => "it has succeeded, but the list of its files cannot be read".into(),

@@ -222,9 +222,9 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
         None => listed.ended(queue).await,
         // A watch reports too little to describe the task.
         Some(_) => match target.find(queue, id).await? {
-            Some(found) if found.state().is_finished() => {
-                directories::ended(queue, &found, None).await
-            }
+            Some(found) if found.state().is_finished() => directories::collect(queue, &found, None)
+                .await
+                .map(|(ended, _)| ended),
             _ => Ok(None),
         },
     };

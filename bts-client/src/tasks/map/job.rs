@@ -1,7 +1,6 @@
 //! Jobs: maps whose tasks stay without their submitter.
 //!
-//! A job is its tasks, and the [list](crate::tasks::store::job_list) of those that its latest run
-//! has used. The id of each task is the name of the job with the hash of its input, so that no
+//! A job is its tasks, and the [list](crate::tasks::store::job_list) of their ids. The id of each task is the name of the job with the hash of its input, so that no
 //! crash and no second submitter can add the task twice.
 //!
 //! A job belongs to the client key that has begun it. The tasks of other keys neither count nor
@@ -10,7 +9,6 @@
 
 use std::borrow::Borrow;
 use std::future::ready;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +17,10 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::driver::{Driver, Observations};
-use super::plan::{self, JobPlan, Planned, Resume};
+use super::plan::{JobPlan, Planned, Resume};
 use super::results::{Map, Port};
-use super::submitter::{Event, Input, Lifetime, Order, Queued};
-use super::survey::Survey;
+use super::submitter::{Event, Input, Lifetime, Order};
+use super::survey::Job;
 use crate::calls;
 use crate::error::Error;
 use crate::failed::Failed;
@@ -39,16 +37,6 @@ use crate::value::untyped;
 const POLL_DIVISOR: u32 = 10;
 const LIST_CHARGES_EVERY: Duration = Duration::from_secs(2);
 
-/// A job that is ready to be collected, returned by [`Tasks::collect_job`].
-#[derive(Debug)]
-#[must_use = "a job is collected only when it is started"]
-pub struct Job<R> {
-    survey: Survey,
-    inputs: Vec<Field>,
-    planned: Planned,
-    result: PhantomData<fn() -> R>,
-}
-
 impl<T: Serialize, R> Tasks<T, R> {
     /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without
     /// this process. Once this call has returned, you may close the map or the laptop. Each input
@@ -57,7 +45,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// [Resuming](Resume) a job keeps its successes, and runs the other inputs. The order of the
     /// inputs does not matter, and the tasks of further inputs stay. [`Map::plan`] has the numbers.
     /// A resume compares only the [command](Self::command), the [program](Self::program) and the
-    /// [sent files](Self::with_files), but no file that workers read by themselves.
+    /// [sent files](Self::with_files), but no file that workers read by themselves. A
+    /// [checked](Self::checked) job compares only the files.
     ///
     /// Once this client key has saved the returned files of a task, the cluster deletes its copies.
     /// A resume runs an input again if these files are no longer on this host. Each result stays
@@ -80,7 +69,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// let tomorrow = squares.map_job("night", [3, 2], Resume::Yes).await?;
     /// assert_eq!(tomorrow.plan().map(|plan| (plan.done, plan.new)), Some((1, 1)));
     ///
-    /// let mut elsewhere = squares.collect_job("night").await?.start()?;
+    /// let (_inputs, mut elsewhere) = squares.collect_job("night").await?;
     /// assert_eq!(elsewhere.next().await.transpose()?, Some(9));
     /// assert_eq!(squares.remove_job("night").await?, 2);
     /// # Ok(()) }
@@ -112,30 +101,27 @@ impl<T: Serialize, R> Tasks<T, R> {
         let inputs = self.to_fields(inputs);
         async move {
             let inputs = inputs?;
-            let survey = Survey::new(self.cast(), name)?;
-            survey.check_names(&inputs).await?;
-            let planned = calls::run(Box::pin(survey.plan(&inputs, resume))).await?;
+            let job = Job::new(self.cast(), name)?;
+            let mut planned = calls::run(Box::pin(job.plan(&inputs, resume))).await?;
             if planned.summary.done > 0 {
                 tracing::info!("job {name} resumes: {}", planned.summary);
             }
-            let mut job = Job::new(survey, inputs, planned);
-            let (mut driver, scope) = job.prepare();
-            if job.survey.is_own() {
-                Box::pin(job.submit(&mut driver)).await?;
+            let (mut driver, scope) = job.prepare(inputs, &mut planned);
+            if job.is_own() {
+                Box::pin(job.submit(&mut driver, &planned)).await?;
             }
-            job.collect(driver, scope)
+            job.collect(driver, scope, planned.summary)
         }
     }
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Finds a [job](Self::map_job) by its name alone, or by `CLIENT/NAME`.
-    /// [Starting](Job::start) it waits for the results, and pushes nothing. Unless this handle
-    /// names [files](Self::with_files), that saves those for which a run of this client key has
-    /// asked. The cluster deletes the files that the submitter's key has saved.
+    /// Finds a [job](Self::map_job) by its name alone, or by `CLIENT/NAME`, and pushes nothing.
+    /// Unless this handle names [files](Self::with_files), the map saves those for which a run of
+    /// this client key has asked.
     ///
-    /// The results come in the order of the latest run, followed by those of any further inputs. A
-    /// run with only some inputs of the previous run does not change the order.
+    /// Returns the inputs without their types, and their results. Those of the latest run come
+    /// first. If the job has lost a task, its id stands for the input.
     ///
     /// # Errors
     ///
@@ -145,73 +131,53 @@ impl<T, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    pub async fn collect_job(&self, name: &str) -> Result<Job<R>, Error> {
+    pub async fn collect_job(&self, name: &str) -> Result<(Vec<Field>, Map<R>), Error> {
         self.queue.check_name()?;
-        let mut survey = Survey::new(self.cast(), name)?;
-        let files = self.queue.files.for_collecting(survey.is_own())?;
-        survey.tasks.queue = self.queue.with_files(files);
-        let (inputs, planned) = calls::run(Box::pin(survey.plan_to_collect())).await?;
-        Ok(Job::new(survey, inputs, planned))
+        let mut job = Job::new(self.cast(), name)?;
+        let files = self.queue.files.for_collecting(job.is_own())?;
+        job.tasks.queue = self.queue.with_files(files);
+        let (inputs, mut planned) = calls::run(Box::pin(job.plan_to_collect())).await?;
+        let shown = inputs
+            .iter()
+            .map(|input| untyped(input).into_owned())
+            .collect();
+        let (driver, scope) = job.prepare(inputs, &mut planned);
+        Ok((shown, job.collect(driver, scope, planned.summary)?))
     }
 }
 
-impl<R> Job<R> {
-    /// Returns how many inputs are done, unfinished, or without a result.
-    pub fn plan(&self) -> JobPlan {
-        self.planned.summary
-    }
-
-    /// Returns the inputs without their types, in the order of the results. If a collected job has
-    /// lost a task, its id stands here.
-    pub fn inputs(&self) -> impl ExactSizeIterator<Item = Field> {
-        self.inputs.iter().map(|input| untyped(input).into_owned())
-    }
-
-    /// Returns the results, and saves their files.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::NoRuntime`] outside a runtime. The [`Map`] reports all later errors.
-    pub fn start(mut self) -> Result<Map<R>, Error> {
-        let (driver, scope) = self.prepare();
-        self.collect(driver, scope)
-    }
-
-    fn new(survey: Survey, inputs: Vec<Field>, planned: Planned) -> Self {
-        Self {
-            survey,
-            inputs,
-            planned,
-            result: PhantomData,
-        }
-    }
-
+impl Job {
     /// Returns a driver that has all inputs, and the scope of their tasks.
-    fn prepare(&mut self) -> (Driver, ClaimScope) {
-        let mut tasks = self.survey.tasks.clone();
+    fn prepare(&self, inputs: Vec<Field>, planned: &mut Planned) -> (Driver, ClaimScope) {
+        let mut tasks = self.tasks.clone();
         let scope = ClaimScope::Job(Arc::new(JobScope {
-            name: self.survey.name.clone(),
-            submitter: self.survey.submitter,
-            recipes: std::mem::take(&mut self.planned.keys),
-            inputs: self.inputs.iter().map(Fingerprint::of).collect(),
+            name: self.name.clone(),
+            submitter: self.submitter,
+            recipes: std::mem::take(&mut planned.keys),
+            inputs: inputs.iter().map(Fingerprint::of).collect(),
             are_lines: tasks.terms.is_line,
             form: tasks.queue.files.form(),
-            has_others: self.planned.has_others.into(),
+            has_others: planned.has_others.into(),
         }));
         // The plan has compared the commands of an ordinary job.
         tasks.command.take_if(|_| tasks.check.is_none());
         let mut driver = Driver::new(tasks, Lifetime::Job, Order::OfInputs, Arc::default());
-        driver.news.raise_progress(self.planned.summary.done, 0);
-        self.feed(&mut driver);
+        driver.news.raise_progress(planned.summary.done, 0);
+        Self::feed(&mut driver, inputs, planned);
         (driver, scope)
     }
 
-    fn collect(self, mut driver: Driver, scope: ClaimScope) -> Result<Map<R>, Error> {
-        let queue = &self.survey.tasks.queue;
+    fn collect<R>(
+        self,
+        mut driver: Driver,
+        scope: ClaimScope,
+        plan: JobPlan,
+    ) -> Result<Map<R>, Error> {
+        let queue = &self.tasks.queue;
         let news = Arc::clone(&driver.news);
         let mut observations = driver.observe_workers(scope.clone());
         if driver.submitter.releases_files() {
-            let charged = charged_tasks(queue.without_timeout(), self.survey.name.clone());
+            let charged = charged_tasks(queue.without_timeout(), self.name.clone());
             observations = stream::select(observations, charged).boxed();
         }
         let drive = async move |port: Port| {
@@ -219,38 +185,32 @@ impl<R> Job<R> {
             port.stop.or(running).await.map(drop)
         };
         let mut map = Map::start(queue, scope, news, drive).map_err(Error::after_write)?;
-        map.plan = Some(self.planned.summary);
-        map.id_prefix = queue.qualify(self.survey.submitter, "");
+        map.plan = Some(plan);
+        map.id_prefix = queue.qualify(self.submitter, "");
         Ok(map)
     }
 
     /// Pushes the missing tasks, and replaces the list of the job.
-    async fn submit(&mut self, driver: &mut Driver) -> Result<(), Error> {
-        let Survey { tasks, name, .. } = &self.survey;
+    async fn submit(&self, driver: &mut Driver, planned: &Planned) -> Result<(), Error> {
+        let Self { tasks, name, .. } = self;
         let patient = &tasks.queue.without_timeout();
         let mut lists = calls::run(job_list::find_all(patient, name, patient.me())).await?;
-        let mut earlier_ids = None;
-        if self.planned.summary.unused > 0 {
-            earlier_ids = calls::run(job_list::read(patient, name, patient.me())).await?;
-        }
-        if self.planned.summary.pushed() > 0 {
+        if planned.summary.new + planned.summary.repeated > 0 {
             calls::run(job_list::remove(patient, std::mem::take(&mut lists))).await?;
         }
         calls::run(driver.submit()).await?;
-        let used = driver.submitter.tasks();
         // A full quota must not keep the user from the results.
-        if let Err(error) = calls::run(self.write_list(&used, earlier_ids)).await {
+        if let Err(error) = calls::run(self.write_list(driver, &planned.others)).await {
             tracing::warn!(%error, "until its next run, job {name} cannot be collected by its name alone");
         }
         calls::run(job_list::remove(patient, lists)).await
     }
 
-    fn feed(&mut self, driver: &mut Driver) {
-        for task in self.planned.obsolete.drain(..) {
+    fn feed(driver: &mut Driver, values: Vec<Field>, planned: &mut Planned) {
+        for task in planned.obsolete.drain(..) {
             driver.handle(Event::Obsolete(task));
         }
-        let values = std::mem::take(&mut self.inputs);
-        for (planned, value) in self.planned.inputs.drain(..).zip(values) {
+        for (planned, value) in planned.inputs.drain(..).zip(values) {
             let input = if planned.task.is_some() || planned.recipe.is_some() {
                 Ok(Input {
                     task: planned.task,
@@ -267,17 +227,13 @@ impl<R> Job<R> {
         driver.handle(Event::InputsEnded);
     }
 
-    async fn write_list(
-        &self,
-        used: &[Option<Queued>],
-        earlier: Option<Vec<String>>,
-    ) -> Result<(), Error> {
-        let Survey { tasks, name, .. } = &self.survey;
+    async fn write_list(&self, driver: &mut Driver, others: &[String]) -> Result<(), Error> {
+        let used = driver.submitter.tasks();
+        let Self { tasks, name, .. } = self;
         let ids = used
             .iter()
             .map(|task| task.as_ref().map_or("", |task| &task.id));
-        let earlier = earlier.iter().flatten().map(String::as_str);
-        let ids = plan::list_after(ids.collect(), earlier.collect());
+        let ids: Vec<_> = ids.chain(others.iter().map(String::as_str)).collect();
         let last = used.iter().flatten().next_back();
         let last = last.and_then(|task| task.target.entry());
         let keep = Duration::from_millis(tasks.terms.limits.stay_ms());

@@ -24,7 +24,6 @@ mod submitter;
 mod survey;
 
 pub use feed::Feed;
-pub use job::Job;
 pub use plan::{JobPlan, Resume};
 pub use results::{Map, MapProgress};
 pub use submitter::Batching;

@@ -89,7 +89,9 @@ pub(super) struct Planned {
     pub(super) inputs: Vec<InputPlan>,
     /// The values of [`Recipe::input`] for the inputs.
     pub(super) keys: BTreeSet<String>,
-    /// Whether tasks for other inputs are unfinished.
+    /// The ids of the tasks for other inputs.
+    pub(super) others: Vec<String>,
+    /// Whether one of these tasks is unfinished.
     pub(super) has_others: bool,
     /// The tasks to remove before the first push.
     pub(super) obsolete: Vec<Queued>,
@@ -106,7 +108,11 @@ pub(super) fn plan(
     if run.resume != Resume::KeepDone {
         run.check_successes(name, &previous)?;
     }
-    let mut by_key: BTreeMap<_, _> = previous
+    let wanted: BTreeSet<_> = keys.iter().collect();
+    let (used, others): (Vec<_>, Vec<_>) = previous
+        .into_iter()
+        .partition(|task| wanted.contains(&task.recipe.input));
+    let mut by_key: BTreeMap<_, _> = used
         .into_iter()
         .map(|task| (task.recipe.input.clone(), task))
         .collect();
@@ -115,8 +121,9 @@ pub(super) fn plan(
         planned.add(run, key, by_key.remove(key));
     }
     // The tasks of other inputs stay, so that a trial with a few inputs loses nothing.
-    planned.summary.unused = by_key.len() as u64;
-    planned.has_others = by_key.values().any(|task| !task.state.is_finished());
+    planned.summary.unused = others.len() as u64;
+    planned.has_others = others.iter().any(|task| !task.state.is_finished());
+    planned.others = others.into_iter().map(|task| task.queued.id).collect();
     Ok(planned)
 }
 
@@ -131,14 +138,6 @@ pub(super) fn collect(ids: &[String], previous: Vec<PreviousTask>) -> Planned {
         planned.keep(by_id.remove(id), None);
     }
     planned
-}
-
-/// Returns the ids that the list of a job has after a run with these ids. A run with only some of
-/// the earlier tasks changes nothing.
-pub(super) fn list_after<'a>(run: Vec<&'a str>, earlier: Vec<&'a str>) -> Vec<&'a str> {
-    let known: BTreeSet<_> = earlier.iter().collect();
-    let is_trial = run.len() < earlier.len() && run.iter().all(|id| known.contains(id));
-    if is_trial { earlier } else { run }
 }
 
 impl JobRun {
@@ -196,7 +195,11 @@ impl Planned {
             program: run.program,
         });
         match previous {
-            Some(task) if run.keeps(&task) => return self.keep(Some(task), recipe),
+            Some(task) if run.keeps(&task) => {
+                // A success with other files may lack an output, although nothing is lost.
+                let recipe = recipe.filter(|_| task.changed_files.is_empty());
+                return self.keep(Some(task), recipe);
+            }
             _ if !run.is_own => return self.keep(None, None),
             Some(task) => {
                 self.summary.repeated += 1;
@@ -227,13 +230,6 @@ impl Planned {
             recipe,
             retention: task.retention,
         });
-    }
-}
-
-impl JobPlan {
-    /// Returns the number of inputs that this run pushes.
-    pub fn pushed(&self) -> u64 {
-        self.new + self.repeated
     }
 }
 

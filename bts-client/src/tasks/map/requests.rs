@@ -1,9 +1,7 @@
 //! The I/O for one task of a map or a job. `tasks` has the terms of the map, and no timeout.
 
 use bts_core::message::FoundVersion;
-use data_encoding::HEXLOWER;
 use futures_util::TryStreamExt;
-use sha2::{Digest, Sha256};
 
 use super::results::{News, removed};
 use super::submitter::{Destination, Queued, Report};
@@ -25,13 +23,9 @@ use crate::tasks::store::files::{Files, Scanned};
 use crate::tasks::store::{Queue, Stored, charges, is_interrupted, is_temporary};
 use crate::tuple::Field;
 
-/// The id of a task of a job ends with this many bytes of a hash, in hexadecimal.
-const ID_HASH_BYTES: usize = 8;
-
 /// Returns the id of the task for this [input](crate::tasks::record::Recipe::input) of a job.
 pub(super) fn id_in_job(name: &str, input: &str) -> String {
-    let hash = HEXLOWER.encode(&Sha256::digest(input)[..ID_HASH_BYTES]);
-    format!("{name}:{hash}")
+    format!("{name}:{input:.16}")
 }
 
 /// Returns why the outputs for this destination could not be saved, as far as that is known before
@@ -160,8 +154,17 @@ pub(super) async fn collect(
                 task = finished.id(),
                 "a result of the job is lost, or its files were saved elsewhere: {failed}"
             );
-            let result = Err(failed);
-            Report::Lost(Ended { result, ..ended })
+            // The success must stay unless a new task can replace it.
+            match queue.check_files(vec![destination.input.clone()]).await {
+                Err(error) => Report::Whole(failure(failure_of_push(error)?)),
+                Ok(()) => match obstacle(queue, destination.clone()).await? {
+                    Some(failed) => Report::Whole(failure(failed)),
+                    None => Report::Lost(Ended {
+                        result: Err(failed),
+                        ..ended
+                    }),
+                },
+            }
         }
         (_, result) if is_saved => Report::Saved(Ended { result, ..ended }),
         (_, result) => Report::Whole(Ended { result, ..ended }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::template::Origin;
-use data_encoding::BASE64_NOPAD;
+use data_encoding::HEXLOWER;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
@@ -35,13 +35,16 @@ const READ_AT_ONCE: usize = 8;
 const INPUT_HASH_BYTES: usize = 16;
 
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct Job {
     /// Has the terms of the job.
     pub(super) tasks: Tasks<Field, Field>,
     pub(super) name: String,
     /// The client that has begun the job.
     pub(super) submitter: PublicKey,
 }
+
+/// The input of a task, with its files.
+type StoredInput = (Field, Option<Manifest>);
 
 /// A task of an earlier run, whose files have not been compared yet.
 struct ListedTask {
@@ -51,11 +54,11 @@ struct ListedTask {
     input: Field,
 }
 
-impl Survey {
+impl Job {
     pub(super) fn new(mut tasks: Tasks<Field, Field>, name: &str) -> Result<Self, Error> {
         let invalid = Error::invalid("job");
         let (submitter, name) = tasks.queue.resolve("job", name)?;
-        let some_id = id_in_job(name, "");
+        let some_id = id_in_job(name, &"0".repeat(2 * INPUT_HASH_BYTES));
         check_id(name).and(check_id(&some_id)).map_err(&invalid)?;
         if tasks.heartbeat.is_some() || tasks.terms.limits.keep_ms == Some(0) {
             return Err(invalid("its tasks and their results must stay".into()));
@@ -74,11 +77,16 @@ impl Survey {
         self.submitter == self.tasks.queue.me()
     }
 
-    /// Fails if the names of two inputs overlap.
-    pub(super) async fn check_names(&self, values: &[Field]) -> Result<(), Error> {
+    /// Fails if an output of this run overlaps another name, also one of the other tasks.
+    async fn check_names(&self, values: &[Field], others: Vec<StoredInput>) -> Result<(), Error> {
         let values = values.to_vec();
         let check = move |files: &Files| {
             let mut overlaps = files.overlaps()?;
+            for (input, manifest) in &others {
+                let returns = manifest.as_ref().map_or(&[][..], |list| &list.returns);
+                // Overlaps among earlier runs do not concern this run.
+                let _ = overlaps.add_stored(input, None, returns);
+            }
             if files.has_outputs() || files.has_inputs() {
                 let mut names = files.results_directory().map(|_| Names::default());
                 for value in &values {
@@ -108,12 +116,14 @@ impl Survey {
         let keys = self.keys_of(values);
         let by_key: BTreeMap<_, _> = keys.iter().zip(values).collect();
         let compared = stream::iter(listed).map(async |mut task| {
-            if let Some(value) = by_key.get(&task.previous.recipe.input) {
-                Box::pin(self.compare_files(&mut task, value)).await?;
-            }
-            Ok::<_, Error>(task.previous)
+            let value = by_key.get(&task.previous.recipe.input).copied();
+            let stored = Box::pin(self.compare_files(&mut task, value)).await?;
+            let has_outputs = value.is_none() && task.previous.state <= TaskState::Done;
+            Ok::<_, Error>((task.previous, stored.filter(|_| has_outputs)))
         });
-        let previous = compared.buffered(READ_AT_ONCE).try_collect().await?;
+        let (previous, others): (_, Vec<_>) = compared.buffered(READ_AT_ONCE).try_collect().await?;
+        self.check_names(values, others.into_iter().flatten().collect())
+            .await?;
         let run = self.run(resume).await?;
         let planned = plan::plan(name, run, &keys, previous).map_err(Error::JobConflict)?;
         let pushed = values.iter().zip(&planned.inputs);
@@ -162,13 +172,24 @@ impl Survey {
         }
     }
 
-    /// Compares the files of a task with those that its input has on this host.
-    async fn compare_files(&self, task: &mut ListedTask, value: &Field) -> Result<(), Error> {
-        let queue = &self.tasks.queue.without_timeout();
+    /// Compares the files of a task with those that its input has on this host. `value` is the
+    /// input, if it is in this run. Returns the stored input if the task or this run has files.
+    async fn compare_files(
+        &self,
+        task: &mut ListedTask,
+        value: Option<&Field>,
+    ) -> Result<Option<StoredInput>, Error> {
+        let mut queue = self.tasks.queue.without_timeout();
         if task.form != Form::Files && queue.files.form() != Form::Files {
-            return Ok(());
+            return Ok(None);
         }
-        let (_, then) = task.read(queue).await?;
+        let (input, mut then) = task.read(&queue).await?;
+        // The own files of an input that is not in this run need not exist any more.
+        if let (None, Some(then)) = (value, &mut then) {
+            queue = queue.with_files(queue.files.only_shared());
+            then.files.retain(|_, file| file.is_shared);
+        }
+        let value = value.unwrap_or(&input);
         let returns = queue.files.returns(value)?;
         task.previous.retention = self.retention(saves_all(&queue.files, &returns, &then));
         task.previous.changed_files = match queue.sendable(value, task.is_checked()).await {
@@ -178,7 +199,7 @@ impl Survey {
             }
             Err(error) => return Err(error),
         };
-        Ok(())
+        Ok(Some((input, then)))
     }
 
     /// Returns all inputs, those of the latest run first, and the plan that only collects them.
@@ -186,7 +207,7 @@ impl Survey {
         let Self { tasks, name, .. } = self;
         let (ids, mut listed) = self.list().await?;
         listed.retain(|task| task.is_checked() || !tasks.is_only_checked);
-        let Some(mut ids) = ids.filter(|ids| ids.is_empty() || !listed.is_empty()) else {
+        let Some(ids) = ids.filter(|ids| ids.is_empty() || !listed.is_empty()) else {
             let submitter = tasks.queue.name_of(self.submitter);
             return Err(Error::invalid("job")(if listed.is_empty() {
                 format!(
@@ -202,9 +223,6 @@ impl Survey {
             .iter()
             .map(|task| (&task.previous.queued.id, task))
             .collect();
-        let latest: BTreeSet<_> = ids.iter().cloned().collect();
-        let others = by_id.keys().copied().filter(|id| !latest.contains(*id));
-        ids.extend(others.cloned());
         let queue = &tasks.queue.without_timeout();
         let read = async |index: usize| match by_id.get(&ids[index]) {
             Some(task) => task.read(queue).await,
@@ -244,7 +262,7 @@ impl Survey {
             let occurrence = occurrences.entry(input).or_default();
             *occurrence += 1;
             let all = (input, *occurrence, self.tasks.terms.is_line, &check);
-            BASE64_NOPAD.encode(&Sha256::digest(codec::encode(&all))[..INPUT_HASH_BYTES])
+            HEXLOWER.encode(&Sha256::digest(codec::encode(&all))[..INPUT_HASH_BYTES])
         };
         inputs.iter().map(Fingerprint::of).map(key_of).collect()
     }
@@ -316,11 +334,8 @@ impl ListedTask {
         })
     }
 
-    fn ordinary(
-        Stored {
-            version, mut task, ..
-        }: Stored,
-    ) -> Option<Self> {
+    fn ordinary(stored: Stored) -> Option<Self> {
+        let mut task = stored.task;
         let state = task.state();
         let recipe = task.terms.recipe.as_mut()?;
         if state == TaskState::Done {
@@ -328,7 +343,7 @@ impl ListedTask {
         }
         let queued = Queued {
             id: task.id,
-            target: Target::Ordinary(version.at(0)),
+            target: Target::Ordinary(stored.version.at(0)),
         };
         Self::new(queued, task.terms, state, task.input)
     }
@@ -347,7 +362,7 @@ impl ListedTask {
     }
 
     /// Returns its input with its files, or its id if these cannot be read.
-    async fn read(&self, queue: &Queue) -> Result<(Field, Option<Manifest>), Error> {
+    async fn read(&self, queue: &Queue) -> Result<StoredInput, Error> {
         let parcel = queue.input_of(&self.entry, self.form, &self.input).await;
         Ok(match if_usable(parcel)? {
             Some(parcel) => (parcel.value, parcel.manifest),

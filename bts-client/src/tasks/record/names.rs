@@ -203,7 +203,7 @@ impl Return {
     pub(crate) fn path(&self) -> Result<PathBuf, String> {
         if self.pattern.has_wildcard() {
             return Err(format!(
-                "{} would let workers choose names on this machine: name a directory, or use --results",
+                "{} would let workers choose names on this machine: name a directory, or use the option `results`",
                 self.pattern
             ));
         }

@@ -20,8 +20,8 @@ use crate::tuple::Field;
 
 /// Maximum number of files that a task brings, and that it returns.
 pub(crate) const FILES_MAX: usize = 1000;
-/// An empty directory travels as a file with this hash, which no bytes have. So recipes and
-/// receipts cover it too.
+/// An empty directory travels as a file with this hash, which no bytes have. So receipts cover
+/// it too.
 pub(crate) const EMPTY_DIRECTORY: [u8; 32] = [0; 32];
 
 #[derive(Clone, Debug, PartialEq)]
@@ -114,7 +114,7 @@ impl Packed {
         self.sha256 == EMPTY_DIRECTORY
     }
 
-    /// Returns what counts for a recipe. A changed time alone repeats nothing.
+    /// Returns what a resume compares, which excludes the time of the file.
     pub(crate) fn version(&self) -> ([u8; 32], bool) {
         (self.sha256, self.is_executable)
     }

@@ -32,17 +32,8 @@ pub(crate) struct Names {
 }
 
 /// Works like [`Found::ended`], but uses a directory if the handle has any. The default of its name
-/// is the id of the task.
-pub(crate) async fn ended(
-    queue: &Queue,
-    finished: &Found,
-    name: Option<&str>,
-) -> Result<Option<Ended<Field>>, Error> {
-    Ok(collect(queue, finished, name).await?.0)
-}
-
-/// Works like [`ended`], and also returns whether the files of the task are saved: the wanted ones
-/// of a success, or all that a failure has left.
+/// is the id of the task. Also returns whether the files of the task are saved: the wanted ones of
+/// a success, or all that a failure has left.
 pub(crate) async fn collect(
     queue: &Queue,
     finished: &Found,

@@ -239,6 +239,13 @@ impl Files {
         self.directory.join(name)
     }
 
+    /// Returns the settings that send only the files whose names have no placeholder.
+    pub(crate) fn only_shared(&self) -> Self {
+        let mut shared = self.clone();
+        shared.sent.retain(TextTemplate::is_fixed);
+        shared
+    }
+
     pub(crate) fn with_saving(&self, saving: Saving) -> Self {
         Self {
             saving,
@@ -253,7 +260,7 @@ impl Files {
             return Ok(self.with_saving(Saving::AsPushed));
         }
         if !is_own && self.results.is_none() && !self.has_fixed_returns() {
-            let why = "the inputs of another client cannot replace {}: use --results";
+            let why = "the inputs of another client cannot replace {}: use the option `results`";
             return Err(Error::invalid("name of a file")(why.into()));
         }
         Ok(self.clone())

@@ -1,5 +1,5 @@
-//! The list of a job: the ids of the tasks of its latest run, in the order of its inputs. With it,
-//! the name of a job suffices to collect the results.
+//! The list of a job: the ids of its tasks, beginning with those of its latest run. With it, the
+//! name of a job suffices to collect the results.
 //!
 //! A run removes the older list before its first push, and writes its own after the last, so that
 //! nobody takes an interrupted submission for a complete job.

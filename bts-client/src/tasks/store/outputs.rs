@@ -81,7 +81,9 @@ pub(crate) enum Unsaved {
 /// What has the name of an output, and has to stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Conflict {
-    #[error("BTS has not saved it, or it has changed since: move it away, or use --overwrite")]
+    #[error(
+        "BTS has not saved it, or it has changed since: move it away, or use the option `overwrite`"
+    )]
     Changed,
     #[error(
         "it is a directory that BTS has not saved: move it away, or give the output another name"

@@ -159,7 +159,7 @@ impl Overlaps {
                 if let Some(other) = self.outputs.find(path) {
                     let tasks = [other, &output].map(|named| named.task.as_deref().unwrap_or(""));
                     return Err(invalid(format!(
-                        "the tasks {} and {} would both return {:?}: put {{}} into the name and give each input once, or use --results",
+                        "the tasks {} and {} would both return {:?}: put {{}} into the name and give each input once, or use the option `results`",
                         tasks[0], tasks[1], output.name
                     )));
                 }
@@ -181,8 +181,8 @@ impl Overlaps {
 
     fn overlap_with_input(&self, output: &Named, input: &Named) -> Error {
         let remedy = match self.files.results_directory() {
-            Some(_) => "give --results another directory",
-            None => "give the output another name, or use --results",
+            Some(_) => "give the results another directory",
+            None => "give the output another name, or use the option `results`",
         };
         invalid(format!(
             "the output {:?} overlaps {:?}, which the command uses: {remedy}",

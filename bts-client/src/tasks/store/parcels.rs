@@ -97,7 +97,7 @@ impl Queue {
         let chosen = self.space.chosen_size_limit;
         if let Some(limit) = chosen.filter(|limit| bytes > *limit) {
             return Err(Unusable::Defect(format!(
-                "the files of the task have {bytes} bytes, but the size limit of this client is {limit}: raise --size-limit"
+                "the files of the task have {bytes} bytes, but the size limit of this client is {limit}: raise the size limit"
             )));
         }
         let surely_allowed = match way {

@@ -28,8 +28,6 @@ pub(super) struct Sighting {
     /// When this process first saw the stamp. The stamp's own times are from another clock.
     first_at: Instant,
     read_at: Instant,
-    /// Whether each later change gives the file another stamp.
-    is_settled: bool,
 }
 
 impl Stamp {
@@ -62,14 +60,15 @@ impl Sighting {
             stamp,
             first_at,
             read_at: now,
-            is_settled: now - first_at > TIME_RESOLUTION,
         }
     }
 
     /// Returns whether the reading has seen all changes before `since`, if the file now has this
     /// stamp.
     pub(super) fn is_current(&self, stamp: Stamp, since: Instant) -> bool {
-        self.stamp == stamp && (self.is_settled || self.read_at > since)
+        // After this time, each change gives the file another stamp.
+        let is_settled = self.read_at - self.first_at > TIME_RESOLUTION;
+        self.stamp == stamp && (is_settled || self.read_at > since)
     }
 }
 

@@ -73,7 +73,7 @@ impl Queue {
         }
         if !is_own && !files.has_fixed_returns() {
             // Not even a trusted client may choose which file is written.
-            let why = "another client has written its input, which therefore cannot replace {}: give the whole name, or use --results";
+            let why = "another client has written its input, which therefore cannot replace {}: give the whole name, or use the option `results`";
             return Err(Unusable::Defect(why.into()));
         }
         let check = move |files: &Files| {

@@ -150,7 +150,7 @@ async fn refused_job_changes_nothing() -> Tested {
     assert!(message.contains("the command changed") && message.contains("Resume::KeepDone"));
     assert_eq!(listed(&tasks).await?, 2);
     assert_eq!(tasks.list(TaskState::Failed).count().await, 1);
-    assert_eq!(tasks.collect_job("night").await?.inputs().len(), 2);
+    assert_eq!(tasks.collect_job("night").await?.0.len(), 2);
     Ok(())
 }
 
