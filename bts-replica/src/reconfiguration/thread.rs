@@ -396,10 +396,14 @@ impl ReconfigurerThread {
     /// failure to the monitor. This is for votes and decided states, which a replica cannot do
     /// without.
     fn retry<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
+        let mut has_failed = false;
         while !self.instructions.is_closed() {
             match access() {
                 Ok(done) => {
-                    self.monitor.change_error.send_replace(None);
+                    // An archive may still not fit, although a deletion or a read has succeeded.
+                    if has_failed {
+                        self.monitor.change_error.send_replace(None);
+                    }
                     return Ok(done);
                 }
                 Err(error) => {
@@ -407,6 +411,7 @@ impl ReconfigurerThread {
                         "cannot continue the change of the configuration, and will retry: {error}"
                     );
                     self.monitor.change_error.send_replace(Some(error));
+                    has_failed = true;
                 }
             }
             std::thread::sleep(RETRY_INTERVAL);
@@ -415,6 +420,9 @@ impl ReconfigurerThread {
     }
 
     fn instruct(&self, instruction: Instruction) -> Result<(), Shutdown> {
+        if matches!(instruction, Instruction::Serve) {
+            self.monitor.change_error.send_replace(None);
+        }
         self.instructions.send(instruction).map_err(|_| Shutdown)
     }
 
