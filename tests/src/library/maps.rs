@@ -157,9 +157,10 @@ async fn job(lab: &Arc<Lab>) {
             let map = run_job(&program, &queue, &numbers).await?;
             // Only the name leads to the results, unless the quota had no room for the list.
             let collecting = program.lab.rng().chance(500);
-            let map = match collecting {
-                true => queue.collect_job(JOB).await.map_or(map, |(_, map)| map),
-                false => map,
+            let map = if collecting {
+                queue.collect_job(JOB).await.map_or(map, |(_, map)| map)
+            } else {
+                map
             };
             read(&program, map, &numbers).await?;
             let mut done = numbers.clone();
