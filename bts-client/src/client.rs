@@ -209,8 +209,6 @@ impl Client {
             return Ok(client);
         }
         bts_link::check_forwards().map_err(Error::Config)?;
-        // Otherwise processes that were forked from the same parent could choose the same session.
-        rand::rng().reseed().map_err(cannot_start)?;
         let thread = Process::current().threads.assign().map_err(cannot_start)?;
         let (client, driving) = {
             let _within = thread.runtime.enter();

@@ -142,12 +142,9 @@ pub(crate) fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
     }
 }
 
-/// Returns a new cryptographically secure generator.
+/// Returns a new cryptographically secure generator with a seed from the operating system.
 pub(crate) fn rng() -> StdRng {
-    match simulated() {
-        None => StdRng::from_rng(&mut rand::rng()),
-        Some(host) => StdRng::from_seed(host.seed()),
-    }
+    StdRng::from_seed(simulated().map_or_else(bts_link::random, |host| host.seed()))
 }
 
 /// Returns a cryptographically secure random value.
@@ -156,7 +153,7 @@ where
     StandardUniform: Distribution<T>,
 {
     match simulated() {
-        None => rand::random(),
+        None => bts_link::random(),
         Some(_) => rng().random(),
     }
 }

@@ -20,12 +20,8 @@ impl ScratchDirectory {
     /// such names.
     pub(crate) fn create(parent: &Path, prefix: &str) -> io::Result<Self> {
         remove_abandoned(parent, prefix);
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(prefix);
-        #[cfg(unix)]
-        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
         loop {
-            let directory = builder.tempdir_in(parent)?;
+            let directory = bts_link::private::temporary_dir(parent, prefix)?;
             let opened = File::open(directory.path()).ok();
             let lock = opened.filter(|opened| opened.lock().is_ok());
             // Until now, another process could take it for abandoned.

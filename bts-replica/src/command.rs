@@ -160,7 +160,7 @@ fn prepare(
     };
     match purpose {
         Purpose::Repair => {
-            prepare_for(Preparation::Repair(DiskId(rand::random())))?;
+            prepare_for(Preparation::Repair(DiskId(bts_link::random())))?;
             let name = &settings.identity.identity().name;
             println!("prepared {shown}: start the replica, and run `bts admin repair {name}`");
         }

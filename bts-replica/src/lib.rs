@@ -34,6 +34,8 @@ mod event_log;
 mod files;
 mod handshake;
 mod host;
+#[doc(hidden)]
+pub mod http;
 mod inbox;
 mod liar;
 mod log;

@@ -30,7 +30,7 @@ pub(crate) struct Pauses {
 impl Pauses {
     /// See [`PauseWitness::follow`].
     pub(crate) fn follow(&mut self, reconfigurer: &Reconfigurer) {
-        let new = || PauseWitness::new(reconfigurer, rand::random(), Time::ZERO);
+        let new = || PauseWitness::new(reconfigurer, bts_link::random(), Time::ZERO);
         let (witness, _) = self.witness.get_or_insert_with(|| (new(), Instant::now()));
         witness.follow(reconfigurer);
         if let Some(cause) = reconfigurer.pause_cause() {

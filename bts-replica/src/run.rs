@@ -438,8 +438,8 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
             store: Box::new(MemoryStore::default()),
             log: None,
             wal: ReportedWal {
-                history: WalHistory::new(Incarnation(rand::random())),
-                run: RunId(rand::random()),
+                history: WalHistory::new(Incarnation(bts_link::random())),
+                run: RunId(bts_link::random()),
             },
             peers: Peers::new(),
             is_accepted: false,

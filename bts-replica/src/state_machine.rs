@@ -140,7 +140,7 @@ impl<F> MachineFactory<F> {
         let Self { options, make } = self;
         // Absence checks are lost in a restart. A new run number ensures that an earlier check is
         // not mistaken for a new one.
-        options.run = rand::random();
+        options.run = bts_link::random();
         let (mut made, mut last) = (None, Lsn(0));
         let began = Instant::now();
         let count = store.replay(&mut |log| {
@@ -174,7 +174,7 @@ pub(crate) fn options(settings: &Settings) -> Options {
             .expect("only a replica of the configuration runs"),
         configuration: settings.cluster.configuration().clone(),
         key: settings.identity.signing_key().clone(),
-        run: rand::random(),
+        run: bts_link::random(),
         started_at: Span::from_millis(
             SystemTime::UNIX_EPOCH
                 .elapsed()

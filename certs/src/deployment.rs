@@ -148,7 +148,7 @@ pub fn create_deployment(
     let mut replicas = Vec::new();
     let mut policy = Policy::default();
     founders.add_to(&mut replicas, &mut policy)?;
-    let id = ClusterId(rand::random());
+    let id = ClusterId(bts_link::random());
     let cluster = Cluster::new(id, plan.faults, &replicas, &policy)?;
     files.push((
         settings_path(dir, CLUSTER),

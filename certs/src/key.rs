@@ -19,7 +19,7 @@ pub struct PrivateKey(pub SigningKey);
 
 impl PrivateKey {
     pub fn generate() -> Self {
-        Self(SigningKey::from_bytes(&rand::random()))
+        Self(SigningKey::from_bytes(&bts_link::random()))
     }
 
     /// Reads a key in PKCS #8. Returns `None` if the text is no Ed25519 key.

@@ -266,7 +266,7 @@ impl Environment {
 
 fn start_cluster(options: &Bench, context: &Context) -> Result<(Processes, TempDir), BenchError> {
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let directory = TempDir::with_prefix_in("bts-bench-", &parent).map_err(|error| {
+    let directory = bts_link::private::temporary_dir(&parent, "bts-bench-").map_err(|error| {
         let why = format!("cannot create a directory in {}: {error}", parent.display());
         BenchError::usage(why)
     })?;

@@ -71,7 +71,7 @@ pub fn durable(replicas: u32, clients: &[&str], operators: &[&str]) -> io::Resul
 
 /// Creates a CA, certificates and settings in a temporary directory.
 pub fn create_files(plan: &DeploymentPlan) -> Result<TempDir, ClusterError> {
-    let directory = tempfile::tempdir()?;
+    let directory = bts_link::private::temporary_dir(&std::env::temp_dir(), "bts-cluster-")?;
     create_deployment(directory.path(), plan, Existing::Keep)?;
     Ok(directory)
 }

@@ -1,6 +1,6 @@
 //! An *embedded* cluster: it runs inside this process, with one thread per replica.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
@@ -82,7 +82,7 @@ impl Cluster {
         replicas: u32,
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
     ) -> Result<Self, ClusterError> {
-        fs::create_dir_all(directory)?;
+        bts_link::durable::create_dir_all(directory, bts_link::durable::Visibility::Secret)?;
         let mut options = File::options();
         options.write(true).create(true).truncate(false);
         let lock = options.open(directory.join("lock"))?;

@@ -1,5 +1,6 @@
 """The blocking client."""
 
+import asyncio
 import concurrent.futures
 import multiprocessing
 import signal
@@ -171,6 +172,23 @@ def test_multiprocessing(method, space, name):
     with multiprocessing.get_context(method).Pool(1) as pool:
         assert pool.apply(write_from_child, [name]).author == "alice"
     assert space.take("child")
+
+
+def test_forked_children_draw_different_nonces(config, space, name):
+    key = space.create_sealing_key(["open", "secret"])
+    space.sealed(key).out("parent", "secret")
+
+    def child():
+        with asyncio.run(asyncio.to_thread(bts.connect, config)) as client:
+            own = client.space(name)
+            own.sealed(own.load_sealing_key("alice")).out("child", "secret")
+
+    for _ in range(2):
+        process = multiprocessing.get_context("fork").Process(target=child)
+        process.start()
+        process.join()
+    with bts.connect(Path(config).with_name("producer.toml")) as stranger:
+        assert len({it[-1] for it in stranger.space(name).rd_all("child", ..., bytes)}) == 2
 
 
 def test_client_of_the_parent_is_refused_after_a_fork(space):

@@ -32,7 +32,7 @@ impl Files {
         if let Err(error) = check_cluster(hello, self.history().settings.cluster.id()) {
             return link.closer.close(&error.to_string());
         }
-        let session = Session(rand::random());
+        let session = Session(bts_link::random());
         let _guard = match self.connections.begin_session(ClientId { key, session }) {
             Ok(guard) => guard,
             Err(too_many) => return link.closer.close(&too_many.to_string()),

@@ -1,39 +1,23 @@
-//! The HTTP server. Its callers are not authenticated, so it limits the connections, memory and
-//! time that they can use.
+//! The HTTP server for metrics and health checks. All its callers are [anonymous](crate::http).
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
 use prometheus_client::encoding::text;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Monitor;
 use super::status::State;
 use crate::run_error::RunError;
 
-/// Maximum number of connections. A new connection above this limit replaces the oldest, so idle
-/// connections cannot keep a health check out.
 const CONNECTIONS_MAX: usize = 64;
-/// Maximum age of a connection. Each one serves a single request.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum length of a request's first line and headers.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// Pause after each new connection. It limits the CPU time that a flood of requests can use.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
-
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A server that runs until this is dropped.
@@ -65,7 +49,7 @@ fn start(address: SocketAddr, routes: Router) -> io::Result<Server> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_all().build()?.block_on(async {
             tokio::select! {
-                () = accept(TcpListener::from_std(listener)?, routes) => {}
+                never = crate::http::serve(TcpListener::from_std(listener)?, routes, CONNECTIONS_MAX) => match never {},
                 () = stopped => {}
             }
             io::Result::Ok(())
@@ -75,27 +59,6 @@ fn start(address: SocketAddr, routes: Router) -> io::Result<Server> {
     let log = move |error| tracing::error!("cannot serve HTTP on {address}: {error}");
     let thread = thread.spawn(move || run().unwrap_or_else(log))?;
     Ok(Server(Some((stop, thread))))
-}
-
-async fn accept(listener: TcpListener, routes: Router) {
-    let mut http = http1::Builder::new();
-    http.keep_alive(false).max_buf_size(REQUEST_BYTES_MAX);
-    let mut open = VecDeque::<tokio::task::JoinHandle<_>>::new();
-    loop {
-        // An error concerns only one connection, or is a temporary lack of file descriptors.
-        if let Ok((stream, _)) = listener.accept().await {
-            open.retain(|task| !task.is_finished());
-            if open.len() >= CONNECTIONS_MAX
-                && let Some(oldest) = open.pop_front()
-            {
-                oldest.abort();
-            }
-            let service = TowerToHyperService::new(routes.clone());
-            let connection = http.serve_connection(TokioIo::new(stream), service);
-            open.push_back(tokio::spawn(timeout(CONNECTION_TIMEOUT, connection)));
-        }
-        sleep(ACCEPT_PAUSE).await;
-    }
 }
 
 fn routes(monitor: &Monitor) -> Router {

@@ -167,7 +167,7 @@ pub(super) struct MetadataUpdate {
 
 impl SegmentId {
     pub(super) fn random(kind: Kind) -> Self {
-        let number = rand::random();
+        let number = bts_link::random();
         Self { kind, number }
     }
 

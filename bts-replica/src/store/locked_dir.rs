@@ -115,13 +115,14 @@ impl LockedDir {
     }
 
     /// Keeps other replicas out of a data directory. This lock is separate from that of a store,
-    /// because a replica has no open store during a change of the configuration. Writes nothing
-    /// into a directory that is not a data directory of this version.
+    /// because a replica has no open store during a change of the configuration. Also keeps
+    /// other users out. Changes no directory that is not a data directory of this version.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
         let exists = path.try_exists().map_err(io_error(path, "read"))?;
         if !exists || check_version(path)? == Contents::Nothing {
             return Err(StoreError::unfit(path, StartError::NoData));
         }
+        bts_link::private::restrict(path).map_err(io_error(path, "use"))?;
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
 
@@ -267,5 +268,19 @@ mod tests {
         let _of_child = locked.lock.try_clone().expect("a descriptor");
         drop(locked);
         LockedDir::lock(directory.path()).expect("it is free again");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn existing_data_directory_becomes_private() -> io::Result<()> {
+        use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
+        let directory = tempfile::tempdir()?;
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
+        let first_start = bts_core::reconfiguration::Preparation::FirstStart;
+        bts_link::data_dir::prepare(directory.path(), first_start)?;
+        LockedDir::for_process(directory.path()).expect("it is free");
+        assert_eq!(fs::metadata(directory.path())?.mode() & 0o777, 0o700);
+        Ok(())
     }
 }

@@ -319,14 +319,14 @@ fn read_changes(
 pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), StoreError> {
     let failed = |doing| wal_dir.error(UNFINISHED, doing);
     let changes = MetadataUpdate {
-        identity: Some((identity.clone(), Incarnation(rand::random()))),
+        identity: Some((identity.clone(), Incarnation(bts_link::random()))),
         complete_files: Some(Vec::new()),
         peers: Some(Peers::new()),
         runs: Some(Vec::new()),
         witnessed: Some(Vec::new()),
         ..MetadataUpdate::default()
     };
-    let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));
+    let (salt, file) = (bts_link::random(), SegmentId::random(Kind::Segment));
     let mut frame = vec![0; FRAME_HEADER_BYTES];
     compression::pack(&[], &mut frame);
     frame.extend(codec::encode(&changes));

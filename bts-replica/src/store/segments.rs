@@ -323,7 +323,7 @@ impl Segments {
         if !is_recycled {
             return dir.remove(name).map_err(self.wal_dir.error(name, "remove"));
         }
-        let recycled = format!("{RECYCLED_PREFIX}{:016x}", rand::random::<u64>());
+        let recycled = format!("{RECYCLED_PREFIX}{:016x}", bts_link::random::<u64>());
         let renamed = dir.rename(name, &recycled);
         renamed.map_err(self.wal_dir.error(name, "rename"))?;
         self.recycled.push(recycled);

@@ -10,6 +10,8 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
+use crate::private;
+
 /// The treatment of files that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
@@ -104,7 +106,8 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a directory and its missing ancestors, unless it exists.
+/// Creates a directory and its missing ancestors, unless it exists. Fails if another user
+/// [controls its path](private::check_path).
 pub fn create_dir_all(dir: &Path, visibility: Visibility) -> io::Result<()> {
     let is_missing = |path: &&Path| *path != Path::new("") && !path.is_dir();
     let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
@@ -113,7 +116,14 @@ pub fn create_dir_all(dir: &Path, visibility: Visibility) -> io::Result<()> {
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     }
+    let check = match visibility {
+        Visibility::Secret => private::check_secret_path,
+        Visibility::Public => private::check_path,
+    };
+    check(missing.last().map_or(dir, |first| directory_of(first)))?;
     builder.recursive(true).create(dir)?;
+    // Another user may have been faster.
+    check(dir)?;
     missing.into_iter().map(directory_of).try_for_each(sync)
 }
 
@@ -200,5 +210,34 @@ mod tests {
         assert_eq!(fs::read(dir.path().join("version"))?, b"1");
         assert!(!temporary.exists());
         Ok(())
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn name_of_a_stranger_in_a_shared_directory_is_refused() -> io::Result<()> {
+        use std::fs::Permissions;
+        use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+
+        let shared = tempfile::tempdir()?;
+        let path = |name| shared.path().join(name);
+        fs::create_dir(path("taken"))?;
+        fs::create_dir(path("own"))?;
+        symlink("own", path("trap"))?;
+        symlink("trap", path("link"))?;
+        // Only root can give a file away.
+        if lchown(path("taken"), Some(65534), None).is_err() {
+            return Ok(());
+        }
+        lchown(path("trap"), Some(65534), None)?;
+        let create = |name| create_dir_all(&path(name), Visibility::Secret);
+        create("taken/service")?;
+        fs::set_permissions(shared.path(), Permissions::from_mode(0o2775))?;
+        create_dir_all(&path("taken/results"), Visibility::Public)?;
+        for name in ["taken", "taken/below", "trap", "trap/", "link/below"] {
+            let error = create(name).expect_err(name);
+            assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{name}");
+        }
+        assert!(!path("own/below").exists());
+        create("own/below")
     }
 }

@@ -22,10 +22,15 @@ mod local;
 pub mod memory;
 mod poller;
 mod printable;
+pub mod private;
 pub mod toml_file;
 pub mod traces;
 mod transport;
 pub mod xdg;
+
+use rand::distr::{Distribution, StandardUniform};
+use rand::rngs::{StdRng, SysRng};
+use rand::{RngExt, SeedableRng};
 
 pub use files::{Download, Exchange, FileLink, PendingReply, ask_all};
 pub use identity::authority::{
@@ -45,3 +50,18 @@ pub use transport::members::Members;
 pub use transport::outbox::{FrameWriter, SendError};
 pub use transport::route::{Route, check_forwards};
 pub use transport::tls::{TlsError, client_config, server_config};
+
+/// Returns a value from the random number generator of the operating system. A generator in the
+/// process would repeat its values in all children of a fork.
+///
+/// # Panics
+///
+/// Panics if the operating system has no generator.
+pub fn random<T>() -> T
+where
+    StandardUniform: Distribution<T>,
+{
+    // One system call also suffices for an array.
+    let seeded = StdRng::try_from_rng(&mut SysRng);
+    seeded.expect("the system has random numbers").random()
+}

@@ -515,7 +515,7 @@ impl Args {
 
     /// Returns the global options that `bench` needs. Without `--space`, it uses a new space.
     pub(crate) fn bench_context(&self) -> Result<bts_bench::Context, Failure> {
-        let new = || format!("bench-{:08x}", rand::random::<u32>());
+        let new = || format!("bench-{:08x}", bts_link::random::<u32>());
         let name = self.space.clone().unwrap_or_else(new);
         let space = SpaceName::new(&name).map_err(|error| Failure::new(Exit::Usage, error))?;
         Ok(bts_bench::Context {

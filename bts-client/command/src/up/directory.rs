@@ -36,14 +36,10 @@ impl Directory {
     /// Opens the directory. If it is missing or empty, creates a cluster in it.
     pub(super) fn open(given: &Path) -> Result<Self, Failure> {
         let failed = |why: &dyn std::fmt::Display| Failure::cannot("use", given, why);
-        let path = fs::canonicalize(given)
-            .or_else(|_| std::path::absolute(given))
-            .map_err(|error| failed(&error))?;
-        let is_new = match fs::read_dir(&path) {
-            Ok(mut files) => files.next().is_none(),
-            Err(error) if error.kind() == ErrorKind::NotFound => true,
-            Err(error) => return Err(failed(&error)),
-        };
+        durable::create_dir_all(given, Visibility::Secret).map_err(|error| failed(&error))?;
+        let path = fs::canonicalize(given).map_err(|error| failed(&error))?;
+        let mut files = fs::read_dir(&path).map_err(|error| failed(&error))?;
+        let is_new = files.next().is_none();
         if is_new {
             create(&path).map_err(|error| failed(&error))?;
         }
@@ -92,7 +88,7 @@ pub(super) fn contains(settings: &Path) -> bool {
 /// Creates the files of a cluster. The lock file comes last, because it marks the directory as
 /// complete.
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
-    durable::create_dir_all(path, Visibility::Public)?;
+    bts_link::private::restrict(path)?;
     let clients = [&[USER, PRODUCER][..], &WORKERS].concat();
     let plan = bts_cluster::durable(REPLICAS, &clients, &[USER])?;
     create_deployment(path, &plan, Existing::Keep)?;

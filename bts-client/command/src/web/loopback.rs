@@ -1,31 +1,100 @@
-//! Ports and tokens for `bts console` and `bts serve`. Other users and web pages can reach
+//! Ports, sockets and tokens for `bts console` and `bts serve`. Other users and web pages can reach
 //! loopback, so both require a token.
 
-use std::net::Ipv4Addr;
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
+use axum::Router;
+use bts_replica::http;
 use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 
 use crate::exit::{Exit, Failure};
 
-/// Listens on this port, or on a free one. Also returns the URL. `server` names the server in
-/// errors.
-pub(crate) async fn listen(
-    server: &str,
-    port: Option<u16>,
-) -> Result<(TcpListener, String), Failure> {
-    let port = port.unwrap_or(0);
-    let failed = |error| {
-        let message = format!(
-            "{server} cannot listen on port {port}: {error}\nchoose another one with --port"
-        );
-        Failure::new(Exit::Usage, message)
-    };
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-        .await
-        .map_err(failed)?;
-    let url = format!("http://{}", listener.local_addr().map_err(failed)?);
-    Ok((listener, url))
+/// How often a server chooses another free port.
+const RETRIES: usize = 8;
+/// A pool may open this many connections before it sends a token on any.
+const ANONYMOUS_MAX: usize = 256;
+
+pub(crate) enum Listener {
+    /// Has the same port on 127.0.0.1 and on ::1, if the host has IPv6. The name `localhost` may
+    /// stand for either, so another user must get neither.
+    Tcp(TcpListener, Option<TcpListener>),
+    #[cfg(unix)]
+    Unix(tokio::net::UnixListener),
+}
+
+impl Listener {
+    /// Listens on this port, or on a free one. Also returns the port. `server` names the server in
+    /// errors.
+    pub(crate) async fn tcp(server: &str, port: Option<u16>) -> Result<(Self, u16), Failure> {
+        let mut bound = Self::bind_both(port.unwrap_or(0)).await;
+        // A port that is free for IPv4 may be in use for IPv6.
+        for _ in 0..RETRIES {
+            if bound.is_err() && port.is_none() {
+                bound = Self::bind_both(0).await;
+            }
+        }
+        bound.map_err(|error| {
+            let port = port.unwrap_or(0);
+            let message = format!(
+                "{server} cannot listen on port {port}: {error}\nchoose another one with --port"
+            );
+            Failure::new(Exit::Usage, message)
+        })
+    }
+
+    async fn bind_both(port: u16) -> io::Result<(Self, u16)> {
+        let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        let port = ipv4.local_addr()?.port();
+        match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => Err(error),
+            ipv6 => Ok((Self::Tcp(ipv4, ipv6.ok()), port)),
+        }
+    }
+
+    /// Listens on a Unix socket that only this user can reach. No other user may be able to take
+    /// the path, also after this process has ended. Replaces the socket of a server that has ended.
+    #[cfg(unix)]
+    pub(crate) fn unix(path: &Path) -> io::Result<Self> {
+        use std::fs;
+        use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+
+        use bts_link::durable::{self, Visibility};
+
+        let directory = durable::directory_of(path);
+        durable::create_dir_all(directory, Visibility::Secret)?;
+        bts_link::private::check_unshared(directory)?;
+        let is_socket = path
+            .symlink_metadata()
+            .is_ok_and(|found| found.file_type().is_socket());
+        let connected = std::os::unix::net::UnixStream::connect(path);
+        if is_socket && connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+            fs::remove_file(path)?;
+        }
+        let listener = tokio::net::UnixListener::bind(path)?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+        Ok(Self::Unix(listener))
+    }
+
+    #[cfg(not(unix))]
+    pub(crate) fn unix(_: &Path) -> io::Result<Self> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    pub(crate) async fn serve(self, routes: Router) -> Infallible {
+        match self {
+            Self::Tcp(ipv4, None) => http::serve(ipv4, routes, ANONYMOUS_MAX).await,
+            Self::Tcp(ipv4, Some(ipv6)) => tokio::select! {
+                never = http::serve(ipv4, routes.clone(), ANONYMOUS_MAX) => never,
+                never = http::serve(ipv6, routes, ANONYMOUS_MAX) => never,
+            },
+            #[cfg(unix)]
+            Self::Unix(listener) => http::serve(listener, routes, ANONYMOUS_MAX).await,
+        }
+    }
 }
 
 /// Compares in constant time.
@@ -34,5 +103,5 @@ pub(crate) fn is_token(given: &str, token: &str) -> bool {
 }
 
 pub(crate) fn random_text() -> String {
-    bts_link::hex(&rand::random::<[u8; 16]>())
+    bts_link::hex(&bts_link::random::<[u8; 16]>())
 }

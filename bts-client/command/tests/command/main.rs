@@ -8,6 +8,7 @@ mod backup;
 mod bench;
 mod command;
 mod frozen;
+mod host;
 mod job_edits;
 mod join;
 mod operations;

@@ -165,14 +165,13 @@ impl Running {
         let (host, token) = address
             .and_then(|address| address.split_once("/?token="))
             .unwrap_or_default();
-        let running = Self {
-            host: host.into(),
+        let (_, port) = host.split_once(".localhost:").expect(&printed);
+        Self {
+            host: format!("127.0.0.1:{port}"),
             token: token.into(),
             printed: printed.clone(),
             process,
-        };
-        assert!(running.host.starts_with("127.0.0.1:"), "{printed}");
-        running
+        }
     }
 
     fn request(&self, line: &str, body: &str) -> BufReader<TcpStream> {

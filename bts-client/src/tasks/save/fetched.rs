@@ -101,9 +101,7 @@ pub(crate) async fn fetch(queue: &Queue, task: &Found, parent: &Path) -> Result<
     };
     let parent = parent.to_owned();
     let create = move |_: &Files| {
-        let created = tempfile::Builder::new()
-            .prefix("bts-task-")
-            .tempdir_in(&parent);
+        let created = bts_link::private::temporary_dir(&parent, "bts-task-");
         let directory = created.map_err(Error::file("create a directory in", &parent))?;
         if !fetched.is_checked {
             let opened = Confined::open(directory.path());

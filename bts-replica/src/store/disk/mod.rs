@@ -162,7 +162,7 @@ impl DiskStore {
             dir,
             wal_dir,
             salt: examined.salt,
-            run: RunId(rand::random()),
+            run: RunId(bts_link::random()),
             state: examined.state.clone(),
             files: WalFiles::default(),
             log: Writing::ReadOnly,

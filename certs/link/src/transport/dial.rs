@@ -85,7 +85,11 @@ impl ReplicaDialer {
         let socket = bind_udp((Ipv6Addr::UNSPECIFIED, 0).into())
             .or_else(|_| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
         let runtime = Arc::new(TokioRuntime);
-        let endpoint = Endpoint::new(EndpointConfig::default(), None, socket, runtime)?;
+        // By default, quinn uses the generator of this thread, which a fork may have copied.
+        let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &crate::random::<[u8; 32]>());
+        let mut config = EndpointConfig::new(Arc::new(reset_key));
+        config.rng_seed(Some(crate::random()));
+        let endpoint = Endpoint::new(config, None, socket, runtime)?;
         Ok(Self {
             sockets: Sockets::new(endpoint),
             local: Mutex::new((local.clone(), client_config(local)?)),

@@ -96,7 +96,7 @@ impl Descendants {
 impl Registration {
     /// Marks a program that is about to start.
     pub(super) fn begin(command: &mut tokio::process::Command) -> Self {
-        let mark = format!("{MARK_PREFIX}{:016X}", rand::random::<u64>());
+        let mark = format!("{MARK_PREFIX}{:016X}", bts_link::random::<u64>());
         command.env(&mark, "1");
         tell('+', &mark);
         Self { mark, root: None }

@@ -25,12 +25,11 @@ use bts_client::{Client, Error, Field, Space};
 use futures_util::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::web::loopback::{self, random_text};
+use crate::web::loopback::{self, Listener, random_text};
 use overview::Overview;
 use spaces::Spaces;
 
@@ -38,14 +37,14 @@ const PAGE: &str = include_str!("page.html");
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ConsoleOptions {
-    /// TCP port of the console on 127.0.0.1 [default: a free one]
+    /// TCP port of the console on loopback [default: a free one]
     #[arg(long)]
     port: Option<u16>,
 }
 
 /// A console that has its port, but does not answer yet.
 pub(crate) struct Console {
-    listener: TcpListener,
+    listener: Listener,
     token: String,
     /// The address of the page, including the token.
     pub(crate) address: String,
@@ -113,9 +112,12 @@ pub(crate) async fn run(
 
 impl Console {
     pub(crate) async fn bind(options: ConsoleOptions) -> Result<Self, Failure> {
-        let (listener, url) = loopback::listen("the console", options.port).await?;
+        let (listener, port) = Listener::tcp("the console", options.port).await?;
         let token = random_text();
-        let address = format!("{url}/?token={token}");
+        // Another user may have had this port, and left a service worker in the browser. So each
+        // start has an origin of its own (RFC 6761, section 6.3).
+        let name = bts_link::random::<u64>();
+        let address = format!("http://{name:016x}.localhost:{port}/?token={token}");
         Ok(Self {
             listener,
             token,
@@ -149,7 +151,7 @@ impl Console {
         tokio::select! {
             error = overview::keep_current(&client, sender) => error.into(),
             never = spaces::keep_current(&client, spaces_sender) => match never {},
-            Err(error) = axum::serve(self.listener, routes) => Failure::new(Exit::Failed, error),
+            never = self.listener.serve(routes) => match never {},
         }
     }
 }
@@ -178,6 +180,7 @@ async fn guard(
         let why = "The token is wrong or missing. Open the whole address that bts has printed. It changes at each start.\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
+    bts_replica::http::authenticate(&request);
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{0}'; style-src 'nonce-{0}'; connect-src 'self'; img-src data:; \
          frame-ancestors 'none'; base-uri 'none'; form-action 'none'",

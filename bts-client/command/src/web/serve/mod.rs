@@ -1,5 +1,5 @@
-//! `bts serve`: offers the client as HTTP and JSON on loopback. `openapi.yaml` describes the
-//! interface.
+//! `bts serve`: offers the client as HTTP and JSON on a Unix socket, or on loopback.
+//! `openapi.yaml` describes the interface.
 //!
 //! If a caller disconnects, the HTTP server drops the future of its request. This cancels the
 //! operation. If a cancelled take wins, the client puts the tuple back.
@@ -10,6 +10,7 @@ mod json;
 mod tasks;
 
 use std::env::{self, VarError};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,19 +26,24 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::process::signals::Signals;
 use crate::value;
-use crate::web::loopback;
+use crate::web::loopback::{self, Listener};
 use json::{JSON, Kind, Problem, Seconds};
 
 const OPENAPI: &str = include_str!("openapi.yaml");
+const PORT_WARNING: &str = "while this server does not run, another user of this host can take its port, and gets the requests with their token: --socket prevents this";
 const TOKEN_LENGTH_MIN: usize = 16;
 
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(
     after_help = "Requests need the header `Authorization: Bearer TOKEN`. The token is the value of BTS_TOKEN, or else \
 a random one that is printed. /openapi.yaml describes the interface, and needs no token."
 )]
 pub(crate) struct Serve {
-    /// TCP port on 127.0.0.1 [default: a free one]
+    /// Listen on this Unix socket, which other users can neither reach nor take over
+    #[arg(long, value_name = "PATH", conflicts_with = "port")]
+    socket: Option<PathBuf>,
+    /// TCP port on loopback. While the server does not run, another user of this host can take the
+    /// port, and gets the requests with their token [default: a free one]
     #[arg(long)]
     port: Option<u16>,
     /// After the first Ctrl-C or SIGTERM, workers may finish their tasks for this time. Then the
@@ -58,19 +64,14 @@ type Shared = State<Arc<Server>>;
 
 impl Serve {
     pub(crate) async fn run(
-        self,
+        &self,
         client: &Client,
         size_limit: u64,
         output: &Output,
     ) -> Result<Exit, Failure> {
         let (given, mut signals) = (given_token()?, Signals::listen());
         let new = given.is_none().then(loopback::random_text);
-        let (listener, url) = loopback::listen("the server", self.port).await?;
-        output.line(&match (output.json, &new) {
-            (true, _) => json!({ "url": url, "token": new }).to_string(),
-            (false, Some(token)) => format!("export BTS_URL={url} BTS_TOKEN={token}"),
-            (false, None) => format!("export BTS_URL={url}"),
-        })?;
+        let listener = self.listen(new.as_deref(), output).await?;
         let server = Arc::new(Server {
             client: client.clone(),
             token: given.or(new).expect("one of them exists"),
@@ -102,8 +103,43 @@ impl Serve {
         tokio::select! {
             () = stopped => Err(Failure::new(Exit::Interrupted, "interrupted")),
             never = server.claims.expire() => match never {},
-            Err(error) = axum::serve(listener, routes) => Err(Failure::new(Exit::Failed, error)),
+            never = listener.serve(routes) => match never {},
         }
+    }
+
+    /// Prints how programs reach the server, with the token if it is new.
+    async fn listen(&self, token: Option<&str>, output: &Output) -> Result<Listener, Failure> {
+        let mut socket = None;
+        let (listener, url) = match &self.socket {
+            Some(path) => {
+                let failed = |error| Failure::cannot("listen on", path, error);
+                socket = Some(std::path::absolute(path).map_err(failed)?);
+                (
+                    Listener::unix(path).map_err(failed)?,
+                    "http://localhost".into(),
+                )
+            }
+            None => {
+                let (listener, port) = Listener::tcp("the server", self.port).await?;
+                (listener, format!("http://127.0.0.1:{port}"))
+            }
+        };
+        let socket = socket.as_ref().map(|path| path.to_string_lossy());
+        let mut line = format!("export BTS_URL={url}");
+        for (name, value) in [("SOCKET", socket.as_deref()), ("TOKEN", token)] {
+            if let Some(Ok(quoted)) = value.map(shlex::try_quote) {
+                line += &format!(" BTS_{name}={quoted}");
+            }
+        }
+        if output.json {
+            line = json!({ "url": url, "socket": socket, "token": token }).to_string();
+        }
+        output.line(&line)?;
+        // A given token outlasts the port.
+        if self.port.is_some() || (socket.is_none() && token.is_none()) {
+            output.message(PORT_WARNING);
+        }
+        Ok(listener)
     }
 }
 
@@ -147,6 +183,7 @@ async fn guard(State(server): Shared, request: Request, next: Next) -> Response 
             if scheme.eq_ignore_ascii_case("bearer")
                 && loopback::is_token(token, &server.token) =>
         {
+            bts_replica::http::authenticate(&request);
             next.run(request).await
         }
         _ => {

@@ -1,0 +1,182 @@
+//! Keeps directories from the other users of this host. These users can create any missing path in
+//! a *shared* directory such as `/tmp`, so the name of a directory proves nothing about its owner.
+
+use std::io;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+/// Creates a directory with a new name in `parent`. Only this user can enter it.
+pub fn temporary_dir(parent: &Path, prefix: &str) -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    builder.prefix(prefix).tempdir_in(parent)
+}
+
+#[cfg(unix)]
+pub use unix::{check_path, check_secret_path, check_unshared, is_own_dir, restrict};
+
+#[cfg(unix)]
+mod unix {
+    use std::fs::{self, Metadata, Permissions};
+    use std::io::{self, ErrorKind};
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::path::Path;
+
+    /// The limit of Linux on the symbolic links in one path.
+    const LINKS_MAX: u32 = 40;
+    /// The permissions that let all users write, and those that let any other user write.
+    const ALL_WRITE: u32 = 0o002;
+    const OTHERS_WRITE: u32 = 0o022;
+
+    /// Fails if an existing path leads through a name that another user than root has created in a
+    /// directory to which all users can write.
+    pub fn check_path(path: &Path) -> io::Result<()> {
+        check_owners(path, ALL_WRITE)
+    }
+
+    /// Works like [`check_path`], but a directory to which a group can write is shared too.
+    pub fn check_secret_path(path: &Path) -> io::Result<()> {
+        check_owners(path, OTHERS_WRITE)
+    }
+
+    /// Fails if another user could create a name in this directory, now or after the directory has
+    /// been deleted.
+    pub fn check_unshared(dir: &Path) -> io::Result<()> {
+        let check = |name: &Path, dir: &Metadata| {
+            let is_foreign_group = dir.gid() != rustix::process::getegid().as_raw();
+            let mask = if is_foreign_group {
+                OTHERS_WRITE
+            } else {
+                ALL_WRITE
+            };
+            if dir.mode() & mask == 0 {
+                return Ok(());
+            }
+            let name = name.display();
+            Err(denied(format!(
+                "other users can write to {name}: choose a path in your home directory"
+            )))
+        };
+        check(dir, &fs::metadata(dir)?)?;
+        visit(dir, LINKS_MAX, &|name, _, parent| {
+            check(parent_of(name), parent)
+        })
+    }
+
+    fn check_owners(path: &Path, shared: u32) -> io::Result<()> {
+        visit(path, LINKS_MAX, &|name, metadata, parent| {
+            if is_own(metadata) || metadata.uid() == 0 || parent.mode() & shared == 0 {
+                return Ok(());
+            }
+            Err(denied(format!(
+                "the user {} has created {} in a shared directory: choose another path, or `cd` into it if you trust this user",
+                metadata.uid(),
+                name.display(),
+            )))
+        })
+    }
+
+    /// Checks each name on the way to a path, with its metadata and that of its directory. Skips the
+    /// way to the working directory, which the user has chosen.
+    fn visit(
+        path: &Path,
+        links_left: u32,
+        check: &dyn Fn(&Path, &Metadata, &Metadata) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let entered = std::env::current_dir().unwrap_or_default();
+        let is_checked = |name: &&Path| name.file_name().is_some() && !entered.starts_with(name);
+        // Without a final slash, a symbolic link is not followed.
+        for name in path.components().as_path().ancestors().filter(is_checked) {
+            let metadata = fs::symlink_metadata(name)?;
+            check(name, &metadata, &fs::metadata(parent_of(name))?)?;
+            if metadata.is_symlink() {
+                let links_left = links_left.checked_sub(1).ok_or(ErrorKind::InvalidInput)?;
+                visit(
+                    &parent_of(name).join(fs::read_link(name)?),
+                    links_left,
+                    check,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets only the owner enter an existing directory. Warns if the directory stays readable,
+    /// because this user does not own it, or its file system has no permissions.
+    pub fn restrict(dir: &Path) -> io::Result<()> {
+        check_secret_path(dir)?;
+        let metadata = fs::metadata(dir)?;
+        let name = dir.display();
+        if is_own(&metadata) && metadata.mode() & 0o077 != 0 {
+            let _ = fs::set_permissions(dir, Permissions::from_mode(metadata.mode() & !0o077));
+        } else if metadata.mode() & ALL_WRITE != 0 {
+            return Err(denied(format!(
+                "all users can write to {name}: use a new directory within it"
+            )));
+        }
+        if fs::metadata(dir)?.mode() & 0o001 != 0 {
+            tracing::warn!("{name} is readable by every user of this host: run `chmod 700` on it");
+        }
+        Ok(())
+    }
+
+    /// Returns whether a path is a directory of this user, and no symbolic link.
+    pub fn is_own_dir(path: &Path) -> bool {
+        fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir() && is_own(&metadata))
+    }
+
+    fn is_own(metadata: &Metadata) -> bool {
+        metadata.uid() == rustix::process::geteuid().as_raw()
+    }
+
+    fn parent_of(name: &Path) -> &Path {
+        let parent = name.parent().filter(|parent| *parent != Path::new(""));
+        parent.unwrap_or(Path::new("."))
+    }
+
+    fn denied(why: String) -> io::Error {
+        io::Error::new(ErrorKind::PermissionDenied, why)
+    }
+}
+
+#[cfg(not(unix))]
+pub use other::{
+    check_path, check_path as check_secret_path, check_path as check_unshared,
+    check_path as restrict, is_own_dir,
+};
+
+/// Windows gives each user a temporary directory of their own.
+#[cfg(not(unix))]
+mod other {
+    use std::io;
+    use std::path::Path;
+
+    pub fn check_path(_: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub fn is_own_dir(path: &Path) -> bool {
+        path.is_dir()
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
+    use super::*;
+
+    #[test]
+    fn existing_directory_becomes_private() -> io::Result<()> {
+        let dir = temporary_dir(&std::env::temp_dir(), "bts-")?;
+        let mode = || Ok::<_, io::Error>(fs::metadata(dir.path())?.mode() & 0o777);
+        assert_eq!(mode()?, 0o700);
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o777))?;
+        restrict(dir.path())?;
+        assert_eq!(mode()?, 0o700);
+        Ok(())
+    }
+}
