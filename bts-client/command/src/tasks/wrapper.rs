@@ -2,7 +2,8 @@
 //!
 //! A *wrapper* is a prefix of the program's command line, which the worker's owner chooses. BTS has
 //! no sandbox of its own: `--sandbox` is a wrapper with bubblewrap. A worker believes no wrapper
-//! before a *probe* has run through it, and has failed to read the key.
+//! before a *probe* has run through it, and has failed to read the key and the directory of another
+//! task. A wrapper starts unconfined, so it starts in `/`, where no task has left any code.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -12,8 +13,8 @@ use std::time::Duration;
 
 use bts_client::tasks::{TaskDirectories, TaskDirectory};
 use clap::Args;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
 
 use super::executable::find;
 use super::seccomp::Filter;
@@ -45,14 +46,20 @@ const WITHOUT_ROOT: &str = r#"chown -hR 65530:65530 . && chown 65530 /tmp /dev/s
     exec setpriv --reuid 65530 --regid 65530 --clear-groups -- "$@""#;
 const CAPABILITIES_OF_ROOT: &str = "--cap-add CAP_CHOWN --cap-add CAP_SETUID --cap-add CAP_SETGID";
 
-/// Gets the program, and paths of the key. It copies a line from its input to a file, and prints
-/// what it has found.
-const PROBE: &str = r#"read -r line && echo "$line" >probe || exit
+/// Gets the program, the paths of a file of another task, `--`, and the paths of the key. If it runs
+/// in the task's directory, it copies a line from its input to a file, and prints what it has found.
+const PROBE: &str = r#"[ -e bts-probe ] && read -r line && echo "$line" >probe || exit
     program=$(command -v "$1") && [ -x "$program" ] || [ "$program" = "$1" -a "${1#*/}" = "$1" ] || echo no-program
-    shift
-    for key; do { read -r line <"$key"; } 2>/dev/null && echo has-key; done
+    shift; secret=task
+    [ $# = 0 ] || set -- /proc/[0-9]*/cwd/bts-neighbor "$@"
+    for path; do [ "$path" != -- ] || secret=key; { read -r line <"$path"; } 2>/dev/null && echo has-$secret; done
     for device in /dev/tty /dev/tty[0-9]* /dev/pts/[0-9]*; do [ $# != 0 ] && { [ -t 3 ]; } 2>/dev/null 3<$device && echo has-terminal; done
     echo end; exit 42"#;
+/// Stands for another task, which runs until its input ends.
+const NEIGHBOR: &str = "echo ready; read -r _";
+/// The files by which the probe recognizes its own directory, and that of the neighbor.
+const PROBE_MARK: &str = "bts-probe";
+const NEIGHBOR_MARK: &str = "bts-neighbor";
 const PROBE_EXIT_CODE: i32 = 42;
 /// A wrapper may have to start a container.
 const PROBE_TIME: Duration = Duration::from_secs(120);
@@ -71,8 +78,8 @@ pub(super) struct Wrapping {
     /// Let the sandbox use the network
     #[arg(long, requires = "sandbox")]
     sandbox_network: bool,
-    /// Put these words before the program, to run it in a container. The task's directory replaces
-    /// {dir}. Use absolute paths, and quote as in the shell. Example: 'apptainer exec --containall
+    /// Put these words before the program, to run it in a container. They start in /, and must enter
+    /// the task's directory, which replaces {dir}. Use absolute paths, and quote as in the shell. Example: 'apptainer exec --containall
     /// --bind {dir}:/task --pwd /task /srv/build.sif'
     #[arg(
         long,
@@ -119,7 +126,7 @@ impl Wrapping {
         // hide.
         #[cfg(unix)]
         close_fds::set_fds_cloexec_threadsafe(3, &[]);
-        let probed = wrapper.probe(key.filter(|_| !self.expose_key)).await;
+        let probed = wrapper.probe(key, self.expose_key).await;
         probed.map_err(|problem| unusable(self.explain(problem, name, key)))?;
         Ok(Some(wrapper))
     }
@@ -188,6 +195,10 @@ impl Wrapping {
                 format!("the wrapper can read the key {key:?}"),
                 "hide the key and the worker's process from it, or use --sandbox",
             ),
+            (Problem::ShowsTasks, _) => (
+                "a task could read the directory of another task".into(),
+                "hide $TMPDIR and the worker's process from the program, and show it only {dir}",
+            ),
             (Problem::ShowsTerminal, _) => (
                 "the wrapper can open a terminal, in which a task could type commands".into(),
                 "give it a /dev of its own, and start the command as a service or with `setsid -w`",
@@ -210,7 +221,7 @@ impl Wrapping {
             ),
             (Problem::Broken(why), false) => (
                 format!("the wrapper does not work: {why}"),
-                "it must run /bin/sh in the task's directory, and pass on the input, the output and the exit code",
+                "it starts in /, must run /bin/sh in the directory {dir}, and must pass on the input, the output and the exit code",
             ),
         };
         format!("{what}\nno task was claimed; {remedy}")
@@ -220,6 +231,7 @@ impl Wrapping {
 /// What a probe has found.
 enum Problem {
     ShowsKey,
+    ShowsTasks,
     ShowsTerminal,
     NoProgram,
     Broken(String),
@@ -256,17 +268,43 @@ impl Wrapper {
     fn command_for(&self, program: &Path, directory: &Path) -> Command {
         let mut command = Command::new(&self.words[0]);
         command.args(self.words[1..].iter().map(|word| filled(word, directory)));
-        command.arg(program).current_dir(directory);
+        command.arg(program).current_dir("/");
         command.env_clear().env("PATH", &self.search_path);
         command
     }
 
-    async fn probe(&self, key: Option<&Path>) -> Result<(), Problem> {
+    fn marked_directory(&self, mark: &str) -> io::Result<TaskDirectory> {
+        let directory = self.empty_directory()?;
+        std::fs::write(directory.path().join(mark), "mark\n")?;
+        Ok(directory)
+    }
+
+    /// Returns once the neighbor runs, or has failed. The probe explains a broken wrapper.
+    async fn start_neighbor(&self, directory: &Path) -> io::Result<Child> {
+        let mut command = self.command_for("/bin/sh".as_ref(), directory);
+        command.args(["-c", NEIGHBOR]).kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.stderr(Stdio::null()).spawn()?;
+        let output = child.stdout.as_mut().expect("it is a pipe");
+        let _ = tokio::time::timeout(PROBE_TIME, output.read_u8()).await?;
+        Ok(child)
+    }
+
+    /// A program that may read the key can also read all other tasks from the cluster.
+    async fn probe(&self, key: Option<&Path>, may_read_key: bool) -> Result<(), Problem> {
         let broken = |error: io::Error| Problem::Broken(error.to_string());
-        let directory = self.empty_directory().map_err(broken)?;
+        let directory = self.marked_directory(PROBE_MARK).map_err(broken)?;
+        let other = self.marked_directory(NEIGHBOR_MARK).map_err(broken)?;
         let mut command = self.command_for("/bin/sh".as_ref(), directory.path());
         command.args(["-c", PROBE, "probe"]).arg(&self.program);
-        command.args(key.map(ways_to).unwrap_or_default());
+        let mut _neighbor = None;
+        if !may_read_key {
+            _neighbor = Some(self.start_neighbor(other.path()).await.map_err(broken)?);
+            let sibling = Path::new("..").join(other.path().file_name().unwrap_or_default());
+            command.arg(sibling.join(NEIGHBOR_MARK));
+            command.args(ways_to(&other.path().join(NEIGHBOR_MARK)));
+            command.arg("--").args(key.map(ways_to).unwrap_or_default());
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().map_err(broken)?;
@@ -286,6 +324,7 @@ impl Wrapper {
             std::fs::read(directory.path().join("probe")).is_ok_and(|line| line == b"input\n");
         match &*found {
             _ if found.contains("has-key") => Err(Problem::ShowsKey),
+            _ if found.contains("has-task") => Err(Problem::ShowsTasks),
             _ if found.contains("has-terminal") => Err(Problem::ShowsTerminal),
             _ if found.contains("no-program") => Err(Problem::NoProgram),
             "end\n" if has_written && ended.status.code() == Some(PROBE_EXIT_CODE) => Ok(()),

@@ -88,17 +88,42 @@ fn worker_claims_nothing_with_a_wrapper_that_is_broken_or_shows_its_key() {
     let site = Site::start();
     let script = r#"echo x | push q --id a
         try() { why=$1; shift; code work q "$@" 2> errors; grep -q "$why" errors || cat errors; }
-        try 'can read the key' --wrap env -- cat; try 'no program "absent"' --wrap 'absent x' -- cat
+        try 'can read the key' --wrap 'env -C {dir}' -- cat; try 'no program "absent"' --wrap 'absent x' -- cat
         for wrapper in true false; do try 'does not work' --wrap $wrapper -- cat; done
-        try 'closed quotes' --wrap '"' -- cat; try 'cannot run "absent"' --wrap env --expose-key -- absent
-        try 'does not work' --wrap "sh -c '\"\$@\"; true' sh" --expose-key -- cat
-        try 'does not work' --wrap "sh -c '\"\$@\" < /dev/null' sh" --expose-key -- cat
-        try 'does not work' --wrap 'env -C ..' --expose-key -- cat
+        try 'closed quotes' --wrap '"' -- cat; try 'cannot run "absent"' --wrap 'env -C {dir}' --expose-key -- absent
+        try 'does not work' --wrap "env -C {dir} sh -c '\"\$@\"; true' sh" --expose-key -- cat
+        try 'does not work' --wrap "env -C {dir} sh -c '\"\$@\" < /dev/null' sh" --expose-key -- cat
+        try 'does not work' --wrap env --expose-key -- cat
         mkdir bin; ln -s $(command -v cat) $(command -v bts) bin; (PATH=$PWD/bin; code work q --sandbox -- cat 2> errors); grep -c 'needs bubblewrap' errors
         has q a 'attempts *0'; has q a 'state *waiting'
-        SECRET=leaked work q --wrap 'env DIR={dir}' --expose-key -- sh -c 'ls -A; [ $DIR -ef . ] && echo $BTS_TASK_ID$SECRET' > worked
+        SECRET=leaked work q --wrap "sh -c 'START=\$PWD exec env -C \"\$0\" \"\$@\"' {dir}" --expose-key -- sh -c 'ls -A; [ $START = / ] && echo $BTS_TASK_ID$SECRET' > worked
         bts tasks wait q a"#;
     step(&site, script, &format!("{}1\na\n", "code 2\n".repeat(10)));
+}
+
+#[test]
+fn wrapper_must_hide_the_directories_of_other_tasks() {
+    if !has_sandbox_and("sh") {
+        return;
+    }
+    let site = Site::start();
+    let script = r#"mkdir tmp; export TMPDIR=$PWD/tmp; system='--unshare-all --ro-bind /usr /usr --ro-bind-try /bin /bin --ro-bind-try /lib /lib --ro-bind-try /lib64 /lib64 --dev /dev'
+        try() { code setsid -w bts tasks work q --until-empty --wrap "bwrap $system $1" -- true 2> log; grep -c 'directory of another task' log || :; }
+        try "--bind $TMPDIR $TMPDIR --chdir {dir}"; try '--bind {dir} /task --chdir /task' | grep -v tasks
+        # Without a namespace for processes, a task reaches the working directories of the others.
+        printf 'cd $1; shift; chown -R 65530 .; exec setpriv --reuid 65530 --regid 65530 --clear-groups "$@"' > drop
+        [ $(id -u) != 0 ] || { setsid -w bts tasks work q --until-empty --wrap "sh $PWD/drop {dir}" -- true 2>&1 || :; } | grep -q 'directory of another task'"#;
+    step(&site, script, "code 2\n1\ncode 0\n0\n");
+}
+
+#[test]
+fn link_of_a_task_reveals_no_directory_of_the_host() {
+    let site = Site::start();
+    let script = r#"mkdir there
+        for id in there missing; do echo $PWD/$id | push q --id $id --return out; done
+        work q -- sh -c 'ln -s "$0" out; exit 65' {} > worked 2>&1
+        for id in there missing; do bts tasks show q $id | grep -c omitted; done"#;
+    step(&site, script, "1\n1\n");
 }
 
 #[test]
@@ -231,7 +256,7 @@ fn wrapped_task_cannot_command_a_terminal() {
     let script = r#"printf '#!/bin/sh\nprintf "\\033]52;c;aWQK\\007"\n' > p; chmod +x p; echo x | push q --id a
         on_terminal() { script -qec "bts tasks debug q a $*" /dev/null < /dev/null || :; }
         on_terminal --sandbox -- ./p > shown; grep -c aWQK shown; tr -dc '\033\007' < shown | wc -c
-        wrapper="bwrap --unshare-pid --ro-bind / / --proc /proc --dev /dev --tmpfs $(dirname $PWD) --bind {dir} /mnt --chdir /mnt"
+        wrapper="bwrap --unshare-pid --ro-bind / / --proc /proc --dev /dev --tmpfs $(dirname $PWD) --tmpfs ${TMPDIR:-/tmp} --bind {dir} /mnt --chdir /mnt"
         on_terminal "--wrap '$wrapper' -- true" | grep -c 'can open a terminal'
         on_terminal "--wrap '$wrapper --dev-bind /dev /dev --dev-bind /dev/null /dev/tty' -- true" | grep -c 'can open a terminal'
         setsid -w bts tasks debug q a --wrap "$wrapper" -- cat 2> log"#;

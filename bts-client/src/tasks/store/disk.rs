@@ -24,26 +24,62 @@ use crate::tasks::record::parcel::{EMPTY_DIRECTORY, FILES_MAX, Manifest, Packed}
 /// to the path of the directory.
 #[derive(Debug)]
 pub(crate) struct Confined {
-    path: PathBuf,
     opened: Dir,
 }
 
-/// The symbolic links to directories that [`select`] follows.
+/// A directory that [`select`] searches.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Searched<'a> {
+    /// One of the user. The search follows the symbolic links that the user has named.
+    Local(&'a Path),
+    /// The search follows no symbolic link.
+    Confined(&'a Confined),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Follow {
-    /// Those that the user has named.
-    Named,
-    None,
+enum Kind {
+    Directory,
+    Link,
+    Other,
+}
+
+impl Searched<'_> {
+    fn list(self, directory: &str) -> io::Result<Vec<OsString>> {
+        let directory = Path::new(".").join(directory);
+        match self {
+            Self::Local(root) => {
+                let entries = fs::read_dir(root.join(directory))?;
+                entries.map(|entry| Ok(entry?.file_name())).collect()
+            }
+            Self::Confined(root) => {
+                let entries = root.opened.read_dir(directory)?;
+                entries.map(|entry| Ok(entry?.file_name())).collect()
+            }
+        }
+    }
+
+    fn kind_of(self, name: &Path, is_named: bool) -> io::Result<Kind> {
+        let of_local = |metadata: Metadata| (metadata.is_dir(), metadata.is_symlink());
+        let (is_dir, is_link) = match self {
+            Self::Local(root) if is_named => of_local(fs::metadata(root.join(name))?),
+            Self::Local(root) => of_local(fs::symlink_metadata(root.join(name))?),
+            Self::Confined(root) => {
+                let metadata = root.opened.symlink_metadata(name)?;
+                (metadata.is_dir(), metadata.is_symlink())
+            }
+        };
+        Ok(match (is_dir, is_link) {
+            (true, _) => Kind::Directory,
+            (_, true) => Kind::Link,
+            _ => Kind::Other,
+        })
+    }
 }
 
 /// Returns all that a pattern covers in a directory, except for directories that are not empty. A
 /// link that is not followed counts as a file, so that opening it can fail. Fails if a name is not
 /// allowed, or if there are too many.
-pub(super) fn select(
-    root: &Path,
-    pattern: &FilePattern,
-    follow: Follow,
-) -> io::Result<BTreeSet<FileName>> {
+pub(super) fn select(root: Searched<'_>, pattern: &FilePattern) -> io::Result<BTreeSet<FileName>> {
     let parts = pattern.parts();
     let named = pattern.base().components().count();
     let mut files = BTreeSet::new();
@@ -52,11 +88,7 @@ pub(super) fn select(
         let part = parts.get(depth);
         let children: Vec<OsString> = match part.and_then(|part| part.literal()) {
             Some(literal) => vec![literal.into()],
-            None => {
-                let entries = fs::read_dir(root.join(&directory))?;
-                let names = entries.map(|entry| Ok(entry?.file_name()));
-                names.collect::<io::Result<_>>()?
-            }
+            None => root.list(&directory)?,
         };
         if children.is_empty() && part.is_none() {
             files.insert(FileName::try_from(directory.clone()).map_err(io::Error::other)?);
@@ -69,19 +101,13 @@ pub(super) fn select(
             let name = format!("{directory}/{}", child.to_str().ok_or_else(not_text)?);
             let name = name.trim_start_matches('/').to_owned();
             let name = FileName::try_from(name).map_err(io::Error::other)?;
-            let path = root.join(name.as_path());
-            let metadata = if depth < named && follow == Follow::Named {
-                fs::metadata(path)
-            } else {
-                fs::symlink_metadata(path)
-            };
-            let metadata = match metadata {
+            let kind = match root.kind_of(name.as_path(), depth < named) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                metadata => metadata?,
+                kind => kind?,
             };
-            if metadata.is_dir() {
+            if kind == Kind::Directory {
                 directories.push((name.as_str().into(), depth + 1));
-            } else if depth + 1 >= parts.len() || (depth < named && metadata.is_symlink()) {
+            } else if depth + 1 >= parts.len() || (depth < named && kind == Kind::Link) {
                 files.insert(name);
             }
         }
@@ -101,7 +127,6 @@ pub(super) fn check_count(files: usize) -> io::Result<()> {
 impl Confined {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
-            path: path.into(),
             opened: Dir::open_ambient_dir(path, ambient_authority())?,
         })
     }
@@ -170,7 +195,7 @@ impl Confined {
         manifest: &Manifest,
         pattern: &FilePattern,
     ) -> io::Result<BTreeSet<FileName>> {
-        let mut names = select(&self.path, pattern, Follow::None)?;
+        let mut names = select(Searched::Confined(self), pattern)?;
         names.retain(|name| !pattern.has_wildcard() || !self.is_untouched(manifest, name));
         Ok(names)
     }

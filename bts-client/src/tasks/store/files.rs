@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use sha2::{Digest, Sha256};
 
-use super::disk::{Follow, check_count, hash_of_file, metadata_of, select};
+use super::disk::{Searched, check_count, hash_of_file, metadata_of, select};
 use super::outputs::{Content, Equal, OutputTree, Overwrite, Saver};
 use super::stamp::{Sighting, Stamp};
 use crate::error::Error;
@@ -434,7 +434,7 @@ impl Files {
     fn select(&self, pattern: &FilePattern, need: Need) -> Result<BTreeSet<FileName>, Error> {
         let root = Path::new(".").join(&self.directory);
         let path = self.directory.join(pattern.base());
-        let files = select(&root, pattern, Follow::Named).map_err(Error::file("read", &path))?;
+        let files = select(Searched::Local(&root), pattern).map_err(Error::file("read", &path))?;
         if files.is_empty() && need == Need::Required {
             let base = root.join(pattern.base());
             base.metadata().map_err(Error::file("read", &path))?;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use bts_link::private;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lru::LruCache;
 use tokio::sync::OnceCell;
@@ -35,7 +36,7 @@ const CACHED_LIMITS_MAX: u64 = 4;
 const REMAINS_BYTES_MAX: u64 = 16 << 20;
 /// Its input closes however the worker ends. The programs of the tasks may need a moment longer.
 const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read -r _
-    for pause in 0 1 5; do sleep $pause; [ -e "$ROOT" ] || exit; chmod -R u+rwx "$ROOT"; rm -rf "$ROOT"; done"#;
+    for pause in 0 1 5; do sleep $pause; [ -O "$ROOT" -a ! -L "$ROOT" ] || exit; chmod -R u+rwx "$ROOT"; rm -rf "$ROOT"; done"#;
 
 /// The copies of shared files on this machine, by reference and hash. They have no names.
 type FileCache = LruCache<(Reference, [u8; 32]), Arc<OnceCell<Arc<Mutex<File>>>>>;
@@ -239,14 +240,10 @@ impl Workspace {
 
 impl Root {
     fn create() -> io::Result<Self> {
-        let mut builder = tempfile::Builder::new();
         let mut guard = Command::new("/bin/sh");
         #[cfg(unix)]
-        {
-            builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-            std::os::unix::process::CommandExt::process_group(&mut guard, 0);
-        }
-        let path = builder.prefix("bts-worker-").tempdir()?.keep();
+        std::os::unix::process::CommandExt::process_group(&mut guard, 0);
+        let path = private::temporary_dir(&std::env::temp_dir(), "bts-worker-")?.keep();
         guard.args(["-c", GUARD]).env("ROOT", &path);
         guard
             .stdin(Stdio::piped())
@@ -255,11 +252,18 @@ impl Root {
         let guard = guard.spawn().ok();
         Ok(Self { path, guard })
     }
+
+    /// Some systems delete old temporary directories. Another user can then create the same path.
+    fn exists(&self) -> bool {
+        private::is_own_dir(&self.path)
+    }
 }
 
 impl Drop for Root {
     fn drop(&mut self) {
-        remove(&self.path);
+        if self.exists() {
+            remove(&self.path);
+        }
         if let Some(mut guard) = self.guard.take() {
             let _ = std::thread::Builder::new().spawn(move || guard.wait());
         }
@@ -274,8 +278,7 @@ impl TaskDirectories {
     /// Fails if the directory for temporary files cannot be written.
     pub fn create(&self) -> io::Result<TaskDirectory> {
         let mut known = lock(&self.0);
-        // Some systems delete old temporary directories.
-        known.take_if(|known| !known.path.is_dir());
+        known.take_if(|known| !known.exists());
         let root = match &*known {
             Some(root) => Arc::clone(root),
             None => Arc::clone(known.insert(Arc::new(Root::create()?))),
@@ -347,7 +350,11 @@ impl Workspace {
             let has_room = remains.files.len() < FILES_MAX;
             if has_room && let Some(file) = copy(&name) {
                 remains.files.insert(name, file);
-            } else if !self.directory.path.join(name.as_path()).is_dir() {
+            } else if !self
+                .opened
+                .open_regular(&name)
+                .is_ok_and(|(_, metadata)| metadata.is_dir())
+            {
                 remains.omitted.push(name);
             }
         }
@@ -368,8 +375,9 @@ impl Drop for TaskDirectory {
         let root = Arc::clone(&self.root);
         // If no thread can be started, the directory goes with the root.
         let _ = std::thread::Builder::new().spawn(move || {
-            remove(&path);
-            drop(root);
+            if root.exists() {
+                remove(&path);
+            }
         });
     }
 }
