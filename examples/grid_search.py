@@ -30,6 +30,6 @@ def search(backend, **settings):
 
 
 expected, loky_seconds = search("loky", n_jobs=len(workers))
-scores, seconds = search("bts", queue=queue, trust=workers)
+scores, seconds = search("bts", queue=queue, workers=workers)
 print(f"BTS took {seconds / loky_seconds:.2f} times as long, and the scores are {'equal' if scores == expected else 'DIFFERENT'}")
 sys.exit(scores != expected)

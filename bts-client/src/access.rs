@@ -20,6 +20,24 @@ pub struct Access {
     pub take: Option<Vec<PublicKey>>,
 }
 
+#[cfg(feature = "tasks")]
+impl Access {
+    /// Returns the bytes of a quota that the lists cost in each tuple.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        let keys = self.read.iter().chain(&self.take).map(Vec::len);
+        let key_bytes =
+            size_of::<PublicKey>() as u64 + u64::from(bts_core::limits::ACCESS_KEY_OVERHEAD_BYTES);
+        keys.sum::<usize>() as u64 * key_bytes
+    }
+
+    /// Returns whether both have the same clients, in any order.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        let set =
+            |list: &Option<Vec<PublicKey>>| list.clone().map(std::collections::BTreeSet::from_iter);
+        set(&self.read) == set(&other.read) && set(&self.take) == set(&other.take)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WriteOptions {
     pub(crate) access: Access,

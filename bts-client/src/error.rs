@@ -261,6 +261,12 @@ pub enum Error {
         "task {id} is a checked task, and only its submitter {submitter} can read its result or change it"
     )]
     NotSubmitter { id: String, submitter: String },
+    /// The call has changed all tasks that it may, and has skipped those that name other workers.
+    #[cfg(feature = "tasks")]
+    #[error(
+        "changed {changed} tasks, and skipped {skipped} that do not name this client as a worker: only their submitters and workers can change them"
+    )]
+    Skipped { changed: u64, skipped: u64 },
     /// The outcome was not recorded: the task was cancelled, reached its time limit, or was given
     /// to another worker.
     #[cfg(feature = "tasks")]
@@ -395,7 +401,7 @@ impl Error {
             #[cfg(feature = "tasks")]
             Self::Unfinished { .. } => ErrorKind::Unfinished,
             #[cfg(feature = "tasks")]
-            Self::NotSubmitter { .. } => ErrorKind::Refused,
+            Self::NotSubmitter { .. } | Self::Skipped { .. } => ErrorKind::Refused,
             #[cfg(feature = "tasks")]
             Self::ClaimLost { .. } => ErrorKind::ClaimLost,
         }
@@ -423,6 +429,8 @@ impl Error {
             | Self::ClosedDuringOperation(effect) => *effect,
             Self::Forgotten | Self::Excluded | Self::Incomplete(_) => Effect::Possible,
             #[cfg(feature = "tasks")]
+            Self::Skipped { changed: 1.., .. } => Effect::Possible,
+            #[cfg(feature = "tasks")]
             Self::TaskFailed { .. }
             | Self::InputFailed { .. }
             | Self::TaskGone { .. }
@@ -430,6 +438,7 @@ impl Error {
             | Self::JobConflict(_)
             | Self::Unfinished { .. }
             | Self::NotSubmitter { .. }
+            | Self::Skipped { .. }
             | Self::ClaimLost { .. } => Effect::None,
             Self::Config(_)
             | Self::Start(_)
@@ -478,6 +487,7 @@ impl Error {
             | Self::IdInUse { .. }
             | Self::Unfinished { .. }
             | Self::NotSubmitter { .. }
+            | Self::Skipped { .. }
             | Self::ClaimLost { .. } => {}
             _ => return Self::Incomplete(Box::new(self)),
         }

@@ -37,16 +37,17 @@ _COPIED_BYTES_MAX = 256 * 1024 * 1024
 
 @dataclass
 class QueueAddress:
-    """The queue of an executor, and the clients whose pickles it accepts."""
+    """The queue of an executor, and the clients whose pickles it accepts: the workers of a submitter, or the submitters of a worker."""
 
     config: Config
     space: str
     name: str
-    trust: list[str]
+    peers: list[str]
     is_shared: bool = True
 
     def queue(self, client: _blocking.Client) -> _native.Queue:
-        return client.space(self.space)._native.without_timeout().queue(self.name, _DEATHS_MAX, 0, None, None, self.trust)
+        queue = client.space(self.space)._native.without_timeout().queue(self.name, _DEATHS_MAX, 0, None, None)
+        return queue.with_clients(self.peers, self.peers)
 
     def capacity(self, client: _blocking.Client) -> int:
         slots = sum(worker.slots for worker in client.space(self.space).workers() if worker.queue == self.name)

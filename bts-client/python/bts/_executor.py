@@ -30,7 +30,8 @@ class Executor(concurrent.futures.Executor):
     config: the path of the client's settings, by default ``$BTS_CONFIG``.
     queue, space: where workers on other hosts get the calls: ``python -m bts worker QUEUE --trust SUBMITTER``.
         With a queue, `max_workers` is 0 by default. These processes run only the calls of this executor.
-    trust: the clients of these workers, as names or public keys. Their results can run any code in this process.
+    workers: the clients of these workers, as names or public keys. No other client can run or answer a call. Their results can run
+        any code in this process.
 
     Calls, results and exceptions are pickled with cloudpickle. Functions of ``__main__`` travel with a copy of the globals that
     they use, except those that the initializer uses. Workers import other modules themselves, and decline a call if they lack
@@ -40,7 +41,7 @@ class Executor(concurrent.futures.Executor):
     if it cannot be unpickled, or if no worker accepts it. The executor continues with other calls.
 
     Raises:
-        ValueError: a setting is out of range or contradicts another one, or the cluster file lacks a name in `trust`.
+        ValueError: a setting is out of range or contradicts another one, or the cluster file lacks a name in `workers`.
         bts.Error: as for `connect`.
     """
 
@@ -55,7 +56,7 @@ class Executor(concurrent.futures.Executor):
         config: Config = None,
         queue: str | None = None,
         space: str = "default",
-        trust: Iterable[str] = (),
+        workers: Iterable[str] = (),
     ) -> None:
         if max_workers is None:
             max_workers = 0 if queue else _native.processors()
@@ -71,12 +72,12 @@ class Executor(concurrent.futures.Executor):
             if mp_context and mp_context.get_start_method() == "fork":
                 raise ValueError("max_tasks_per_child is incompatible with the start method fork: pass another mp_context")
             mp_context = mp_context or multiprocessing.get_context("spawn")
-        if (trusted := items(trust, is_ordered=False)) and not queue:
-            raise ValueError("trust needs a queue on which these clients work")
+        if (named := items(workers, is_ordered=False)) and not queue:
+            raise ValueError("workers needs a queue on which these clients work")
         calls = _pickles.Calls(initializer, tuple(initargs), is_remote=bool(queue))
         self._mp_context = mp_context or multiprocessing.get_context()
         children = Processes(_pickles.run, self._mp_context, functools.partial(_pickles.start_local_process, calls.initializer), captures=False)
-        address = QueueAddress(config, space, queue or f"executor-{secrets.token_hex(8)}", trusted, is_shared=bool(queue))
+        address = QueueAddress(config, space, queue or f"executor-{secrets.token_hex(8)}", named, is_shared=bool(queue))
         self._dispatcher = Dispatcher(address, calls, children, max_workers, max_tasks_per_child)
         self._limits_tasks = max_tasks_per_child is not None
         weakref.finalize(self, self._dispatcher.finish).atexit = False

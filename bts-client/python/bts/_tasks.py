@@ -48,6 +48,7 @@ class Tasks:
         keep_results: float | None = None,
         cores: int | None = None,
         memory: int | None = None,
+        workers: Iterable[str] | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -56,7 +57,8 @@ class Tasks:
     ) -> None:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
-        self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
+        for setting, names in ("workers", workers), ("trust", trust):
+            self._settings[setting] = None if names is None else items(names, is_ordered=False)
         self._settings |= _check(attesters, agree, deadline) | _given(command=command, cores=cores, memory=memory)
         self._options: dict[str, Any] = {}
         self._registry = Registry()
@@ -229,7 +231,7 @@ class Tasks:
             raise ValueError("max_tasks_per_child needs child processes: remove processes=0")
         runner = _functions.Runner(self._registry.find)
         children = Threads(runner) if processes == 0 else Processes(runner, mp_context)
-        names = [*(self._settings["trust"] or ()), *self._settings.get("attesters", ())]
+        names = [name for setting in ("workers", "trust", "attesters") for name in self._settings.get(setting) or ()]
         with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
             worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child, memory=memory)

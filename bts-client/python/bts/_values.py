@@ -234,9 +234,11 @@ class TaskInfo:
     lost_claims: int
     """How often a worker stopped responding while it had the task."""
     worker: str | None
-    """The name that the latest worker gave itself: CLIENT@HOST:PID/NUMBER."""
+    """The name that the latest worker gave itself: CLIENT@HOST:PID/NUMBER. Nobody has verified it."""
     author: str | None
-    """The client that runs the task, or has delivered its result. Nobody can forge this."""
+    """The client that has claimed, finished or cancelled the task. Nobody can forge this."""
+    workers: list[str] | None
+    """The only clients that may change the task, if it names its workers."""
     pushed: float
     due: float | None
     """When a scheduled task will wait for a worker."""

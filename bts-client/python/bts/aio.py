@@ -333,6 +333,7 @@ class Space:
         keep_results: float | None = None,
         cores: int | None = None,
         memory: int | None = None,
+        workers: Iterable[str] | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -356,8 +357,9 @@ class Space:
         keep_results: the seconds for which finished tasks stay. The default is 24 hours. With 0, only failed tasks stay.
         cores: how many slots of its worker each task occupies. The default is 1.
         memory: how many bytes of its worker's memory each task needs. Workers count them, but do not enforce them. The default is 0.
-        trust: accept only the tasks and results that these clients or this client have signed, like ``bts tasks work --trust``.
-            Workers sign their results only if they have this setting too.
+        workers: the only clients besides this one that may run, cancel or remove new tasks. Every reader checks their signatures.
+            By default, all clients of the space may.
+        trust: the only submitters besides this client whose tasks `Queue.work` runs. `Queue.results` lists their tasks too.
         attesters: push checked tasks. Each of these clients runs each task, and only this client can read their results.
         agree: how many of the `attesters` must deliver equal results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
@@ -376,14 +378,15 @@ class Space:
         program: the file of the program on this host. A resume compares its bytes, but workers do not.
 
         Raises:
-            ValueError: a setting is out of range, or the cluster file lacks a name in `trust` or `attesters`.
+            ValueError: a setting is out of range, or the cluster file lacks a name in `workers`, `trust` or `attesters`.
             MalformedError: `attesters` and `agree` do not fit together.
             TypeError: this handle is `sealed`.
         """
         at_least(1, attempts=attempts, agree=agree, cores=cores)
         at_least(0, memory=memory)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
-        native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
+        native = self._native.queue(name, attempts, backoff, time_limit, keep_results)
+        native = native.with_clients(*(None if names is None else items(names, is_ordered=False) for names in (workers, trust)))
         if attesters is not None or agree or deadline:
             native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)
         native = native.with_files(file_names(files, returns, directory), paths(returns_optional), results, overwrite)
@@ -631,7 +634,7 @@ class Queue:
 
         Raises:
             ValueError: `delay`, `priority`, `cores` or `memory` is invalid.
-            MalformedError: the name of the queue, the id, a file name or a dependency is invalid. With `trust` or `attesters`, also if a
+            MalformedError: the name of the queue, the id, a file name or a dependency is invalid. With `workers` or `attesters`, also if a
                 different task has the id.
             TaskGoneError: the queue lacks a task in `after`.
             LeaseLostError: the queue is `ephemeral`, and its tasks have expired.
@@ -718,7 +721,9 @@ class Queue:
         return Queue(await wait_async(self._native.ephemeral(ttl)), self._codec)
 
     def results(self, *, follow: bool = False) -> Stream[Finished]:
-        """Iterate over the finished tasks, roughly from the oldest. They stay in the queue. With `follow`, wait for further ones.
+        """Iterate over the finished tasks of this client and of those in `trust`, roughly from the oldest.
+
+        They stay in the queue. With `follow`, wait for further ones.
 
         Raises:
             bts.Error: from the stream, see `Stream`. A failed task raises only in `Finished.result`.

@@ -2,7 +2,7 @@
 
     import bts.joblib
 
-    with joblib.parallel_config(backend="bts", queue="fits", trust=["lab1", "lab2"]):
+    with joblib.parallel_config(backend="bts", queue="fits", workers=["lab1", "lab2"]):
         GridSearchCV(model, grid).fit(X, y)
 
 It runs the calls in a `bts.Executor`, whose settings it accepts. Without a `queue`, `n_jobs` is the number of local processes.
@@ -62,11 +62,11 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
         n_jobs = self.effective_n_jobs(n_jobs)
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
-        if isinstance(trust := self.backend_kwargs.get("trust"), Iterator):
-            self.backend_kwargs["trust"] = list(trust)
+        if isinstance(workers := self.backend_kwargs.get("workers"), Iterator):
+            self.backend_kwargs["workers"] = list(workers)
         settings = {name: it for name, it in (self.backend_kwargs | options).items() if name not in _IGNORED}
         # The caller may change its list, and a reused executor must then not trust the old names.
-        settings["trust"] = items(settings.get("trust", ()), is_ordered=False)
+        settings["workers"] = items(settings.get("workers", ()), is_ordered=False)
         settings.setdefault("max_workers", 0 if settings.get("queue") else n_jobs)
         settings.setdefault("config", os.environ.get("BTS_CONFIG"))
         settings.setdefault("mp_context", _Context(self._prepare_worker_env(settings["max_workers"] or 1)))

@@ -137,7 +137,10 @@ impl Feed {
             let asking = asking.ok_or(bts_client::Error::Closed)?;
             let holdups = timeout(time.0, asking).await.ok().and_then(Result::ok);
             let show = |holdup: tasks::Holdup| {
-                let lacks_workers = matches!(holdup.cause, Cause::NoWorker { .. });
+                let lacks_workers = matches!(
+                    holdup.cause,
+                    Cause::NoWorker { .. } | Cause::NotServed { .. }
+                );
                 (holdup.to_string(), lacks_workers)
             };
             Ok(holdups.into_iter().flatten().map(show).collect::<Vec<_>>())

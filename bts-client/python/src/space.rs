@@ -381,12 +381,8 @@ impl Space {
         backoff: Option<Seconds>,
         time_limit: Option<Seconds>,
         keep_results: Option<Seconds>,
-        trust: Option<Vec<String>>,
     ) -> PyResult<Queue> {
         let mut tasks = self.unsealed()?.tasks(name);
-        if let Some(clients) = trust {
-            tasks = tasks.trust(self.client.keys_of(&clients)?);
-        }
         if let Some(attempts) = attempts {
             tasks = tasks.attempts(attempts);
         }

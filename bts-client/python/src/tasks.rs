@@ -137,6 +137,21 @@ impl Queue {
         queue
     }
 
+    fn with_clients(
+        &self,
+        workers: Option<Vec<String>>,
+        trust: Option<Vec<String>>,
+    ) -> PyResult<Self> {
+        let mut queue = self.clone();
+        if let Some(clients) = workers {
+            queue.tasks = queue.tasks.with_workers(self.client.keys_of(&clients)?);
+        }
+        if let Some(clients) = trust {
+            queue.tasks = queue.tasks.trust(self.client.keys_of(&clients)?);
+        }
+        Ok(queue)
+    }
+
     fn with_needs(&self, cores: Option<usize>, memory: Option<u64>) -> Self {
         let mut queue = self.clone();
         if let Some(cores) = cores {

@@ -82,11 +82,12 @@ def test_equal_dicts_are_equal_results_of_checked_tasks_and_others_keep_their_or
 
 
 def test_http_push_names_who_may_finish_its_dependencies(bts_command, config, name, space, attesters):
-    space.queue("q").push("test", id="test").result()
+    space.queue("q", workers=ATTESTERS).push("test", id="test").result()
+    space.queue("q").push("open", id="open").result()
     with Server(bts_command, config, TOKEN, "--grace", "0") as server:
         push = f"spaces/{name}/queues/q/push"
-        server.ok(push, task="1", id="good", after=["test"], trust=ATTESTERS)
-        assert server.error(push, task="1", after=["test"], trust=[]) == (400, "invalid")
+        server.ok(push, task="1", id="good", after=["test"], workers=ATTESTERS)
+        assert server.error(push, task="1", after=["open"], workers=[]) == (400, "invalid")
     assert space.queue("q").task("good").result() == "1"
 
 

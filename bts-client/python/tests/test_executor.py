@@ -389,7 +389,7 @@ def test_death_of_a_process_costs_at_most_its_call(config, tmp_path):
 def test_calls_see_the_globals_of_the_initializer(config, worker, name, start):
     if start == "remote":
         worker("--trust", "alice")
-    settings = f"queue='q', space={name!r}, trust=['producer']" if start == "remote" else f"1, multiprocessing.get_context({start!r})"
+    settings = f"queue='q', space={name!r}, workers=['producer']" if start == "remote" else f"1, multiprocessing.get_context({start!r})"
     program = f"""if True:
         import bts, multiprocessing
         model, cache, factor = None, {{}}, 1
@@ -404,7 +404,7 @@ def test_calls_see_the_globals_of_the_initializer(config, worker, name, start):
 
 
 def test_workers_join_and_leave(worker, name, tmp_path):
-    with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
+    with bts.Executor(queue="q", space=name, workers=["producer"]) as executor:
         future, first = executor.submit(block, gate := tmp_path / "gate"), worker("--trust", "alice", "--claim-ttl", "1")
         pid = eventually(lambda: gate.exists() and gate.read_text())
         first.kill()
@@ -423,19 +423,16 @@ def test_executor_says_that_its_queue_has_no_worker(config, name, caplog, monkey
         assert "python -m bts worker q --trust alice" in caplog.text and future.cancel()
 
 
-def test_wrong_worker_causes_a_clear_error(worker, bts_command, name):
+def test_wrong_worker_causes_a_clear_message(worker, name, caplog):
     older = [sys.executable, "-c", "import bts.__main__, bts._pickles; bts._pickles._PYTHON = 'cpython 3.1'; bts.__main__.main()"]
-    cases = [
-        (["--trust", "alice"], older, ["producer"], r"needs cpython 3\.\d+, but the worker on .* runs cpython 3\.1:"),
-        ([], bts_command, ["producer"], "task is signed by alice, but producer has not named"),
-        (["--trust", "alice"], bts_command, [], "result is signed by producer, but alice has not named"),
-    ]
-    for options, command, trust, message in cases:
-        process = worker(*options, command=command)
-        with bts.Executor(queue="q", space=name, trust=trust) as executor, pytest.raises(BrokenProcessPool, match=message):
+    worker("--trust", "alice", command=older)
+    with bts.Executor(queue="q", space=name, workers=["producer"]) as executor:
+        with pytest.raises(BrokenProcessPool, match=r"needs cpython 3\.\d+, but the worker on .* runs cpython 3\.1:"):
             executor.submit(abs, 1).result()
-        process.terminate()
-        process.wait()
+    with bts.Executor(queue="q", space=name) as executor:
+        future = executor.submit(abs, 1)
+        eventually(lambda: "trusts alice, with the key of alice" in caplog.text)
+        assert future.cancel()
     assert worker("--trust", "nobody").wait() == 2
 
 
@@ -450,7 +447,7 @@ def submit(worker, name, tmp_path, monkeypatch):
     def run(function, before="", cwd=tmp_path):
         program = f"""if True:
             import bts, model, pathlib; {before}
-            with bts.Executor(queue="q", space={name!r}, trust=["producer"]) as executor:
+            with bts.Executor(queue="q", space={name!r}, workers=["producer"]) as executor:
                 future = executor.submit({function})
                 print(future.exception() or future.result(), end="")
         """
@@ -556,16 +553,16 @@ def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path)
             future = executor.submit(abs, 1)
             eventually(lambda: queue.info().waiting)
             queue.work(lambda task: b"V" + pickle.dumps(Evil(tmp_path / "result")), until_empty=True)
-            assert "no valid signature" in str(future.exception())
-        foreign = queue.push(call)
-        worker("--config", config)
-        eventually(lambda: "has not named this client" in foreign.info().report)
+            foreign = queue.push(call)
+            worker("--config", config)
+            assert future.result() == 1
+        assert foreign.info().worker is None
     assert not os.listdir(tmp_path)
 
 
 def test_local_processes_run_only_the_calls_of_their_executor(client, other, name, tmp_path):
     call = task_of(os.mkdir, tmp_path / "ran")
-    with bts.connect(other) as producer, bts.Executor(1, queue="q", space=name, trust=["producer"]) as executor:
+    with bts.connect(other) as producer, bts.Executor(1, queue="q", space=name, workers=["producer"]) as executor:
         foreign = [it.space(name).queue("q").push(call, priority="high") for it in (client, producer)]
         assert executor.submit(abs, -1).result() == 1
         assert not any(it.info().worker for it in foreign)
@@ -573,7 +570,7 @@ def test_local_processes_run_only_the_calls_of_their_executor(client, other, nam
 
 
 def test_protected_task_does_not_break_the_executor(other, name):
-    with bts.connect(other) as mallory, bts.Executor(queue="q", space=name) as executor:
+    with bts.connect(other) as mallory, bts.Executor(queue="q", space=name, workers=["producer"]) as executor:
         future = executor.submit(abs, 1)
         mallory.space(name, takers=["producer"]).swap(["task", *[...] * 15], list)
         assert "removed the task" in str(future.exception()) and executor.submit(abs, 2).cancel()
@@ -582,7 +579,7 @@ def test_protected_task_does_not_break_the_executor(other, name):
 
 def test_calls_return_after_their_heartbeat_is_lost(client, name, worker):
     space = client.space(name)
-    with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
+    with bts.Executor(queue="q", space=name, workers=["producer"]) as executor:
         future = executor.submit(abs, -1)
         eventually(lambda: space.queue("q").info().waiting)
         space.take("task heartbeat", ...)

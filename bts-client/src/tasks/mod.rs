@@ -30,7 +30,7 @@
 //! For ordinary tasks, you must trust all clients that may write to the space. A malicious client
 //! can add its own tasks, remove others, and deliver wrong results. Give untrusted clients a space
 //! of their own: the policy in the cluster file sets the rights for each space. With
-//! [`Tasks::trust`], other clients can still stop tasks, but cannot forge results. With
+//! [`Tasks::with_workers`], only the named clients can change a task or sign its outcome. With
 //! [`Tasks::checked`], several attesters run each task, and you need to trust none of them alone.
 //!
 //! # Submitters

@@ -295,10 +295,14 @@ impl Program {
 
     /// Works like [`queue_in`](Self::queue_in), with another type of inputs.
     pub(super) fn queue_of<T>(&self, space: &Space) -> Tasks<T, String> {
-        let queue = space.tasks(ORDINARY);
+        let mut queue = space.tasks(ORDINARY);
         let honest = ["alice", "bob"].into_iter().chain(WORKERS);
+        let honest = honest.map(|name| self.lab.key_of(name));
+        if self.lab.plan.names_workers {
+            queue = queue.with_workers(honest.clone());
+        }
         if self.lab.plan.is_trusting {
-            queue.trust(honest.map(|name| self.lab.key_of(name)))
+            queue.trust(honest)
         } else {
             queue
         }

@@ -38,7 +38,7 @@ pub(super) struct Ledger {
     /// The times in which a process could not renew its claims. `None` stands for all processes.
     silences: Vec<(Option<usize>, Range<Duration>)>,
     has_one_worker: bool,
-    is_trusting: bool,
+    names_workers: bool,
     began: Instant,
     prints: bool,
 }
@@ -146,7 +146,7 @@ impl Ledger {
             later_tasks: 0,
             silences: Vec::new(),
             has_one_worker: plan.slots.len() == 1 && !plan.has_busy_worker,
-            is_trusting: plan.is_trusting,
+            names_workers: plan.names_workers,
             began: Instant::now(),
             prints,
         }
@@ -339,8 +339,8 @@ impl Ledger {
             || self.may_be_declined_by_all(input)
     }
 
-    /// A trusting map does not wait for a worker that is away. An outage of the cluster is no such
-    /// reason.
+    /// A map with named workers does not wait for one that is away. An outage of the cluster is no
+    /// such reason.
     fn may_be_declined_by_all(&self, input: &Input) -> bool {
         let Some((AttemptOutcome::Declined, at)) =
             input.attempts.last().and_then(|attempt| attempt.end)
@@ -350,7 +350,7 @@ impl Ledger {
         let was_away = |(whose, time): &(Option<usize>, Range<Duration>)| {
             whose.is_some() && time.start <= at && at <= time.end.saturating_add(LATENCY_MAX)
         };
-        self.is_trusting
+        self.names_workers
             && input.submission == Submission::Mapped
             && self.silences.iter().any(was_away)
     }

@@ -20,6 +20,7 @@
 //! | `network`, `process`, `lab` | the replicas, the machine of each program, and what the programs share |
 //! | `ledger` | what has really happened to each input, and the checks |
 //! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile`, `dropped` | the programs |
+//! | `strangers`, `forger` | attacks on tasks that name their workers, and a client that writes any attributes |
 //! | `faults`, `stages` | the course of a run |
 //! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
 //! | `sizes` | the programs of a run about cores and memory |
@@ -30,6 +31,7 @@ mod claims;
 mod dropped;
 mod faults;
 mod files;
+mod forger;
 mod hostile;
 mod lab;
 mod ledger;
@@ -43,6 +45,7 @@ mod process;
 mod pushes;
 mod sizes;
 mod stages;
+mod strangers;
 mod tree;
 mod workers;
 

@@ -34,8 +34,10 @@ pub(super) struct Plan {
     pub(super) slots: Vec<usize>,
     /// Whether a further worker is busy with one task until the end.
     pub(super) has_busy_worker: bool,
-    /// Whether submitters and workers verify each other's signatures.
+    /// Whether workers name their submitters.
     pub(super) is_trusting: bool,
+    /// Whether submitters name their workers. A stranger then attacks their tasks.
+    pub(super) names_workers: bool,
     /// How many tasks each submitter pushes, how many inputs are mapped, and how many tasks are
     /// checked.
     pub(super) pushes: u64,
@@ -258,6 +260,7 @@ impl Plan {
                 (Length::Minutes, Pressure::None) => rng.sometimes(250, 1, 3),
                 _ => 0,
             },
+            names_workers: rng.chance(300),
             claims: ClaimPlan::default(),
         }
     }

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::lab::{CHECKED, Faults, Lab, Program};
 use super::ledger::{Behavior, Input, Submission};
 use super::plan::{Pressure, WORKERS};
-use super::{checked, dropped, faults, files, hostile, locks, maps, pushes, workers};
+use super::{checked, dropped, faults, files, hostile, locks, maps, pushes, strangers, workers};
 
 /// After the faults, no planned delay, back-off or pause is longer than this, in a run of minutes.
 const IDLE_MAX: Duration = Duration::from_secs(150);
@@ -47,6 +47,9 @@ pub(super) async fn run(lab: &Arc<Lab>) {
     workers.join_all().await;
     lab.run("alice", Faults::None, check_what_is_left).await;
     if lab.plan.pressure == Pressure::None {
+        if lab.plan.names_workers {
+            lab.run("alice", Faults::None, strangers::open_a_task).await;
+        }
         lab.run("alice", Faults::None, dropped::try_one_kind).await;
     }
 }
@@ -65,6 +68,9 @@ async fn submit_and_collect(lab: &Arc<Lab>) {
     }
     if lab.plan.has_hostile_client {
         others.spawn(hostile::imitate(new()));
+    }
+    if lab.plan.names_workers {
+        others.spawn(strangers::interfere(new()));
     }
     tokio::join!(
         faults::cause(new()),

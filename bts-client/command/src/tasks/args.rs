@@ -124,8 +124,8 @@ pub(crate) enum Command {
         #[arg(long, short)]
         follow: bool,
     },
-    /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task",
-    /// "error", "reason"}
+    /// Print a JSON object for each finished task of this client: {"id", "task", "result"} or
+    /// {"id", "task", "error", "reason"}
     ///
     /// The results stay in the queue. A task or result that is not UTF-8 is printed as {"bytes":
     /// "00ff"}. Failed tasks do not change the exit code.
@@ -138,6 +138,14 @@ pub(crate) enum Command {
         /// Print only the checked tasks of this client, whose results nobody can forge
         #[arg(long)]
         checked: bool,
+        /// Also print the tasks that these clients have pushed
+        #[arg(
+            long,
+            value_name = "CLIENTS",
+            value_delimiter = ',',
+            conflicts_with = "checked"
+        )]
+        trust: Vec<String>,
     },
     /// List the queues and their jobs with their counts, or show one queue with its workers, and
     /// its first running and failed tasks
@@ -252,7 +260,7 @@ pub(crate) struct WaitOptions {
     /// --checked
     #[arg(long, value_name = "FILE")]
     pub(super) receipt: Option<PathBuf>,
-    /// Refuse ordinary tasks, whose results any client can forge
+    /// Refuse ordinary tasks, whose results one client can forge
     #[arg(long)]
     pub(super) checked: bool,
     /// Save this file or directory, which the push has asked for. The input replaces each {}.
@@ -297,8 +305,7 @@ pub(crate) struct WorkOptions {
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(super) memory: Option<u64>,
     /// Run only the tasks that these clients, or this one, have pushed, and accept their files.
-    /// Each is a name, a public key or a certificate file. To protect dependencies too, give the
-    /// option to `push`
+    /// Each is a name, a public key or a certificate file
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
     /// Run the tasks with files of all clients. Each of them can then often run code of its own
@@ -360,10 +367,6 @@ pub(crate) struct PushOptions {
     /// Like --after, for all ids in a file that has one on each line, as `push` prints them
     #[arg(long, value_name = "FILE")]
     pub(super) after_file: Option<PathBuf>,
-    /// Let only these clients, or this one, finish the tasks of --after. All workers then need this
-    /// option too
-    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
-    pub(super) trust: Vec<String>,
     /// Tasks end with a NUL byte instead of a line feed, as `find -print0` writes them
     #[arg(long, short = '0')]
     pub(super) null: bool,
@@ -412,6 +415,15 @@ pub(crate) struct Saving {
 
 #[derive(Debug, Args)]
 pub(super) struct Checking {
+    /// Let only these clients, and this one, run, cancel or remove the tasks. Every reader checks
+    /// their signatures. Each is a name, a public key or a certificate file [default: all clients]
+    #[arg(
+        long,
+        value_name = "CLIENTS",
+        value_delimiter = ',',
+        conflicts_with = "attesters"
+    )]
+    workers: Vec<String>,
     /// Let each of these clients run each task, and compare their results. Each is a name, a public
     /// key or a certificate file
     #[arg(long, value_name = "ATTESTERS", value_delimiter = ',')]
@@ -557,12 +569,15 @@ fn outputs(required: &[String], optional: &[String]) -> Files {
 }
 
 impl Checking {
-    /// Returns the queue with checked tasks, if the user has named attesters.
+    /// Returns the queue with the workers or the attesters that the user has named.
     pub(super) fn apply(
         &self,
         client: &Client,
         queue: Tasks<Field, Field>,
     ) -> Result<Tasks<Field, Field>, Failure> {
+        if !self.workers.is_empty() {
+            return Ok(queue.with_workers(authors::resolve_all(client, &self.workers)?));
+        }
         if self.attesters.is_empty() {
             return Ok(queue);
         }

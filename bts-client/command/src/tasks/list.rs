@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::json::{self, with_counts};
 use super::terminal;
 use super::{Queue, print_dissents, print_drops, print_hint, show};
+use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::table::table;
@@ -89,7 +90,10 @@ pub(super) async fn queue(
         ),
         (TaskState::Failed, failed, &["FAILED", "TASK", "ERROR"]),
     ] {
-        lines.extend(section(header, tasks.iter().map(task_row)));
+        lines.extend(section(
+            header,
+            tasks.iter().map(|task| task_row(client, task)),
+        ));
         let (more, state) = (info.count(state).saturating_sub(SHOWN as u64), state.name());
         if more > 0 && tasks.len() == SHOWN {
             lines.push(format!("and {more} more; --state {state} lists all"));
@@ -115,7 +119,7 @@ pub(super) async fn tasks(
         if output.json {
             json::task(client, &task).to_string()
         } else {
-            task_row(&task).join("  ").trim_end().into()
+            task_row(client, &task).join("  ").trim_end().into()
         }
     };
     output.stream(queue.list(state), line).await
@@ -178,7 +182,7 @@ fn worker_row(worker: &WorkerInfo) -> Vec<String> {
     [worker.name.clone()].into_iter().chain(numbers).collect()
 }
 
-fn task_row(task: &TaskInfo) -> Vec<String> {
+fn task_row(client: &Client, task: &TaskInfo) -> Vec<String> {
     let mut row = vec![task.id.clone(), show::input(task, terminal::task)];
     if let Some(verdict) = &task.verdict {
         let error = task.errors.last().map(|error| terminal::gist(error) + ": ");
@@ -187,7 +191,8 @@ fn task_row(task: &TaskInfo) -> Vec<String> {
     }
     if matches!(task.state, TaskState::Running | TaskState::Done) {
         row.push(terminal::duration(task.duration.unwrap_or_default()));
-        row.push(task.worker.clone().unwrap_or_default());
+        let worker = task.describe_worker(|key| short_name(client, key));
+        row.push(worker.unwrap_or_default());
     }
     row.push(match (task.state, task.errors.last()) {
         (TaskState::Failed | TaskState::Scheduled, Some(error)) => terminal::gist(error),

@@ -75,7 +75,11 @@ pub(crate) async fn run(
             queue,
             follow,
             checked,
-        } => results::list(&reading(queue, *checked), *follow, output).await,
+            trust,
+        } => {
+            let queue = reading(queue, *checked).trust(crate::authors::resolve_all(client, trust)?);
+            results::list(&queue, *follow, output).await
+        }
         Command::Show { queue, id } => show::run(client, &named(queue), id, output).await,
         Command::Answers {
             queue,

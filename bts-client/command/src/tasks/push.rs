@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::args::PushOptions;
 use super::{Queue, lines, print_hint};
-use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -21,10 +20,7 @@ pub(super) async fn run(
     options: &PushOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
-    if !options.trust.is_empty() {
-        queue = queue.trust(authors::resolve_all(client, &options.trust)?);
-    }
+    let queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     let queue = options.needs.apply(queue);
     let queue = if options.null { queue } else { queue.lines() };
     let files = options

@@ -78,6 +78,14 @@ fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str,
     let lost =
         (task.lost_claims > 0).then(|| format!("{lost}, by workers that stopped responding"));
     let reason = task.reason.filter(|_| task.state == TaskState::Failed);
+    let name = |key| short_name(client, key);
+    let names = |keys: &Vec<_>| {
+        keys.iter()
+            .copied()
+            .map(name)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let rows = [
         ("id", Some(task.id.clone())),
         ("task", Some(input(task, value::show))),
@@ -96,8 +104,9 @@ fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str,
         ("after", Some(after)),
         ("attempts", Some(task.attempts.to_string())),
         ("lost", lost),
-        ("worker", task.worker.clone()),
-        ("signed by", task.author.map(|key| short_name(client, key))),
+        ("workers", task.workers.as_ref().map(names)),
+        ("worker", task.describe_worker(name)),
+        ("signed by", task.author.map(name)),
         ("duration", task.duration.map(duration)),
     ];
     let errors = task

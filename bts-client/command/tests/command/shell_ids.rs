@@ -13,7 +13,7 @@ fn shell_id_names_a_task_of_the_caller_unless_it_names_the_submitter() {
         echo hers | bts tasks push q --id a; echo then | push q --id c --after bob/b; has q c 'after *bob/b'
         echo x | code push q --id bob/a 2> errors
         work q -- cat > worked; bts tasks wait q a bob/a c; bob tasks wait q a alice/a
-        bts tasks results q | cut -d'"' -f4 | sort | xargs; bts tasks rm q a; bts tasks wait q bob/a"#;
+        bts tasks results q --trust bob | cut -d'"' -f4 | sort | xargs; bts tasks rm q a; bts tasks wait q bob/a"#;
     let printed = format!(
         "a\nb\n{}8\na\ncode 2\nhers\nhis\nthen\nhis\nhers\na bob/a bob/b c\n1 task removed\nhis\n",
         "code 2\n".repeat(8)

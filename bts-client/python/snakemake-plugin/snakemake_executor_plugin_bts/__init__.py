@@ -32,7 +32,7 @@ class ExecutorSettings(ExecutorSettingsBase):
     config: Optional[str] = _setting(None, "The settings of the client. The default is $BTS_CONFIG, or those of `bts join`.")
     space: str = _setting("default", "The space of the queue.")
     queue: str = _setting(QUEUE, "The queue that the workers serve.")
-    trust: Optional[str] = _setting(None, "The only clients that may read and run the jobs, separated by commas. By default, all clients of the space may.")
+    workers: Optional[str] = _setting(None, "The only clients that may read and run the jobs, separated by commas. By default, all clients of the space may.")
     send: Optional[str] = _setting(None, "Files or directories that each job gets although its rule does not name them, separated by commas.")
     discard: Optional[str] = _setting(None, "Patterns of files that may be lost if a job writes them although its rule does not name them, separated by commas.")
     lease: int = _setting(120, "The seconds, up to 600, after which the jobs stop if this Snakemake is dead or cut off. It submits them again when it is back.")

@@ -39,7 +39,7 @@ class Executor(RealExecutor):
     def __post_init__(self) -> None:
         self._refuse_impossible_settings()
         self._settings = self.executor_settings
-        self._trusted = self._settings.trust.split(",") if self._settings.trust else None
+        self._workers = self._settings.workers.split(",") if self._settings.workers else None
         self._assumes_sharing = SharedFSUsage.INPUT_OUTPUT in self.workflow.storage_settings.shared_fs_usage
         self._is_shared = self._assumes_sharing
         self._said: set[str] = set()
@@ -51,15 +51,15 @@ class Executor(RealExecutor):
         threading.Thread(target=self._loop.run_forever, name="bts", daemon=True).start()
         try:
             self._client = self._call(_connect(self._settings.config))
-            self._space = self._client.space(self._settings.space, readers=self._trusted)
+            self._space = self._client.space(self._settings.space, readers=self._workers)
         except (bts.Error, ValueError) as error:
             raise WorkflowError(f"Cannot use the cluster of BTS: {error}") from None
         self._warnings = _Warnings(self._say)
         logging.getLogger("bts").addHandler(self._warnings)
         self._run = Run()
         self._planner = Planner(self, self._run)
-        if self.envvars() and not self._trusted:
-            self._say(f"all clients of the space can read {', '.join(self.envvars())}: name the workers with --bts-trust")
+        if self.envvars() and not self._workers:
+            self._say(f"all clients of the space can read {', '.join(self.envvars())}: name the workers with --bts-workers")
 
     @property
     def cores(self):
@@ -209,7 +209,7 @@ class Executor(RealExecutor):
     async def _queue(self, root: Path, check: Check | None) -> bts.aio.Queue:
         async with self._leasing:
             if not (queue := self._queues.get((root, check))):
-                judges = {"attesters": check.attesters, "agree": check.agree} if check else {"trust": self._trusted}
+                judges = {"attesters": check.attesters, "agree": check.agree} if check else {"workers": self._workers}
                 # Snakemake has retries of its own, and owns the names of its outputs.
                 lasting = self._space.queue(self._settings.queue, attempts=1, directory=root, overwrite=True, **judges)
                 queue = self._queues[root, check] = await lasting.ephemeral(self._settings.lease)
@@ -257,7 +257,8 @@ class Executor(RealExecutor):
         reason = error.errors[-1] if error.errors else error
         if info.verdict:
             reason = f"{reason}{_differences(info.verdict)}"
-        where = f" on {info.worker}" if info.worker else ""
+        is_verified = info.worker and info.worker.startswith(f"{info.author}@")
+        where = f" on {info.worker if is_verified else info.author}" if info.author else ""
         await _remove(handle)
         return _Failed(f"{reason}\nAll that the job has printed{where} is in {path}", [path])
 

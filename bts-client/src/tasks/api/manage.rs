@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::future::ready;
 
 use bts_core::message::FoundVersion;
-use bts_core::template::Template;
+use bts_core::template::{Origin, Template};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -109,6 +109,7 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). Some tasks may be back in the queue by then.
+    /// Fails with [`Error::Skipped`] at the end if failed tasks name other workers.
     ///
     /// # Cancel safety
     ///
@@ -119,13 +120,16 @@ impl<T, R> Tasks<T, R> {
             let failed = || [(Position::State, TaskState::Failed.name().into())];
             // A listing could otherwise meet the same task again, after it has failed once more.
             let ordinary: Vec<_> = queue.list(queue.tasks(failed())).try_collect().await?;
+            let (ordinary, skipped): (Vec<_>, Vec<_>) = ordinary
+                .into_iter()
+                .partition(|stored| queue.may_take(stored));
             let checked = list_checked(queue, entry::own(queue, failed()));
             let checked = checked.try_filter(|found| ready(found.check_submitter(queue).is_ok()));
             let mut retried = retry_all(queue, checked.try_collect().await?).await?;
             for wave in Box::pin(in_waves(queue, ordinary)).await? {
                 retried += retry_all(queue, wave).await?;
             }
-            Ok(retried)
+            unless_skipped(retried, skipped.len() as u64)
         })
         .await
     }
@@ -137,7 +141,8 @@ impl<T, R> Tasks<T, R> {
     /// # Errors
     ///
     /// Fails like a [write](crate::Error#writes). Some tasks may be removed by then. Repeat the
-    /// call to remove the others.
+    /// call to remove the others. Fails with [`Error::Skipped`] at the end if tasks name other
+    /// workers.
     ///
     /// # Cancel safety
     ///
@@ -156,7 +161,8 @@ impl<T, R> Tasks<T, R> {
                 queue.remove_all(job_list::template(queue, None), |_| true),
                 queue.remove_all(drops::template(Some(&queue.name)), |_| true),
             )?;
-            Ok(tasks + checked + runs)
+            let skipped = count_protected(queue, queue.tasks([])).await?;
+            unless_skipped(tasks + checked + runs, skipped)
         })
         .await
     }
@@ -180,7 +186,12 @@ impl<T, R> Tasks<T, R> {
         calls::run(async {
             let lists = job_list::template(&self.queue, Some(name));
             self.queue.remove_all(lists, belongs).await?;
-            remove_group(&self.queue, &job, belongs).await
+            let removed = remove_group(&self.queue, &job, belongs).await?;
+            let tasks = self
+                .queue
+                .tasks([(Position::Group, group_field(Some(&job)))]);
+            let left = tasks.with_origin(Origin::Creator(submitter));
+            unless_skipped(removed, count_protected(&self.queue, left).await?)
         })
         .await
     }
@@ -191,6 +202,19 @@ impl<T, R> Tasks<T, R> {
     ) -> ResultStream<TaskInfo> {
         let queue = self.queue.clone();
         ResultStream::new(listed.map_ok(move |found| found.info(&queue)))
+    }
+}
+
+/// Counts the matching tasks that this client may not take.
+async fn count_protected(queue: &Queue, template: Template) -> Result<u64, Error> {
+    let count = |sum, stored| ready(Ok(sum + u64::from(!queue.may_take(&stored))));
+    Box::pin(queue.list(template).try_fold(0, count)).await
+}
+
+fn unless_skipped(changed: u64, skipped: u64) -> Result<u64, Error> {
+    match skipped {
+        0 => Ok(changed),
+        _ => Err(Error::Skipped { changed, skipped }),
     }
 }
 

@@ -63,9 +63,9 @@ impl<R> From<&Handle<R>> for Dependency {
 impl Push {
     /// Chooses the id of the task. While this client key has a task with this id, even a finished
     /// one, a push adds nothing. This also holds for pushes on several hosts at once. Such a push
-    /// takes five round trips instead of one. It fails if the tasks are [checked](Tasks::checked),
-    /// and differ in their input, attesters or threshold. With [`Tasks::trust`], it fails unless
-    /// the older task has the same input and a trusted signature.
+    /// takes five round trips instead of one. It fails if the older task has other
+    /// [workers](Tasks::with_workers), readers or [attesters](Tasks::checked). If both name their
+    /// workers or attesters, it also fails if their inputs differ.
     ///
     /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and
     /// `._-:@+=,`.
@@ -173,9 +173,9 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// Fails like [`push`](Self::push), or with [`Error::TaskGone`] if the queue lacks a
     /// [dependency](Push::after). Fails with [`Error::Invalid`] if the id is malformed, if there
-    /// are more than 40,000 dependencies, or if a checked task has or is a dependency. A
-    /// [checked](Self::checked) or [trusting](Self::trust) handle fails with [`Error::IdInUse`] if
-    /// a different task has the [id](Push::id).
+    /// are more than 40,000 dependencies, or if a checked task has or is a dependency. Also if a
+    /// task with [named workers](Self::with_workers) would wait for one without. Fails with
+    /// [`Error::IdInUse`] if a different task has the [id](Push::id).
     ///
     /// # Cancel safety
     ///
@@ -236,13 +236,13 @@ impl<T: Serialize, R> Tasks<T, R> {
         }
     }
 
-    /// Also checks the name of the queue. Call this outside the future, which may otherwise not
+    /// Also checks the settings. Call this outside the future, which may otherwise not
     /// count as `Send`.
     pub(crate) fn to_fields(
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
     ) -> Result<Vec<Field>, Error> {
-        self.queue.check_name()?;
+        self.check_settings()?;
         let fields = tasks
             .into_iter()
             .map(|task| to_field::<T>(task.borrow(), self.check.is_some()));
@@ -403,13 +403,10 @@ impl<T, R> Tasks<T, R> {
         ordinary::await_all(&self.queue, found, tasks > 1).await
     }
 
-    /// Returns the handle of the ordinary task that has kept `new` from using its id. If this
-    /// handle verifies results, the two tasks must be alike, because any client can keep an old
-    /// task with its result.
+    /// Returns the handle of the ordinary task that has kept `new` from using its id. Fails unless
+    /// the two tasks are alike.
     async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
-        if self.queue.trusted.is_some()
-            && let Comparison::Different(why) = ordinary::compare(&self.queue, &older, new).await?
-        {
+        if let Comparison::Different(why) = ordinary::compare(&self.queue, &older, new).await? {
             return Err(Error::IdInUse {
                 id: new.id.clone(),
                 difference: why,

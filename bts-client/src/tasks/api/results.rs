@@ -4,8 +4,9 @@ use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bts_core::ids::VersionId;
-use bts_core::template::Template;
+use bts_core::message::FoundVersion;
+use bts_core::template::{Origin, Template};
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
@@ -18,16 +19,14 @@ use crate::error::Error;
 use crate::failed::Failed;
 use crate::mutex::lock;
 use crate::stream::ResultStream;
-use crate::tasks::checked::entry::Entry;
 use crate::tasks::checked::{Checked, Verdict, entry, settle_all};
-use crate::tasks::inspect::found::{Ended, Found, Target, ended_ordinary, or_failed};
-use crate::tasks::ordinary::{self, Reported};
+use crate::tasks::inspect::found::{Ended, Found, Target, or_failed};
+use crate::tasks::ordinary;
 use crate::tasks::record::Task;
 use crate::tasks::record::tuple::{Phase, Position};
 use crate::tasks::save::directories;
-use crate::tasks::store::Queue;
 use crate::tasks::store::junk::Skipped;
-use crate::tuple::Field;
+use crate::tasks::store::{CONCURRENT, Queue};
 use crate::value::from_field;
 
 /// [`Tasks::follow`] looks at checked tasks at most this often, and spends about this part of its
@@ -35,13 +34,7 @@ use crate::value::from_field;
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
 const SETTLING_DIVISOR: u32 = 10;
 
-type Results = BoxStream<'static, Result<Listed, Error>>;
-
-/// A finished task, from a listing or a watch.
-enum Listed {
-    Ordinary(VersionId, Box<Task>),
-    Checked(Found),
-}
+type Results = BoxStream<'static, Result<Found, Error>>;
 
 /// A finished task.
 #[derive(Clone, Debug, PartialEq)]
@@ -63,9 +56,10 @@ where
     T: DeserializeOwned + Send + 'static,
     R: DeserializeOwned + Send + 'static,
 {
-    /// Returns the finished tasks, roughly in the order in which they finished. They stay in the
-    /// queue. A result that cannot be read counts as a failure. The checked tasks of other clients
-    /// are omitted. [`QueueInfo::dropped`](crate::tasks::QueueInfo::dropped) says whether workers
+    /// Returns the finished tasks of this client key and of the [trusted](Self::trust) submitters,
+    /// for each submitter roughly in the order in which they finished. They stay in the queue. A
+    /// result that cannot be read counts as a failure. The checked tasks of other clients are
+    /// omitted. [`QueueInfo::dropped`](crate::tasks::QueueInfo::dropped) says whether workers
     /// have dropped any.
     ///
     /// # Errors
@@ -75,15 +69,16 @@ where
     /// such a task of another client, with a warning.
     pub fn results(&self) -> ResultStream<Finished<T, R>> {
         let queue = &self.queue;
-        let mut all = list_checked(queue, finished_checked(queue))
-            .map_ok(Listed::Checked)
+        let ordinary = self
+            .finished_ordinary()
+            .into_iter()
+            .map(|template| queue.list(template));
+        let ordinary = stream::iter(ordinary.collect::<Vec<_>>())
+            .flatten()
+            .map_ok(Found::from);
+        let all = ordinary
+            .chain(list_checked(queue, finished_checked(queue)))
             .boxed();
-        if !self.is_only_checked {
-            let ordinary = queue
-                .list(finished_ordinary(queue))
-                .map_ok(|stored| Listed::Ordinary(stored.version, Box::new(stored.task)));
-            all = ordinary.chain(all).boxed();
-        }
         read_all(queue.clone(), all)
     }
 
@@ -101,53 +96,58 @@ where
     /// Dropping the future has no effect.
     pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, Error> {
         let queue = for_waiting(&self.queue);
-        let ordinary = async {
-            if self.is_only_checked {
-                Ok(stream::empty().boxed())
-            } else {
-                follow_ordinary(&queue).await
-            }
-        };
-        let (ordinary, checked) = tokio::try_join!(ordinary, follow_checked(&queue))?;
-        let all = stream::select_all([ordinary, checked, keep_settling(queue.clone())]);
-        Ok(read_all(queue, all.boxed()))
+        let follow = |template| follow_ordinary(&queue, template);
+        let ordinary = try_join_all(self.finished_ordinary().into_iter().map(follow));
+        let (mut all, checked) = tokio::try_join!(ordinary, follow_checked(&queue))?;
+        all.extend([checked, keep_settling(queue.clone())]);
+        Ok(read_all(queue, stream::select_all(all).boxed()))
     }
-}
 
-fn finished_ordinary(queue: &Queue) -> Template {
-    queue.tasks([(Position::Phase, Phase::Finished.into())])
+    /// Returns a template for each submitter whose ordinary tasks the handle lists. A stranger could
+    /// otherwise push an input of this client, and answer it.
+    fn finished_ordinary(&self) -> Vec<Template> {
+        if self.is_only_checked {
+            return Vec::new();
+        }
+        let queue = &self.queue;
+        let own = [queue.me()];
+        let finished = queue.tasks([(Position::Phase, Phase::Finished.into())]);
+        let submitters = queue.trusted.as_deref().unwrap_or(&own).iter();
+        submitters
+            .map(|key| finished.clone().with_origin(Origin::Creator(*key)))
+            .collect()
+    }
 }
 
 fn finished_checked(queue: &Queue) -> Template {
     entry::own(queue, [(Position::Phase, Phase::Finished.into())])
 }
 
-async fn follow_ordinary(queue: &Queue) -> Result<Results, Error> {
-    let round_of = |reported: &Reported| Some(Task::parse(&reported.tuple).ok()?.history.place);
-    let reports =
-        ordinary::follow(queue.entries().clone(), finished_ordinary(queue), round_of).await?;
+async fn follow_ordinary(queue: &Queue, template: Template) -> Result<Results, Error> {
+    let round_of = |found: &FoundVersion| Some(Task::parse(&found.tuple).ok()?.history.place);
+    let reports = ordinary::follow(queue.entries().clone(), template, round_of).await?;
     let queue = queue.clone();
-    let parse = move |reported: Reported| {
-        let verified = queue.verify_tuple(&reported.version, &reported.tuple);
-        let task = Skipped::new(queue.entries()).sift(reported.signer, verified);
-        ready(Ok(task.map(|task| {
-            Listed::Ordinary(reported.version, Box::new(task))
-        })))
+    let read = move |reported: FoundVersion| {
+        let queue = queue.clone();
+        async move { queue.verify_reported(&reported).await }
     };
-    Ok(reports.try_filter_map(parse).boxed())
+    let stored = reports.map_ok(read).try_buffered(CONCURRENT);
+    Ok(stored
+        .try_filter_map(|stored| ready(Ok(stored.map(Found::from))))
+        .boxed())
 }
 
 async fn follow_checked(queue: &Queue) -> Result<Results, Error> {
     let round_of =
-        |reported: &Reported| Some(Checked::parse(&reported.tuple).ok()?.roster.round.place);
+        |found: &FoundVersion| Some(Checked::parse(&found.tuple).ok()?.roster.round.place);
     let reports =
         ordinary::follow(queue.entries().clone(), finished_checked(queue), round_of).await?;
     let queue = queue.clone();
-    let read = move |reported: Reported| {
+    let read = move |reported: FoundVersion| {
         let queue = queue.clone();
-        async move { Target::Checked(reported.version).find(&queue, "").await }
+        async move { Target::Checked(reported.id).find(&queue, "").await }
     };
-    Ok(reports.try_filter_map(read).map_ok(Listed::Checked).boxed())
+    Ok(reports.try_filter_map(read).boxed())
 }
 
 /// Nobody else can end the checked tasks of this client. The stream yields only errors.
@@ -180,30 +180,16 @@ where
 /// Returns `None` if the task is gone, or this handle must not or cannot use it.
 async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     queue: &Queue,
-    listed: Listed,
+    listed: Found,
     skipped: &Mutex<Skipped>,
 ) -> Result<Option<Finished<T, R>>, Error> {
-    let (id, input, entry, target) = match &listed {
-        Listed::Ordinary(version, task) if queue.check_task(version).is_ok() => {
-            let target = Target::Ordinary(version.clone());
-            (&task.id, (task.terms.form, &task.input), version, target)
-        }
-        Listed::Checked(found @ Found::Checked(tally))
-            if tally.is_own && found.state().is_finished() =>
-        {
-            let Entry { task, version, .. } = &tally.entry;
-            (
-                &task.id,
-                (task.terms.form, &task.input),
-                version,
-                found.target(),
-            )
-        }
-        _ => return Ok(None),
-    };
-    let id = &queue.qualify(*entry.origin(), id);
-    let (form, input) = input;
-    let input = match queue.input_of(entry, form, input).await {
+    if !listed.state().is_finished() || listed.check_submitter(queue).is_err() {
+        return Ok(None);
+    }
+    let (entry, terms, input) = listed.as_pushed();
+    let target = listed.target();
+    let id = &queue.qualify(*entry.origin(), listed.id());
+    let input = match queue.input_of(entry, terms.form, input).await {
         Ok(parcel) => Ok(parcel.value),
         Err(unusable) => Err(unusable.into_defect()?),
     };
@@ -218,17 +204,8 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
             return Ok(None);
         }
     };
-    let ended = match queue.files.results_directory() {
-        None => listed.ended(queue).await,
-        // A watch reports too little to describe the task.
-        Some(_) => match target.find(queue, id).await? {
-            Some(found) if found.state().is_finished() => directories::collect(queue, &found, None)
-                .await
-                .map(|(ended, _)| ended),
-            _ => Ok(None),
-        },
-    };
-    let Some(Ended { result, verdict }) = or_failed(ended)? else {
+    let collected = directories::collect(queue, &listed, None).await;
+    let Some(Ended { result, verdict }) = or_failed(collected.map(|(ended, _)| ended))? else {
         return Ok(None);
     };
     Ok(Some(Finished {
@@ -237,13 +214,4 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
         result: result.and_then(|field| from_field(&field).map_err(Failed::unreadable)),
         verdict,
     }))
-}
-
-impl Listed {
-    async fn ended(&self, queue: &Queue) -> Result<Option<Ended<Field>>, Error> {
-        match self {
-            Self::Checked(found) => found.ended(queue).await,
-            Self::Ordinary(entry, task) => ended_ordinary(queue, entry, task).await,
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! The handle of a queue, and its settings. The modules beside this one add its operations.
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,8 +10,7 @@ use bts_core::ids::PublicKey;
 use sha2::{Digest, Sha256};
 
 use super::handle::Handle;
-use crate::access::millis;
-#[cfg(feature = "checked")]
+use crate::access::{Access, millis};
 use crate::error::Error;
 use crate::space::Space;
 use crate::tasks::checked::{self, Check};
@@ -207,24 +207,38 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Returns a handle that accepts only tasks and results that these clients or its own client
-    /// key have signed. All handles sign their tasks, but only such a handle signs its results. So
-    /// workers can choose whom they serve, but a submitter who calls this needs workers that call
-    /// it too.
+    /// Names the clients that may claim, finish, cancel, retry and remove new tasks, besides this
+    /// client key. Without names, all clients that may take in the space can do so.
     ///
-    /// Its workers decline all other tasks. A result counts as a failure unless both it and its
-    /// task have such a signature, and [`results`](Self::results) omits foreign tasks. A signature
-    /// holds only for one push, and only while the cluster admits its signer. The dependencies of
-    /// this handle's tasks count as done only with a result that this handle would accept.
+    /// The names are a signed part of each task, and its workers sign the result or failure, the
+    /// log and the files. Every reader checks these signatures, and needs no setting for that. An
+    /// outcome counts only while the cluster admits its signer.
     ///
-    /// Other clients of the space can still read, delay, cancel and remove a task, forge its
-    /// errors, and let it run again. An [ephemeral](Self::ephemeral) task cannot run again once its
-    /// heartbeat has been gone for a few seconds. Because its submitter waits for it, such a task
-    /// fails when all workers of the queue have declined it.
+    /// The names become the [take list](crate::Access::take) of the tasks, and join their read list
+    /// if the space has one. A list has at most 64 keys, and cannot grow after the push, so give a
+    /// pool of workers one key. An [ephemeral](Self::ephemeral) task fails when all its workers have
+    /// declined it. A [checked](Self::checked) task cannot name workers.
     #[must_use]
-    pub fn trust(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
-        self.queue.trusted = Some(clients.into_iter().chain([self.queue.me()]).collect());
-        self.terms.is_trusting = true;
+    pub fn with_workers(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
+        let workers = self.with_own_key(clients);
+        let readers = self.queue.access().read.clone();
+        let access = Access {
+            read: readers
+                .map(|readers| self.with_own_key(readers.into_iter().chain(workers.clone()))),
+            take: Some(workers),
+        };
+        self.queue.space = self.queue.space.with_access(access);
+        self
+    }
+
+    /// Names the submitters whose tasks this handle accepts, besides this client key.
+    ///
+    /// Its workers run only the tasks of these clients, with their files, and neither list nor
+    /// reserve other tasks. They serve the submitters in turn, so priorities hold only among the
+    /// tasks of one submitter. [`results`](Self::results) lists the tasks of these clients too.
+    #[must_use]
+    pub fn trust(mut self, submitters: impl IntoIterator<Item = PublicKey>) -> Self {
+        self.queue.trusted = Some(self.with_own_key(submitters).into());
         self
     }
 
@@ -273,7 +287,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and
-    /// [`follow`](Self::follow) ignore ordinary tasks, whose results any client can forge. A
+    /// [`follow`](Self::follow) ignore ordinary tasks, whose results one client can forge. A
     /// [checked](Self::checked) handle does so too.
     #[must_use]
     pub fn only_checked(mut self) -> Self {
@@ -332,6 +346,21 @@ impl<T, R> Tasks<T, R> {
         let absolute = program.and_then(|path| std::path::absolute(path).ok());
         let files = Files::clone(&self.queue.files);
         absolute.into_iter().fold(files, Files::protecting)
+    }
+
+    /// Fails if this handle cannot push any task.
+    pub(crate) fn check_settings(&self) -> Result<(), Error> {
+        if self.check.is_some() && self.queue.access().take.is_some() {
+            let reason = "a checked task has attesters, and cannot name workers too";
+            return Err(Error::invalid("option")(reason.into()));
+        }
+        self.queue.check_name()
+    }
+
+    /// Returns these keys and this client's key, sorted and without duplicates.
+    fn with_own_key(&self, clients: impl IntoIterator<Item = PublicKey>) -> Vec<PublicKey> {
+        let all: BTreeSet<_> = clients.into_iter().chain([self.queue.me()]).collect();
+        all.into_iter().collect()
     }
 
     fn needing(mut self, needs: Resources) -> Self {

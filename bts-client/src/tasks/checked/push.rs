@@ -75,7 +75,6 @@ async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked
     let run_id = Queue::new_id();
     let terms = Terms {
         parent: Some(Parent::Task(current.version.at(0), task.id.clone())),
-        is_trusting: false,
         ..task.terms.clone()
     };
     let write = async |attester: &PublicKey| {
@@ -112,7 +111,7 @@ struct New<'a> {
 impl New<'_> {
     /// Its attesters may read the task, and only this client may take it.
     fn access(&self) -> Access {
-        let mut read = self.queue.entries().options.access.read.clone();
+        let mut read = self.queue.access().read.clone();
         if let Some(read) = &mut read {
             let attesters = self.task.roster.attesters.iter();
             let missing: Vec<_> = attesters

@@ -42,8 +42,8 @@ async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
         return Ok(Wanted::NotHere(super::NO_FEATURE.into()));
     }
     let submitter = run.submitter();
-    if let Err(why) = queue.check_trusted(submitter) {
-        return Ok(Wanted::NotHere(format!("the task {why}")));
+    if let Err(why) = queue.check_submitter(submitter) {
+        return Ok(Wanted::NotHere(why));
     }
     let Some(parent) = &run.task.terms.parent else {
         return Ok(Wanted::No);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 
@@ -101,7 +102,17 @@ impl Space {
     ///
     /// Dropping the future has no effect.
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>, Error> {
-        presence::list(self, None).await
+        let mut workers = presence::list(self, None).await?;
+        for worker in &mut workers {
+            let name_of = |key: PublicKey| {
+                self.entries
+                    .shared
+                    .name_of(key)
+                    .unwrap_or_else(|| key.to_string())
+            };
+            worker.name = presence::describe_worker(worker.client.map(name_of), &worker.name);
+        }
+        Ok(workers)
     }
 }
 

@@ -9,7 +9,8 @@ use crate::failed::Failed;
 use crate::tasks::checked::{self, Conclusion, DISPUTED, Tally, Verdict, entry};
 use crate::tasks::ordinary;
 use crate::tasks::record::tuple::Position;
-use crate::tasks::record::{CANCELLED, Event, FailureReason, Task, TaskState, Terms};
+use crate::tasks::record::{CANCELLED, Event, FailureReason, TaskState, Terms};
+use crate::tasks::store::presence::describe_worker;
 use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 
@@ -65,7 +66,7 @@ impl Target {
             Self::Any | Self::AnyChecked => {
                 let (submitter, id) = queue.resolve("id", id)?;
                 let checked = entry::with_id(queue, submitter, id);
-                match tokio::try_join!(checked, queue.find(submitter, id))? {
+                match tokio::try_join!(checked, queue.find_latest(submitter, id))? {
                     (None, Some(stored)) if *self == Self::Any => return Ok(Some(stored.into())),
                     (checked, _) => checked,
                 }
@@ -186,7 +187,9 @@ impl Found {
         let tally = match self {
             Self::Checked(tally) => tally,
             Self::Ordinary(stored) => {
-                return ended_ordinary(queue, &stored.version, &stored.task).await;
+                let verdict = None;
+                let result = ordinary::result_of(queue, stored).await?;
+                return Ok(result.map(|result| Ended { result, verdict }));
             }
         };
         let mut tally = tally.clone();
@@ -253,30 +256,21 @@ impl Found {
         queue: &Queue,
         command: u64,
     ) -> Result<Option<String>, Error> {
-        let worker_of = |task: &Task| {
-            let history = &task.history;
-            let has_run = task.state() == TaskState::Done || history.failures > 0;
-            (has_run && history.command != Some(command)).then(|| history.worker.clone())
+        let worker_of = |stored: &Stored| {
+            let history = &stored.task.history;
+            let has_run = stored.task.state() == TaskState::Done || history.failures > 0;
+            let author = stored.worker().map(|key| queue.name_of(key));
+            (has_run && history.command != Some(command))
+                .then(|| describe_worker(author, &history.worker))
         };
         Ok(match self {
-            Self::Ordinary(stored) => worker_of(&stored.task),
+            Self::Ordinary(stored) => worker_of(stored),
             Self::Checked(tally) => {
                 let runs = tally.all_runs(queue).await?;
-                runs.iter().find_map(|run| worker_of(&run.task))
+                runs.iter().find_map(worker_of)
             }
         })
     }
-}
-
-/// Reads the result of a finished task that is not checked. Returns `None` if it is gone.
-pub(crate) async fn ended_ordinary(
-    queue: &Queue,
-    entry: &VersionId,
-    task: &Task,
-) -> Result<Option<Ended<Field>>, Error> {
-    let verdict = None;
-    let result = ordinary::result_of(queue, entry, task).await?;
-    Ok(result.map(|result| Ended { result, verdict }))
 }
 
 /// Turns a result that cannot be read into a failure. Any client can write such a result, and it

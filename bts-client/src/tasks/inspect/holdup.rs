@@ -45,6 +45,13 @@ pub enum Cause {
         /// The [question](crate::tasks::Tasks::hint) whether the user has meant another queue.
         hint: Option<String>,
     },
+    /// The queue has workers, but none that the task names and that trusts its submitter.
+    NotServed {
+        /// The name of the submitter.
+        submitter: String,
+        /// The names of the clients that may run the task. Empty if all may.
+        workers: Vec<String>,
+    },
     /// The task needs more cores or memory than any worker has that may take it.
     TooLarge {
         /// What the task needs.
@@ -88,6 +95,16 @@ impl fmt::Display for Holdup {
             Cause::NoWorker { hint } => {
                 let advice = hint.as_deref().unwrap_or("its tasks wait until one starts");
                 write!(f, "queue {queue:?} has no worker; {advice}")
+            }
+            Cause::NotServed { submitter, workers } => {
+                write!(
+                    f,
+                    "queue {queue:?} has no worker for task {task}: start one that trusts {submitter}"
+                )?;
+                match &workers[..] {
+                    [] => Ok(()),
+                    _ => write!(f, ", with the key of {}", workers.join(" or ")),
+                }
             }
             Cause::TooLarge { needs, closest } => write!(
                 f,
@@ -205,9 +222,11 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
     let task = &stored.task;
     let history = &task.history;
     let submitter = queue.name_of(stored.submitter());
+    let in_group = |worker: &&WorkerInfo| worker.serves(task.terms.group.as_ref());
+    let has_workers = workers.iter().any(|worker| in_group(&worker));
     let serving: Vec<_> = workers
         .iter()
-        .filter(|worker| worker.serves(task.terms.group.as_ref()))
+        .filter(|worker| in_group(worker) && worker.may_take(stored))
         .collect();
     let too_large = too_large(stored, &serving);
     let is_stuck =
@@ -228,13 +247,15 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
         | Status::Discarded
         | Status::Failed(_)
         | Status::Cancelled => return None,
-        _ if serving.is_empty() => Cause::NoWorker { hint: None },
+        _ if !has_workers => Cause::NoWorker { hint: None },
+        _ if serving.is_empty() => {
+            let named = stored.access.take.iter().flatten();
+            let workers = named.map(|key| queue.name_of(*key)).collect();
+            Cause::NotServed { submitter, workers }
+        }
         _ if too_large.is_some() => return too_large,
         Status::Declined(_) => Cause::Declined {
-            client: stored
-                .author
-                .filter(|_| !history.is_passed_on)
-                .map(|key| queue.name_of(key)),
+            client: stored.worker().map(|key| queue.name_of(key)),
             reason: history.report.trim_start_matches(DECLINED).into(),
         },
         _ if serving
@@ -250,10 +271,12 @@ fn cause_of(queue: &Queue, stored: &Stored, workers: &[WorkerInfo]) -> Option<Ca
 
 fn too_large(stored: &Stored, serving: &[&WorkerInfo]) -> Option<Cause> {
     let needs = stored.task.needs();
-    let takers = serving.iter().filter(|worker| worker.may_take(stored));
-    let closest = takers.map(|worker| worker.total()).max_by_key(|total| {
-        let cores = total.cores.min(needs.cores);
-        (needs.fits_into(*total), cores, total.memory)
-    })?;
+    let closest = serving
+        .iter()
+        .map(|worker| worker.total())
+        .max_by_key(|total| {
+            let cores = total.cores.min(needs.cores);
+            (needs.fits_into(*total), cores, total.memory)
+        })?;
     (!needs.fits_into(closest)).then_some(Cause::TooLarge { needs, closest })
 }

@@ -16,6 +16,7 @@ use crate::tasks::record::{
     CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
 };
 use crate::tasks::store::latch::Dependencies;
+use crate::tasks::store::presence::describe_worker;
 use crate::tasks::store::{Queue, Stored};
 use crate::text::json::field_value;
 use crate::tuple::Field;
@@ -51,11 +52,15 @@ pub struct TaskInfo {
     pub attempts: u32,
     /// How often a worker stopped responding while it had the task.
     pub lost_claims: u32,
-    /// The name that the latest worker gave itself: `CLIENT@HOST:PID/NUMBER`.
+    /// The name that the latest worker gave itself: `CLIENT@HOST:PID/NUMBER`. Nobody has verified
+    /// it.
     pub worker: Option<String>,
-    /// The client that holds the claim of a running task, or delivered the result of a done one.
-    /// Nobody can forge this. It is unknown while another client has written the latest version.
+    /// The client that has claimed, finished or cancelled the task. Nobody can forge this. Unless
+    /// the task has finished and [names its workers](crate::tasks::Tasks::with_workers), the author
+    /// is unknown while another client has written the latest version.
     pub author: Option<PublicKey>,
+    /// The only clients that may change the task, if it names its workers.
+    pub workers: Option<Vec<PublicKey>>,
     /// When the task was pushed or last retried.
     pub pushed: SystemTime,
     /// When a scheduled task will wait for a worker.
@@ -74,6 +79,16 @@ pub struct TaskInfo {
 }
 
 impl TaskInfo {
+    /// Describes the latest worker for people: by its own name if that begins with the name of the
+    /// [author](Self::author), and otherwise by both. `name_of` names a client.
+    pub fn describe_worker(&self, name_of: impl Fn(PublicKey) -> String) -> Option<String> {
+        let author = self.author.map(name_of);
+        match &self.worker {
+            Some(reported) => Some(describe_worker(author, reported)),
+            None => author,
+        }
+    }
+
     /// Returns a JSON object with the names of these fields, but `task` for the input, and without
     /// the files. Times are seconds, and dates are Unix time. `client` describes a client.
     pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
@@ -91,6 +106,7 @@ impl TaskInfo {
             "lost_claims": self.lost_claims,
             "worker": self.worker,
             "author": self.author.map(&client),
+            "workers": self.workers.as_ref().map(|all| all.iter().copied().map(&client).collect::<Value>()),
             "pushed": unix(self.pushed).as_secs_f64(),
             "due": self.due.map(|due| unix(due).as_secs_f64()),
             "duration": self.duration.map(|duration| duration.as_secs_f64()),
@@ -147,7 +163,10 @@ fn of_ordinary(queue: &Queue, stored: Stored) -> TaskInfo {
         attempts: history.failures.saturating_add(is_active.into()),
         lost_claims: task.lost_claims(),
         worker: Some(history.worker.clone()).filter(|worker| !worker.is_empty()),
-        author: stored.author.filter(|_| is_active && !history.is_passed_on),
+        author: stored
+            .worker()
+            .filter(|_| state.is_finished() || !history.worker.is_empty()),
+        workers: stored.access.take.clone(),
         due: history
             .due
             .filter(|_| state == TaskState::Scheduled)
@@ -202,6 +221,7 @@ fn new(id: &str, terms: &Terms, submitter: PublicKey, place: u64) -> TaskInfo {
         lost_claims: 0,
         worker: None,
         author: None,
+        workers: None,
         pushed: time(place / PLACES_PER_MS),
         due: None,
         duration: None,

@@ -16,7 +16,7 @@ use crate::stream::ResultStream;
 use crate::tasks::checked::Tally;
 use crate::tasks::record::log::{self, PAGES_MAX, Page};
 use crate::tasks::record::tuple::Junk;
-use crate::tasks::store::{Queue, junk};
+use crate::tasks::store::{PushDigest, Queue, Signed, junk};
 use crate::watch::{Watch, WatchOptions};
 
 /// A follower reads the pages at most this often.
@@ -47,11 +47,19 @@ type AttemptId = (u64, u32, PublicKey);
 /// Waits until the task has finished or is gone.
 type UntilFinished = BoxFuture<'static, Result<Option<Found>, Error>>;
 
+/// The clients whose pages count.
+enum Writers {
+    Any,
+    /// The named workers, who sign each page for this push.
+    Workers(Vec<PublicKey>, PushDigest),
+    /// Each attester of a checked task, with the entry of its run.
+    Attesters(Vec<(PublicKey, VersionId)>),
+}
+
 struct Reader {
     queue: Queue,
     name: String,
-    /// Each attester of a checked task, with the entry of its run.
-    runs: Option<Vec<(PublicKey, VersionId)>>,
+    writers: Writers,
     /// How many bytes of each log were passed on or cut.
     read: BTreeMap<AttemptId, u64>,
     parts: VecDeque<LogPart>,
@@ -65,11 +73,16 @@ pub(crate) async fn read(
     found: Found,
     follow: bool,
 ) -> Result<ResultStream<LogPart>, Error> {
-    let (name, runs) = match &found {
-        Found::Ordinary(stored) => (stored.log_name(), None),
+    let (name, writers) = match &found {
+        Found::Ordinary(stored) => {
+            let digest = queue.digest_of(&stored.version, &stored.task);
+            let named = stored.access.take.clone();
+            let writers = named.map_or(Writers::Any, |all| Writers::Workers(all, digest));
+            (stored.log_name(), writers)
+        }
         Found::Checked(tally) => {
             let (name, runs) = tally.logs();
-            (name, Some(runs))
+            (name, Writers::Attesters(runs))
         }
     };
     let mut following = None;
@@ -86,7 +99,7 @@ pub(crate) async fn read(
     let mut reader = Reader {
         queue,
         name,
-        runs,
+        writers,
         read: BTreeMap::new(),
         parts: VecDeque::new(),
         following,
@@ -144,25 +157,30 @@ impl Reader {
         Ok(())
     }
 
-    /// Any client can write a page. So this lists those of each attester or trusted worker
+    /// Any client can write a page. So this lists those of each attester or named worker
     /// separately, and limits each writer.
     async fn pages(&mut self) -> Result<Vec<(PublicKey, Page)>, Error> {
-        let authors = match (&self.runs, &self.queue.trusted) {
-            (Some(runs), _) => runs
+        let authors: Vec<_> = match &self.writers {
+            Writers::Any => vec![(Origin::Any, None)],
+            Writers::Workers(all, _) => {
+                all.iter().map(|key| (Origin::Author(*key), None)).collect()
+            }
+            Writers::Attesters(runs) => runs
                 .iter()
                 .map(|(attester, run)| (Origin::Author(*attester), Some(run)))
-                .collect::<Vec<_>>(),
-            (None, Some(trusted)) => trusted
-                .iter()
-                .map(|key| (Origin::Author(*key), None))
                 .collect(),
-            (None, None) => vec![(Origin::Any, None)],
         };
         let mut pages = Vec::new();
         for (origin, run) in authors {
             let template = log::template(&self.name).with_origin(origin);
             let read = |found: &FoundVersion| {
-                let mut page = Page::parse(&found.tuple).ok_or(Junk::Malformed)?;
+                let (mut page, signature) = Page::parse(&found.tuple).ok_or(Junk::Malformed)?;
+                if let Writers::Workers(all, digest) = &self.writers {
+                    let signer = digest.signer(Signed::Log(&page), signature);
+                    if signer != Some(found.signer) || !all.contains(&found.signer) {
+                        return Err(Junk::UnnamedWorker);
+                    }
+                }
                 if let Some(run) = run {
                     let decrypted = Tally::decrypt_page(&self.queue, run, &page.bytes);
                     page.bytes = decrypted.unwrap_or_default();

@@ -20,7 +20,7 @@ use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::{self, Checked};
 use crate::tasks::record::tuple::{Position, Stage, group_field};
 use crate::tasks::record::{Group, InputId, Task};
-use crate::tasks::store::{Queue, presence};
+use crate::tasks::store::{Queue, Stored, presence, reported_version};
 use crate::tasks::work::ClaimScope;
 use crate::tuple::Field;
 use crate::value::to_field;
@@ -89,7 +89,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     }
 
     async fn map_inputs(&self, inputs: Inputs) -> Result<Map<R>, Error> {
-        self.queue.check_name()?;
+        self.check_settings()?;
         let token = host::random();
         let starting = start(self.cast(), token, Order::OfInputs, Arc::default());
         let driver = calls::run(starting).await?;
@@ -126,7 +126,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// [`Error::Invalid`] if the name of the queue is invalid. [`Map`] reports all later errors.
     pub fn map_unordered(&self) -> Result<(Feed<T>, Map<R>), Error> {
-        self.queue.check_name()?;
+        self.check_settings()?;
         let token = host::random();
         let news = Arc::<News>::default();
         let mut tasks = self.cast();
@@ -198,7 +198,8 @@ fn cuts(queue: Queue, token: u64) -> Observations {
         loop {
             if let Observed::Event(event) = watch.next().await?
                 && event.id.creator() == Some(&queue.me())
-                && let Ok(task) = queue.verify_tuple(&event.id, &event.tuple)
+                && let Some(Stored { task, .. }) =
+                    queue.verify_reported(&reported_version(event)).await?
             {
                 let kept = task.inputs() as usize;
                 return Ok(Some((Event::Cut(task.id, kept), (watch, queue))));

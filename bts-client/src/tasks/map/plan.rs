@@ -20,7 +20,7 @@ pub enum Resume {
     /// Fails.
     No,
     /// Keeps the successes, and runs the other inputs. Fails if a success was made with another
-    /// command, another program or other sent files.
+    /// command, another program or other sent files, or by a worker that this run does not name.
     Yes,
     /// Works like [`Yes`](Self::Yes), but also keeps such successes.
     KeepDone,
@@ -68,6 +68,8 @@ pub(super) struct PreviousTask {
     pub(super) recipe: Recipe,
     /// How its files differ from those of this run, as phrases for people.
     pub(super) changed_files: Vec<String>,
+    /// Whether a client that this run does not name has finished it, or could finish it.
+    pub(super) has_other_workers: bool,
     pub(super) needs: Resources,
     pub(super) state: TaskState,
     pub(super) retention: Retention,
@@ -169,6 +171,9 @@ impl JobRun {
         }
         if self.program.is_some() && self.program != task.recipe.program {
             differences.push("the program".into());
+        }
+        if task.has_other_workers {
+            differences.push("the workers".into());
         }
         differences.extend(task.changed_files.iter().cloned());
         differences
@@ -284,6 +289,7 @@ mod tests {
                 program: None,
             },
             changed_files: Vec::new(),
+            has_other_workers: false,
             needs: Resources::ONE_CORE,
             state,
             retention: Retention::UntilSaved,

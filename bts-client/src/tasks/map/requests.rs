@@ -284,7 +284,7 @@ async fn write(
         }
         Pushed::Existing(_) => {
             let reason = format!(
-                "{} is in use for a task with another command or other files: resume the job again",
+                "{} is in use for a task with another command, other files or other workers: resume the job again",
                 task.id
             );
             Err(Error::invalid("id")(reason))
@@ -292,7 +292,7 @@ async fn write(
     }
 }
 
-/// Returns whether a stored task of a job has the recipe and the files of a packed one.
+/// Returns whether a stored task of a job has the recipe, the files and the lists of a packed one.
 async fn is_same(queue: &Queue, stored: &Stored, packed: &Task) -> Result<bool, Error> {
     let task = &stored.task;
     let then = queue.input_of(&stored.version, task.terms.form, &task.input);
@@ -301,5 +301,6 @@ async fn is_same(queue: &Queue, stored: &Stored, packed: &Task) -> Result<bool, 
     let has_same_files = then.zip(now).is_some_and(|(then, now)| {
         changed_files(then.manifest.as_ref(), now.manifest.as_ref()).is_empty()
     });
-    Ok(has_same_files && task.terms.recipe == packed.terms.recipe)
+    let has_same_lists = stored.access.is_equivalent(queue.access());
+    Ok(has_same_files && has_same_lists && task.terms.recipe == packed.terms.recipe)
 }

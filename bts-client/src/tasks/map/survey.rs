@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::plan::{self, JobRun, Planned, PreviousTask, Resume};
 use super::requests::id_in_job;
 use super::submitter::{Queued, Retention};
-use crate::access::millis;
+use crate::access::{Access, millis};
 use crate::error::{Error, JobConflict, if_usable};
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::entry;
@@ -52,6 +52,9 @@ struct ListedTask {
     entry: VersionId,
     form: Form,
     input: Field,
+    /// The access lists of an ordinary task.
+    access: Option<Access>,
+    finisher: Option<PublicKey>,
 }
 
 impl Job {
@@ -113,9 +116,20 @@ impl Job {
             let reason = format!("{name:?} is a checked job: name its attesters");
             return Err(invalid(reason));
         }
+        let has_workers = |task: &ListedTask| {
+            task.access
+                .as_ref()
+                .is_some_and(|lists| lists.take.is_some())
+        };
+        if self.is_own() && queue.access().take.is_none() && listed.iter().any(has_workers) {
+            return Err(invalid(format!(
+                "{name:?} names its workers: name them again"
+            )));
+        }
         let keys = self.keys_of(values);
         let by_key: BTreeMap<_, _> = keys.iter().zip(values).collect();
         let compared = stream::iter(listed).map(async |mut task| {
+            task.previous.has_other_workers = self.has_other_workers(&task);
             let value = by_key.get(&task.previous.recipe.input).copied();
             let stored = Box::pin(self.compare_files(&mut task, value)).await?;
             let has_outputs = value.is_none() && task.previous.state <= TaskState::Done;
@@ -169,6 +183,29 @@ impl Job {
             Retention::UntilSaved
         } else {
             Retention::WithTask
+        }
+    }
+
+    /// A success must be signed by a worker that this run names. An unfinished task must have the
+    /// lists of this run.
+    fn has_other_workers(&self, task: &ListedTask) -> bool {
+        let Some(then) = &task.access else {
+            return false;
+        };
+        let now = self.tasks.queue.access();
+        let is_named = |key: &PublicKey| {
+            *key == self.submitter || now.take.iter().any(|all| all.contains(key))
+        };
+        match task.previous.state {
+            TaskState::Done => now.take.is_some() && !task.finisher.as_ref().is_some_and(is_named),
+            _ if self.is_own() => !then.is_equivalent(now),
+            _ => {
+                now.take.is_some()
+                    && !then
+                        .take
+                        .as_ref()
+                        .is_some_and(|all| all.iter().all(is_named))
+            }
         }
     }
 
@@ -323,11 +360,14 @@ impl ListedTask {
             entry: queued.target.entry()?.clone(),
             form: terms.form,
             input,
+            access: None,
+            finisher: None,
             previous: PreviousTask {
                 queued,
                 needs: terms.needs(),
                 recipe: terms.recipe?,
                 changed_files: Vec::new(),
+                has_other_workers: false,
                 state,
                 retention: Retention::WithTask,
             },
@@ -345,7 +385,11 @@ impl ListedTask {
             id: task.id,
             target: Target::Ordinary(stored.version.at(0)),
         };
-        Self::new(queued, task.terms, state, task.input)
+        Some(Self {
+            access: Some(stored.access),
+            finisher: stored.finisher,
+            ..Self::new(queued, task.terms, state, task.input)?
+        })
     }
 
     fn checked(entry::Entry { version, task, .. }: entry::Entry) -> Option<Self> {

@@ -73,22 +73,21 @@ pub(crate) async fn await_all(
         (true, None) => return Ok(Prerequisites::None),
     };
     list.extend(failed);
-    let all = Dependencies {
-        list,
-        trusted: queue.trusted.as_deref().map(Vec::from),
-        are_shared,
-    };
+    let all = Dependencies { list, are_shared };
     Ok(Prerequisites::Some(all.to_field(), all.list.len(), status))
 }
 
 /// Fails if this client cannot rely on a task, or cannot mark it.
 fn check(queue: &Queue, stored: &Stored) -> Result<(), Error> {
     let checked = match stored.task.state() {
-        TaskState::Done => queue.check_result(&stored.version, &stored.task),
+        _ if queue.access().take.is_some() && stored.access.take.is_none() => {
+            Err("any client can finish it, so a task with named workers cannot wait for it: name its workers too".into())
+        }
+        TaskState::Done => queue.check_finisher(stored),
         _ if !queue.may_take(stored) => {
             Err("its access list does not let this client mark it as awaited".into())
         }
-        _ => queue.check_task(&stored.version),
+        _ => Ok(()),
     };
     checked.map_err(|why| unusable(&stored.task.id, &why))
 }

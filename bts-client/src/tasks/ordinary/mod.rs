@@ -15,7 +15,7 @@ mod read;
 pub(crate) mod unique;
 
 pub(crate) use dependencies::{Prerequisites, await_all};
-pub(crate) use follow::{Reported, follow};
+pub(crate) use follow::follow;
 pub(crate) use heartbeat::Heartbeat;
 pub(crate) use push::{Comparison, compare, push_unique, write, write_ephemeral};
 pub(crate) use read::{change, result_of, save_remains, until_ended};

@@ -71,8 +71,12 @@ pub(crate) async fn compare(
 ) -> Result<Comparison, Error> {
     let different = |why: &str| Ok(Comparison::Different(why.into()));
     let older = &stored.task;
-    if let Err(why) = queue.check_task(&stored.version) {
-        return different(&why);
+    if !stored.access.is_equivalent(queue.access()) {
+        return different("the task has other workers or readers");
+    }
+    // The id of an open task stands for the task, whatever its input.
+    if stored.access.take.is_none() {
+        return Ok(Comparison::Same);
     }
     if older.terms.is_line != new.terms.is_line {
         return different("only one of the two inputs is a line");
@@ -101,7 +105,7 @@ async fn write_as(
     files: &[Scanned],
     content_of: fn(&Task, Storage<'_>) -> NewTuple,
 ) -> Result<VersionId, Error> {
-    let access = &queue.entries().options.access;
+    let access = queue.access();
     let fields = [
         (&mut task.input, INPUT_BYTES_MAX),
         (&mut task.dependencies, DEPENDENCIES_BYTES_MAX),

@@ -7,7 +7,7 @@ use crate::error::{Error, Unusable, if_usable};
 use crate::failed::Failed;
 use crate::tasks::record::names::{Need, Return};
 use crate::tasks::record::tuple::Phase;
-use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
+use crate::tasks::record::{Event, FailureReason, Status, TaskState};
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
 use crate::tuple::Field;
 
@@ -39,13 +39,17 @@ pub(crate) async fn until_ended(
 /// client had read its file.
 pub(crate) async fn result_of(
     queue: &Queue,
-    entry: &VersionId,
-    task: &Task,
+    stored: &Stored,
 ) -> Result<Option<Result<Field, Failed>>, Error> {
+    let entry = &stored.version;
+    let task = &stored.task;
+    if let Err(why) = queue.check_finisher(stored) {
+        return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
+    }
     if let Some(reason) = task.failure_reason() {
         let mut failed = Failed::with_errors(reason, task.history.errors.clone());
         if task.output != false.into() {
-            let left = Box::pin(queue.download_output(task.terms.form, &task.output));
+            let left = Box::pin(queue.download_outcome(stored));
             let value = if_usable(left.await)?.map(|left| left.value);
             failed.output = value.filter(|value| *value != false.into()).map(Box::new);
         }
@@ -54,10 +58,7 @@ pub(crate) async fn result_of(
     if task.status != Status::Done {
         return Ok(None);
     }
-    if let Err(why) = queue.check_result(entry, task) {
-        return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
-    }
-    let reason = match output_of(queue, entry, task).await {
+    let reason = match output_of(queue, stored).await {
         Ok(result) => return Ok(Some(result)),
         Err(unusable) => unusable.into_defect()?,
     };
@@ -71,17 +72,13 @@ pub(crate) async fn result_of(
 }
 
 /// Reads the output of a task that is done, and saves its files.
-async fn output_of(
-    queue: &Queue,
-    entry: &VersionId,
-    task: &Task,
-) -> Result<Result<Field, Failed>, Unusable> {
-    let form = task.terms.form;
-    let output = queue.download_output(form, &task.output).await;
+async fn output_of(queue: &Queue, stored: &Stored) -> Result<Result<Field, Failed>, Unusable> {
+    let task = &stored.task;
+    let output = queue.download_outcome(stored).await;
     if let Err(Unusable::Failed(error)) = output {
         return Err(Unusable::Failed(error));
     }
-    let wanted = queue.wanted_files(entry, (form, &task.input));
+    let wanted = queue.wanted_files(&stored.version, (task.terms.form, &task.input));
     match (output, wanted.await) {
         (Ok(output), Ok(wanted)) => queue.unpack(output, &wanted).await,
         // A failure of the call takes precedence over a defect of the output.
@@ -97,7 +94,7 @@ pub(crate) async fn save_remains(
     names: Vec<(String, Need)>,
 ) -> Result<Vec<String>, Error> {
     let task = &failed.task;
-    let left = queue.download_output(task.terms.form, &task.output).await;
+    let left = queue.download_outcome(failed).await;
     let Some(left) = if_usable(left)?.filter(|left| left.manifest.is_some()) else {
         return Ok(Vec::new());
     };

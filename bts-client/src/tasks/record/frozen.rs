@@ -43,7 +43,7 @@ fn frozen_terms_are_kept() {
             {"priority": "high", "not_before": 2, "access": "a",
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6}, "needs": {"cores": 2, "memory": 3},
              "parent": {"heartbeat": VERSION}, "group": {"heartbeat": 7}, "recipe": {"input": "b", "command": 9, "program": 1}, "form": {"batch": 8},
-             "is_line": true, "is_trusting": true},
+             "is_line": true},
             {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": {"parts": 1}},
             {"form": "files"}]"#,
     );
@@ -75,7 +75,6 @@ fn frozen_terms_have_no_further_field() {
         form: Form::Value,
         first_input: Some(InputId(1, 2)),
         is_line: false,
-        is_trusting: false,
     };
     assert_eq!(
         json(&terms),

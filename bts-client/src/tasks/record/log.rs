@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 
 use bts_core::ids::VersionId;
 use bts_core::template::{Pattern, Template};
+use serde::Serialize;
 
 use crate::tuple::{Field, Tuple};
 
-/// The first field of a page. The others are the name of its log, and those of [`Page`].
+/// The first field of a page. The others are the name of its log, those of [`Page`], and
+/// the worker's signature, which is empty unless the task names its workers.
 pub(crate) const LOG: &str = "task log";
-pub(crate) const FIELDS: usize = 6;
+pub(crate) const FIELDS: usize = 7;
 const PAGE_BYTES: usize = 8 << 10;
 /// The numbers of pages that stay from the beginning and from the end.
 const HEAD_PAGES: u64 = 4;
@@ -25,7 +27,7 @@ pub(crate) struct Log {
     pub(crate) length: u64,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Page {
     /// When the task was claimed. A lost claim repeats the number of an attempt, but not this.
     pub(crate) started: u64,
@@ -71,7 +73,7 @@ impl Log {
 }
 
 impl Page {
-    pub(crate) fn tuple(self, name: &str) -> Tuple {
+    pub(crate) fn tuple(self, name: &str, signature: String) -> Tuple {
         Tuple(vec![
             LOG.into(),
             name.into(),
@@ -79,10 +81,12 @@ impl Page {
             u64::from(self.attempt).into(),
             self.number.into(),
             Field::Bytes(self.bytes),
+            signature.into(),
         ])
     }
 
-    pub(crate) fn parse(tuple: &Tuple) -> Option<Self> {
+    /// Returns a page with its signature.
+    pub(crate) fn parse(tuple: &Tuple) -> Option<(Self, &str)> {
         let [
             _,
             _,
@@ -90,16 +94,18 @@ impl Page {
             Field::Int(attempt),
             Field::Int(number),
             Field::Bytes(bytes),
+            Field::Text(signature),
         ] = tuple.fields()
         else {
             return None;
         };
-        Some(Self {
+        let page = Self {
             started: (*started).try_into().ok()?,
             attempt: (*attempt).try_into().ok()?,
             number: u32::try_from(*number).ok()?.into(),
             bytes: bytes.clone(),
-        })
+        };
+        Some((page, signature))
     }
 }
 

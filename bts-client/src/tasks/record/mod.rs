@@ -36,6 +36,6 @@ pub(crate) use step::{
     doubled, step,
 };
 pub(crate) use task::{
-    CANCELLED, Failure, FailureKind, Form, Group, ID_BYTES_MAX, InputId, Limits, PLACES_PER_MS,
-    Parent, Recipe, Status, Task, Terms, check_id, check_queue, hash_of, short_hash,
+    CANCELLED, Failure, FailureKind, Form, Group, History, ID_BYTES_MAX, InputId, Limits, Notice,
+    PLACES_PER_MS, Parent, Recipe, Status, Task, Terms, check_id, check_queue, hash_of, short_hash,
 };

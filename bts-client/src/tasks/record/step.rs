@@ -104,7 +104,8 @@ pub(crate) enum Activity {
 pub(crate) struct Success {
     /// `None` unless the task [wants](Task::wants_result) its result.
     pub(crate) output: Option<Field>,
-    pub(crate) signature: String,
+    /// The encrypted signature of a run.
+    pub(crate) answer: Option<String>,
     pub(crate) report: String,
     /// How long its inputs have run, if the worker knows that.
     pub(crate) took_ms: Option<u64>,
@@ -238,7 +239,7 @@ impl Task {
 
     fn succeed(&mut self, success: &Success, now: u64) -> Status {
         self.end_attempt(&success.report, success.limits, now);
-        self.history.signature = success.signature.clone();
+        self.history.signature = success.answer.clone().unwrap_or_default();
         // The size of batches follows from this time. With the round trips of the claim, no input
         // would be short on a distant cluster.
         if let Some(took_ms) = success.took_ms {

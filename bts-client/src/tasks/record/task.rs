@@ -74,9 +74,6 @@ pub(crate) struct Terms {
     /// Whether each input is a line without its line feed.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_line: bool,
-    /// Whether the submitter accepts only the results of some clients.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) is_trusting: bool,
 }
 
 /// What a job has sent with a task, besides its files. A resume compares it.
@@ -226,7 +223,7 @@ pub(crate) struct History {
     pub(crate) errors: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) report: String,
-    /// The worker's signature of the result.
+    /// The signature of the outcome if the task names its workers, or the answer of a run.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) signature: String,
     /// Whether the author of this version has only passed on the claim or the result of another

@@ -67,7 +67,7 @@ fn failed(task: &Task, kind: FailureKind, text: &str) -> Task {
 fn success(output: Option<String>, report: &str) -> Event {
     Event::Succeed(Success {
         output: output.map(Into::into),
-        signature: String::new(),
+        answer: None,
         report: report.into(),
         took_ms: Some(7),
         limits: Limits::default(),

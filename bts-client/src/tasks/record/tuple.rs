@@ -112,6 +112,8 @@ pub(crate) enum Junk {
     Unsigned,
     #[error("it has other access lists than its submitter has signed")]
     OtherAccess,
+    #[error("none of the workers that its submitter has named has signed it")]
+    UnnamedWorker,
 }
 
 /// What a content needs besides the task.

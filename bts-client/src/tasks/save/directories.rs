@@ -96,7 +96,7 @@ async fn save_remains(queue: &Queue, failed: &Found) -> Result<Result<bool, Fail
     {
         let task = &stored.task;
         let saving = async {
-            let mut left = queue.download_output(task.terms.form, &task.output).await?;
+            let mut left = queue.download_outcome(stored).await?;
             if left.value == false.into() {
                 left.value = "".into();
             }
@@ -155,7 +155,8 @@ fn status_of(task: &TaskInfo) -> Vec<u8> {
     all["exit_code"] = exit_code.into();
     all["error"] = error.cloned().into();
     all["input"] = task.input.as_ref().map(field_value).into();
-    let names = "id input state reason exit_code error worker duration attempts pushed".split(' ');
+    let names =
+        "id input state reason exit_code error author worker duration attempts pushed".split(' ');
     let lines: Vec<_> = names
         .map(|name| format!("  \"{name}\": {}", all[name]))
         .collect();

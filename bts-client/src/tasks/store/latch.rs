@@ -24,7 +24,7 @@ use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
 use super::queue::{Applied, CONCURRENT, Queue, Stored};
-use super::trust::{Proof, PushDigest};
+use super::trust::{Proof, PushDigest, hash};
 use crate::access::now_ms;
 use crate::calls;
 use crate::error::{Error, if_usable};
@@ -48,8 +48,6 @@ const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 pub(crate) struct Dependencies {
     /// The tasks that were not done at the time of the push.
     pub(crate) list: Vec<Awaited>,
-    /// The clients that the submitter trusts. The workers of a queue need not trust each other.
-    pub(crate) trusted: Option<Vec<PublicKey>>,
     /// Whether other tasks use the same latches.
     pub(crate) are_shared: bool,
 }
@@ -59,6 +57,8 @@ pub(crate) struct Awaited {
     pub(crate) submitter: PublicKey,
     pub(crate) id: String,
     pub(crate) digest: PushDigest,
+    /// The hash of its take list, if it names its workers. The latch has the same list.
+    pub(crate) workers: Option<[u8; 32]>,
     pub(crate) latch: VersionId,
 }
 
@@ -110,6 +110,7 @@ impl Queue {
             submitter: dependency.submitter(),
             id,
             digest,
+            workers: dependency.access.take.as_ref().map(hash),
             latch,
         })
     }
@@ -134,13 +135,23 @@ impl Queue {
         Ok(all.filter(|all| all.list.iter().all(is_own)))
     }
 
-    /// Finds out how far a dependency is. A result counts only if this handle would accept it.
+    /// Finds out how far a dependency is. If it names its workers, one of them must have signed its
+    /// success.
     pub(crate) async fn progress_of(&self, awaited: &Awaited) -> Result<Progress, Error> {
-        let judge = |proof: Option<Proof>| {
-            if proof.is_some_and(|proof| self.check_proof(awaited.digest, &proof).is_ok()) {
+        let judge = |latch: &FoundVersion, proof: Option<Proof>| {
+            let list = latch.attributes.as_ref().and_then(|all| all.take.as_ref());
+            let workers = list.filter(|list| Some(hash(list)) == awaited.workers);
+            let is_named =
+                |signer| self.admits(signer) && workers.is_some_and(|all| all.contains(&signer));
+            let is_signed = || {
+                proof
+                    .and_then(|proof| proof.signer(awaited.digest))
+                    .is_some_and(is_named)
+            };
+            if awaited.workers.is_none() || is_signed() {
                 Progress::Done
             } else {
-                Progress::Failed("lacks the signature of a client that the submitter trusts")
+                Progress::Failed("is not signed by one of its workers")
             }
         };
         // A dependency that has succeeded may be removed between the two reads, but only after its
@@ -150,7 +161,7 @@ impl Queue {
                 break;
             };
             if let Field::Bytes(proof) = &latch.tuple.0[PROOF] {
-                return Ok(judge(codec::decode_payload(proof).ok()));
+                return Ok(judge(&latch, codec::decode_payload(proof).ok()));
             }
             let Some(entry) = parent_of(&latch) else {
                 break;
@@ -161,7 +172,7 @@ impl Queue {
                 continue;
             };
             return Ok(match task.state() {
-                TaskState::Done => judge(Some(Proof::of(&task))),
+                TaskState::Done => judge(&latch, Some(Proof::of(&task))),
                 TaskState::Failed => Progress::Failed("has failed"),
                 TaskState::Cancelled => Progress::Failed("was cancelled"),
                 _ => Progress::Unfinished(latch.id),

@@ -32,6 +32,6 @@ pub(crate) mod unpack;
 
 pub(crate) use queue::{
     Applied, CONCURRENT, HEARTBEAT, HEARTBEAT_FIELDS, Queue, Stored, check_author, is_interrupted,
-    is_temporary, next_step, patiently, recheck_after,
+    is_temporary, patiently, recheck_after, reported_version,
 };
-pub(crate) use trust::{Decided, Signed, hash_of_access, verify_access};
+pub(crate) use trust::{Decided, PushDigest, Signed, hash_of_access, verify_access};

@@ -52,13 +52,10 @@ impl Queue {
     }
 
     /// Reads the output of a task that has this form.
-    pub(crate) async fn download_output(
-        &self,
-        form: Form,
-        output: &Field,
-    ) -> Result<Parcel, Unusable> {
-        let field = self.download(output).await?;
-        Parcel::open(form, field).map_err(Unusable::Defect)
+    pub(crate) async fn download_outcome(&self, finished: &Stored) -> Result<Parcel, Unusable> {
+        self.check_finisher(finished).map_err(Unusable::Defect)?;
+        let field = self.download(&finished.task.output).await?;
+        Parcel::open(finished.task.terms.form, field).map_err(Unusable::Defect)
     }
 
     /// Turns the input of a new task into a parcel, if this handle has files. Returns the files to

@@ -47,7 +47,8 @@ const TTL_MIN: Duration = Duration::from_secs(4);
 pub struct WorkerInfo {
     /// The name of its queue.
     pub queue: String,
-    /// Its name: `CLIENT@HOST:PID/NUMBER`.
+    /// Its name: `CLIENT@HOST:PID/NUMBER`. If the worker claims to be another client, the name
+    /// begins with its real one.
     pub name: String,
     /// Its client key. Unlike the other fields, nobody can forge this.
     #[serde(skip)]
@@ -136,6 +137,15 @@ impl WorkerInfo {
             && (command.is_none() || command == details.command)
             && (terms.form != Form::Files || accepts_files)
             && !stored.task.was_declined_by(&self.name)
+    }
+}
+
+/// Joins the verified author of a version with the name that its worker has reported.
+pub(crate) fn describe_worker(author: Option<String>, reported: &str) -> String {
+    match author {
+        Some(author) if reported.starts_with(&format!("{author}@")) => reported.into(),
+        Some(author) => format!("{author} (the record says {reported:?})"),
+        None => format!("unverified (the record says {reported:?})"),
     }
 }
 

@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
+use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
-use bts_core::message::FoundVersion;
+use bts_core::message::{FoundVersion, JournalEvent};
 use bts_core::template::{Origin, Template};
 use ed25519_dalek::SigningKey;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 
 use super::files::Files;
-use super::junk;
+use super::junk::{self, Skipped};
 use crate::access::{Access, now_ms};
 use crate::entries::{Entries, TakeOutcome};
 use crate::error::{Error, Unusable};
 use crate::large::reference::{Reference, is_reference};
 use crate::space::Space;
-use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
+use crate::tasks::record::tuple::{self, Junk, Phase, Position, Storage, TASK, VERSION};
 use crate::tasks::record::{
     Event, PLACES_PER_MS, Parent, Step, Task, TaskState, Terms, check_queue, log, step,
 };
@@ -42,8 +43,7 @@ const RECHECK_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Queue {
     pub(crate) space: Space,
     pub(crate) name: String,
-    /// The only clients whose tasks and results count. With `None`, those of all clients do, and
-    /// results are not signed.
+    /// The only submitters whose tasks a worker runs, sorted. With `None`, a worker runs all tasks.
     pub(crate) trusted: Option<Arc<[PublicKey]>>,
     pub(crate) files: Arc<Files>,
 }
@@ -54,6 +54,8 @@ pub(crate) struct Stored {
     pub(crate) version: VersionId,
     pub(crate) hash: ContentHash,
     pub(crate) author: Option<PublicKey>,
+    /// The client that has signed the outcome, if the task is finished and names its workers.
+    pub(crate) finisher: Option<PublicKey>,
     /// The submitter's access lists, which all steps keep.
     pub(crate) access: Access,
     /// What the task's files and log cost this client, as far as it knows, in bytes of its quota
@@ -79,6 +81,29 @@ impl Stored {
         *self.version.origin()
     }
 
+    /// Returns whether a client is the submitter or a named worker, or the task is open.
+    pub(crate) fn may_change(&self, client: PublicKey) -> bool {
+        let workers = self.access.take.as_ref();
+        client == self.submitter() || workers.is_none_or(|workers| workers.contains(&client))
+    }
+
+    /// Returns whether the workers sign the outcome and the log. The answer in the run of a checked
+    /// task has a signature of its own.
+    pub(crate) fn has_signed_outcomes(&self) -> bool {
+        self.access.take.is_some() && self.task.run_of().is_none()
+    }
+
+    /// Returns the client that is known to have claimed or finished the task.
+    pub(crate) fn worker(&self) -> Option<PublicKey> {
+        let author = self.author.filter(|_| !self.task.history.is_passed_on);
+        self.finisher.or(author)
+    }
+
+    /// Returns the bytes of its author's quota that this version of the task uses.
+    pub(crate) fn size_of(&self, task: &Task) -> u64 {
+        task.size(self.extra_bytes + self.access.charged_bytes())
+    }
+
     /// Returns the name of the task's log. All runs of a checked task share one name.
     pub(crate) fn log_name(&self) -> String {
         match &self.task.terms.parent {
@@ -92,7 +117,7 @@ impl Stored {
         next.content(Storage {
             access: &self.access,
             submitter: self.submitter(),
-            size: next.size(self.extra_bytes),
+            size: self.size_of(next),
             now: now_ms(),
         })
     }
@@ -102,13 +127,22 @@ impl Stored {
         self.version = self.version.next();
         self.hash = hash;
         self.author = Some(me);
+        let is_signed = self.has_signed_outcomes() && self.task.is_finished();
+        self.finisher = is_signed.then(|| self.finisher.unwrap_or(me));
     }
 }
 
 impl Queue {
     pub(crate) fn new(space: &Space, name: &str) -> Self {
+        let mut space = space.clone();
+        // A task with an empty take list could never finish.
+        if let Some(workers) = &mut space.entries.options.access.take
+            && workers.is_empty()
+        {
+            workers.push(space.entries.shared.public_key());
+        }
         Self {
-            space: space.clone(),
+            space,
             name: name.into(),
             trusted: None,
             files: Arc::default(),
@@ -128,6 +162,11 @@ impl Queue {
 
     pub(crate) fn entries(&self) -> &Entries {
         &self.space.entries
+    }
+
+    /// Returns the access lists of new tasks.
+    pub(crate) fn access(&self) -> &Access {
+        &self.entries().options.access
     }
 
     /// Sleeps without a timer of the caller's runtime, which may end first.
@@ -227,6 +266,20 @@ impl Queue {
         self.find_among(template, |_| true).await
     }
 
+    /// Works like [`find`](Self::find) for a reader of the outcome. A client that may change an older
+    /// task can hide it while its id is reused, and restore it later. So a task with named workers
+    /// comes first, and then the latest push.
+    pub(crate) async fn find_latest(
+        &self,
+        submitter: PublicKey,
+        id: &str,
+    ) -> Result<Option<Stored>, Error> {
+        let template = self.with_id(id).with_origin(Origin::Creator(submitter));
+        let all: Vec<_> = Box::pin(self.list(template).try_collect()).await?;
+        let precedence = |stored: &Stored| (stored.access.take.is_some(), stored.version.clone());
+        Ok(all.into_iter().max_by_key(precedence))
+    }
+
     /// Reads a matching task that the caller wants.
     pub(crate) async fn find_among(
         &self,
@@ -242,6 +295,18 @@ impl Queue {
     pub(crate) async fn current(&self, entry: &VersionId) -> Result<Option<Stored>, Error> {
         let found = self.entries().find_entry(entry, tuple::FIELDS).await?;
         Ok(found.and_then(|found| self.verify(&found).ok()))
+    }
+
+    /// Verifies a version that a listing or a [watch](reported_version) has reported. An event has
+    /// no access lists, so this reads a task with lists again. Skips junk.
+    pub(crate) async fn verify_reported(
+        &self,
+        found: &FoundVersion,
+    ) -> Result<Option<Stored>, Error> {
+        match self.verify(found) {
+            Err(Junk::OtherAccess) => self.current(&found.id).await,
+            verified => Ok(Skipped::new(self.entries()).sift(found.signer, verified)),
+        }
     }
 
     /// Waits until a task or a run is in this phase, and returns it unless it has become junk. Does
@@ -306,9 +371,21 @@ impl Queue {
         takers.is_none_or(|takers| takers.contains(&self.me()))
     }
 
+    /// Returns what an event that this client causes now makes of a version.
+    pub(crate) fn next_step(&self, stored: &Stored, event: &Event) -> Step {
+        let mut next = step(&stored.task, event, now_ms(), host::random());
+        if let Step::Next(task) = &mut next {
+            task.history.is_passed_on |= event.passes_on() && stored.author != Some(self.me());
+            if stored.has_signed_outcomes() && task.is_finished() && !stored.task.is_finished() {
+                task.history.signature = self.sign_outcome(stored, task);
+            }
+        }
+        next
+    }
+
     /// Applies an event to one version, and updates `stored`.
     pub(crate) async fn apply(&self, stored: &mut Stored, event: &Event) -> Result<Applied, Error> {
-        let next = match next_step(stored, event, self.me()) {
+        let next = match self.next_step(stored, event) {
             Step::Next(next) => Some(*next),
             Step::Remove => None,
             Step::Impossible => return Ok(Applied::Impossible),
@@ -396,13 +473,24 @@ pub(crate) fn check_author(entry: &VersionId, field: &Field) -> Result<(), Strin
     }
 }
 
-/// Returns what an event that the client `me` causes now makes of a version.
-pub(crate) fn next_step(stored: &Stored, event: &Event, me: PublicKey) -> Step {
-    let mut next = step(&stored.task, event, now_ms(), host::random());
-    if let Step::Next(task) = &mut next {
-        task.history.is_passed_on |= event.passes_on() && stored.author != Some(me);
+/// Returns the version in the event of a watch. The event has no hash, so the version serves only
+/// for reading: each swap of it is stale.
+pub(crate) fn reported_version(event: JournalEvent) -> FoundVersion {
+    let mut content = NewTuple {
+        tuple: event.tuple,
+        attributes: None,
+    };
+    if event.is_anonymous {
+        content = content.anonymous();
     }
-    next
+    FoundVersion {
+        id: event.id,
+        hash: ContentHash(Digest([0; 32])),
+        signer: event.signer,
+        tuple: content.tuple,
+        attributes: content.attributes,
+        partial_content: None,
+    }
 }
 
 /// Returns whether a long pause of this client or of the cluster has ended an operation. It can

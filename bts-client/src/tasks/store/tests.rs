@@ -8,9 +8,10 @@ use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 
 use super::latch::{Awaited, Dependencies};
-use super::{Queue, Stored};
+use super::{Queue, Signed, Stored};
 use crate::access::Access;
 use crate::tasks::Outcome;
+use crate::tasks::record::log::Page;
 use crate::tasks::record::parcel::Manifest;
 use crate::tasks::record::parts::Layout;
 use crate::tasks::record::{Form, Status, Task, Terms};
@@ -103,11 +104,11 @@ async fn worker_removes_only_the_latches_of_the_submitter() -> Tested {
         submitter: eve.me(),
         id: "a".into(),
         digest: eve.digest_of(&latch, &task),
+        workers: None,
         latch,
     };
     let dependencies = Dependencies {
         list: vec![awaited],
-        trusted: None,
         are_shared: false,
     };
     task.dependencies = dependencies.to_field();
@@ -141,5 +142,49 @@ async fn task_with_the_same_id_and_terms_has_another_log() -> Tested {
     let parts = tasks.task(genuine.id()).logs(false).await?;
     let parts: Vec<_> = parts.map_ok(|part| part.bytes).try_collect().await?;
     assert_eq!(parts, [b"genuine"]);
+    Ok(())
+}
+
+/// Replicas that lie together could say that a named worker has written this.
+#[tokio::test]
+async fn signature_of_a_stranger_proves_no_outcome() -> Tested {
+    let cluster = Cluster::start(4, &["alice", "eve"])?;
+    let (alice, eve) = start(&cluster).await?;
+    let tasks = alice.tasks::<u8, u8>("q").with_workers([]);
+    let handle = tasks.push(1).await?;
+    let queue = &tasks.queue;
+    let stored = queue.find(queue.me(), handle.id()).await?.ok_or("a task")?;
+    let found = queue.entries().find(queue.tasks([]), false).await?;
+    let mut found = found.ok_or("a task")?;
+    for status in [Status::Done, Status::Cancelled] {
+        for (signer, is_named) in [(queue, true), (&eve, false)] {
+            let mut task = Task {
+                status: status.clone(),
+                ..stored.task.clone()
+            };
+            task.history.signature = signer.sign_outcome(&stored, &task);
+            found.tuple = stored.next_content(&task).tuple;
+            assert_eq!(queue.verify(&found).is_ok(), is_named);
+            task.history.errors.push("forged".into());
+            found.tuple = stored.next_content(&task).tuple;
+            assert!(queue.verify(&found).is_err());
+        }
+    }
+
+    for (writer, signer, number) in [(queue, queue, 0), (queue, &eve, 1), (&eve, &eve, 2)] {
+        let page = Page {
+            started: number,
+            attempt: 1,
+            number: 0,
+            bytes: vec![number as u8],
+        };
+        let signature = signer.sign(&stored, Signed::Log(&page));
+        writer
+            .space
+            .out(page.tuple(&stored.log_name(), signature))
+            .await?;
+    }
+    let log: Vec<_> = handle.logs(false).await?.try_collect().await?;
+    assert!(log.len() == 1 && log[0].bytes == [0], "{log:?}");
     Ok(())
 }

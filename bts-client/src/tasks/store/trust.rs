@@ -1,4 +1,4 @@
-//! Signed tasks and results. Each step of a task is a swap by another client, so the author of a
+//! Signed tasks and outcomes. Each step of a task is a swap by another client, so the author of a
 //! version says nothing about the input. The submitter and the worker therefore sign their parts
 //! themselves (docs/wire.md).
 //!
@@ -6,6 +6,10 @@
 //! this entry, with its access lists. Every other tuple is [junk](super::junk). Neither half
 //! suffices: any client can copy a signature into a new entry, and can swap a tuple that another
 //! client has created. An entry holds only one push, so no copy of a task is ever a task.
+//!
+//! The take list of a task names its *workers*. Replicas let only these clients change the task.
+//! [`Queue::verify`] relies on neither the replicas nor the workers to keep this list: the submitter
+//! has signed the list, and a worker on the list must have signed the outcome.
 
 use std::sync::Arc;
 
@@ -21,9 +25,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::queue::{Queue, Stored};
 use crate::access::{Access, now_ms};
+use crate::tasks::record::log::Page;
 use crate::tasks::record::tuple::{Junk, Storage, json};
-use crate::tasks::record::{Status, Task, Terms};
-use crate::tuple::{Field, Tuple};
+use crate::tasks::record::{History, Notice, Task, TaskState, Terms};
+use crate::tuple::Field;
 
 /// The hash of all that one push has decided. A reference to a large value contains the hash of
 /// this value.
@@ -42,59 +47,73 @@ pub(crate) enum Signed<'a> {
     /// The signer has pushed it as an entry that only the signer changes, and this is its encoded
     /// state.
     State(&'a [u8]),
-    /// It has succeeded, and its output has this hash, unless it was discarded.
-    Result(Option<[u8; 32]>),
+    /// The task has succeeded, and its outcome has this hash.
+    Success([u8; 32]),
+    /// The task has failed or was cancelled, and its outcome has this hash.
+    Failure([u8; 32]),
+    /// An attempt has logged this page.
+    Log(&'a Page),
 }
 
 /// Shows that a task has succeeded, without the task and its result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Proof {
-    output: Option<[u8; 32]>,
+    outcome: [u8; 32],
     signature: String,
 }
 
 impl Proof {
     /// `task` must be done.
     pub(super) fn of(task: &Task) -> Self {
-        let output = (task.status == Status::Done).then_some(&task.output);
         Self {
-            output: output.map(hash),
+            outcome: hash_of_outcome(task),
             signature: task.history.signature.clone(),
         }
+    }
+
+    /// Returns the client that has signed the success of this push.
+    pub(super) fn signer(&self, digest: PushDigest) -> Option<PublicKey> {
+        digest.signer(Signed::Success(self.outcome), &self.signature)
     }
 }
 
 impl Queue {
-    /// Reads a task, a run or a proposal of this queue, if a client has submitted it.
+    /// Reads a task, a run or a proposal of this queue, if a client has submitted it. If the task
+    /// names its workers, one of them must have written this version, and signed the outcome.
     pub(crate) fn verify(&self, found: &FoundVersion) -> Result<Stored, Junk> {
-        let task = self.verify_tuple(&found.id, &found.tuple)?;
-        let access = verify_access(found, &task.terms)?;
-        Ok(Stored {
-            version: found.id.clone(),
-            hash: found.hash,
-            author: found.author(),
-            access,
-            extra_bytes: 0,
-            task,
-        })
-    }
-
-    /// Works like [`verify`](Self::verify) for the event of a watch, which lacks the access lists.
-    /// So nobody may run this task.
-    pub(crate) fn verify_tuple(&self, entry: &VersionId, tuple: &Tuple) -> Result<Task, Junk> {
-        let task = Task::parse(tuple)?;
+        let task = Task::parse(&found.tuple)?;
         if task.queue != self.name {
             return Err(Junk::Malformed);
         }
         let decided = self.decided_by(&task);
+        let digest = decided.in_entry(&found.id);
         // All versions of a task have the same signature.
         let known = &self.entries().shared.signatures;
-        let key = hash(&(decided.in_entry(entry), &task.signature));
+        let key = hash(&(digest, &task.signature));
         if known.get(&key).is_none() {
-            decided.verify(entry, Signed::Task, &task.signature)?;
+            decided.verify(&found.id, Signed::Task, &task.signature)?;
             known.set(key, ());
         }
-        Ok(task)
+        let mut stored = Stored {
+            version: found.id.clone(),
+            hash: found.hash,
+            author: found.author(),
+            finisher: None,
+            access: verify_access(found, &task.terms)?,
+            extra_bytes: 0,
+            task,
+        };
+        // A worker could remove the list, and a stranger could then restore it.
+        if !stored.may_change(found.signer) {
+            return Err(Junk::UnnamedWorker);
+        }
+        if stored.has_signed_outcomes() && stored.task.is_finished() {
+            let signature = &stored.task.history.signature;
+            let signer = digest.signer(outcome_of(&stored.task), signature);
+            let named = signer.filter(|signer| stored.may_change(*signer));
+            stored.finisher = Some(named.ok_or(Junk::UnnamedWorker)?);
+        }
+        Ok(stored)
     }
 
     /// Returns the content of a task that this client submits with these access lists. It is signed
@@ -141,59 +160,41 @@ impl Queue {
         Decided(hash(&(cluster, &self.name, id, json(terms), fields)))
     }
 
-    /// Returns a worker's signature. It is empty unless this handle names its submitters, because
-    /// any client could otherwise choose what it signs.
-    pub(crate) fn sign_result(&self, claimed: &Stored, output: Option<&Field>) -> String {
-        if self.trusted.is_none() {
-            return String::new();
-        }
-        let digest = self.digest_of(&claimed.version, &claimed.task);
-        digest.sign(&self.signing_key(), Signed::Result(output.map(hash)))
+    /// Signs a statement about a push.
+    pub(crate) fn sign(&self, pushed: &Stored, signed: Signed<'_>) -> String {
+        let digest = self.digest_of(&pushed.version, &pushed.task);
+        digest.sign(&self.signing_key(), signed)
     }
 
-    /// Returns why this handle must not use the input of the task in this entry.
-    pub(crate) fn check_task(&self, entry: &VersionId) -> Result<(), String> {
-        let checked = self.check(|| Some(*entry.origin()));
-        checked.map_err(|why| format!("the task {why}"))
+    /// Signs the outcome with which this client finishes a task.
+    pub(super) fn sign_outcome(&self, pushed: &Stored, finished: &Task) -> String {
+        self.sign(pushed, outcome_of(finished))
     }
 
-    /// Returns why this handle must not use the output of a task that is done.
-    pub(crate) fn check_result(&self, entry: &VersionId, task: &Task) -> Result<(), String> {
-        if self.trusted.is_none() {
+    /// Returns whether this handle accepts the tasks of a submitter, if the cluster admits it.
+    pub(crate) fn serves(&self, submitter: PublicKey) -> bool {
+        let trusted = self.trusted.as_ref();
+        trusted.is_none_or(|trusted| trusted.contains(&submitter))
+    }
+
+    /// Returns why a worker must not run the tasks of a submitter.
+    pub(crate) fn check_submitter(&self, submitter: PublicKey) -> Result<(), String> {
+        self.check_admitted("the task", submitter)?;
+        if self.serves(submitter) {
             return Ok(());
         }
-        self.check_task(entry)?;
-        self.check_proof(self.digest_of(entry, task), &Proof::of(task))
-    }
-
-    /// Returns why this handle must not believe that a push has succeeded.
-    pub(super) fn check_proof(&self, digest: PushDigest, proof: &Proof) -> Result<(), String> {
-        let checked = self.check(|| digest.signer(Signed::Result(proof.output), &proof.signature));
-        checked.map_err(|why| format!("the result {why}"))
-    }
-
-    /// Returns why this handle must not use what a client has signed.
-    pub(crate) fn check_trusted(&self, signer: PublicKey) -> Result<(), String> {
-        let name = || self.name_of(signer);
-        // Any admitted client can carry the signature of an excluded one.
-        if !self.admits(signer) {
-            return Err(format!(
-                "is signed by {}, but the cluster does not admit this client",
-                name()
-            ));
-        }
-        if self
-            .trusted
-            .as_ref()
-            .is_none_or(|trusted| trusted.contains(&signer))
-        {
-            return Ok(());
-        }
+        let name = self.name_of(submitter);
         let own = self.entries().shared.name();
         Err(format!(
-            "is signed by {}, but {own} has not named this client as trusted",
-            name()
+            "the task is signed by {name}, but {own} has not named this client as trusted"
         ))
+    }
+
+    /// Returns why a reader must not use the outcome of a task. [`verify`](Self::verify) cannot
+    /// check this, because workers would remove the tasks of an excluded worker as junk.
+    pub(crate) fn check_finisher(&self, finished: &Stored) -> Result<(), String> {
+        let mut finisher = finished.finisher.iter();
+        finisher.try_for_each(|finisher| self.check_admitted("the outcome", *finisher))
     }
 
     /// A client that fills the directory of a task can often run code there. So the user must have
@@ -212,11 +213,15 @@ impl Queue {
         self.decided(&task.id, &task.terms, [&task.input, &task.dependencies])
     }
 
-    fn check(&self, signer: impl FnOnce() -> Option<PublicKey>) -> Result<(), String> {
-        if self.trusted.is_none() {
+    /// Any admitted client can carry the signature of an excluded one.
+    fn check_admitted(&self, what: &str, signer: PublicKey) -> Result<(), String> {
+        if self.admits(signer) {
             return Ok(());
         }
-        self.check_trusted(signer().ok_or("has no valid signature")?)
+        let name = self.name_of(signer);
+        Err(format!(
+            "{what} is signed by {name}, but the cluster does not admit this client"
+        ))
     }
 }
 
@@ -247,7 +252,7 @@ impl PushDigest {
     }
 
     /// Returns the client that has signed this about the push, if the signature is valid.
-    fn signer(self, signed: Signed<'_>, signature: &str) -> Option<PublicKey> {
+    pub(crate) fn signer(self, signed: Signed<'_>, signature: &str) -> Option<PublicKey> {
         let bytes = BASE64.decode(signature.as_bytes()).ok()?;
         let (key, signature) = bytes.split_first_chunk()?;
         let signature = Signature::from_slice(signature).ok()?;
@@ -276,11 +281,31 @@ pub(crate) fn hash_of_access(access: &Access) -> Option<String> {
     (*access != Access::default()).then(encoded)
 }
 
-/// Returns the bytes to sign. They differ from everything else that a client key signs.
-fn message(digest: PushDigest, signed: Signed<'_>) -> Vec<u8> {
-    [b"BTS signed task 4", &hash(&(digest, signed))[..]].concat()
+/// Returns the statement that the client signs that finishes a task.
+fn outcome_of(finished: &Task) -> Signed<'static> {
+    match finished.state() {
+        TaskState::Done => Signed::Success(hash_of_outcome(finished)),
+        _ => Signed::Failure(hash_of_outcome(finished)),
+    }
 }
 
-fn hash(value: &impl Serialize) -> [u8; 32] {
+/// Covers the status, the output with the hashes of its files, and the history, except for what
+/// changes while the dependants are told.
+fn hash_of_outcome(finished: &Task) -> [u8; 32] {
+    let history = History {
+        notice: Notice::Unneeded,
+        signature: String::new(),
+        is_passed_on: false,
+        ..finished.history.clone()
+    };
+    hash(&(json(&(&finished.status, history)), &finished.output))
+}
+
+/// Returns the bytes to sign. They differ from everything else that a client key signs.
+fn message(digest: PushDigest, signed: Signed<'_>) -> Vec<u8> {
+    [b"BTS signed task 5", &hash(&(digest, signed))[..]].concat()
+}
+
+pub(super) fn hash(value: &impl Serialize) -> [u8; 32] {
     Sha256::digest(codec::encode(value)).into()
 }

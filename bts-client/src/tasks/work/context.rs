@@ -11,7 +11,7 @@ use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Template};
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::drop_reports::DropReports;
 use super::parts::PartCache;
 use super::scheduler::{Mode, Settings, WorkerStatus};
+use super::sources::{Source, Sources};
 use super::workspace::Workspaces;
 use crate::error::Error;
 use crate::mutex::lock;
@@ -134,9 +135,7 @@ pub(super) struct Context {
     /// The runtime of the worker's own slots.
     pub(super) runtime: OnceLock<tokio::runtime::Handle>,
     has_failed: AtomicBool,
-    /// Whether the queue may have tasks that are too large for this worker. No template can exclude
-    /// these.
-    pub(super) has_larger_tasks: AtomicBool,
+    pub(super) sources: Mutex<Sources>,
     pub(super) junk_removed: AtomicU64,
     pub(super) drop_reports: DropReports,
     pub(super) parts: PartCache,
@@ -158,15 +157,30 @@ pub(super) struct Token {
 }
 
 impl ClaimScope {
-    /// Returns the template for the tasks and runs in this scope that have this field.
-    pub(crate) fn template(&self, queue: &Queue, position: Position, field: Field) -> Template {
+    /// Returns the sources of the tasks in this scope. There is at least one.
+    pub(crate) fn sources(&self, queue: &Queue) -> Vec<Source> {
+        match (self, &queue.trusted) {
+            (Self::All, None) => vec![Source::Anybody],
+            (Self::All, Some(trusted)) => trusted.iter().copied().map(Source::Submitter).collect(),
+            (Self::Heartbeat(_), _) => vec![Source::Submitter(queue.me())],
+            (Self::Job(job), _) => vec![Source::Submitter(job.submitter)],
+        }
+    }
+
+    /// Returns the template for the tasks and runs of one source that have this field.
+    pub(crate) fn template(
+        &self,
+        queue: &Queue,
+        source: Source,
+        position: Position,
+        field: Field,
+    ) -> Template {
         let group = self
             .group()
             .map(|group| (Position::Group, group_field(Some(&group))));
-        let origin = match self {
-            Self::All => Origin::Any,
-            Self::Heartbeat(_) => Origin::Creator(queue.me()),
-            Self::Job(job) => Origin::Creator(job.submitter),
+        let origin = match source {
+            Source::Anybody => Origin::Any,
+            Source::Submitter(key) => Origin::Creator(key),
         };
         queue
             .work(group.into_iter().chain([(position, field)]))
@@ -202,7 +216,9 @@ impl ClaimScope {
         position: Position,
         field: impl Into<Field>,
     ) -> impl Stream<Item = Result<Stored, Error>> + Send {
-        let listed = queue.list(self.template(queue, position, field.into()));
+        let field = field.into();
+        let list = move |source| queue.list(self.template(queue, source, position, field.clone()));
+        let listed = stream::iter(self.sources(queue)).flat_map(list);
         listed.try_filter(|stored| ready(self.includes(&stored.task)))
     }
 
@@ -220,6 +236,7 @@ impl Context {
         let name = format!("{client}@{}:{}/{number}", host::name(), host::process_id());
         Self {
             name: shortened(&name, 100),
+            sources: Mutex::new(Sources::new(setup.scope.sources(&setup.queue))),
             setup,
             settings,
             mode: watch::Sender::new(Mode::Working),
@@ -227,7 +244,6 @@ impl Context {
             abandoned: CancellationToken::new(),
             runtime: OnceLock::new(),
             has_failed: AtomicBool::new(false),
-            has_larger_tasks: AtomicBool::new(false),
             junk_removed: AtomicU64::new(0),
             drop_reports: DropReports::default(),
             parts: PartCache::default(),
@@ -243,11 +259,15 @@ impl Context {
         &self.setup.queue
     }
 
-    /// Returns the template for the tasks in the worker's scope that have this field.
-    pub(super) fn in_scope(&self, position: Position, field: impl Into<Field>) -> Template {
-        self.setup
-            .scope
-            .template(self.queue(), position, field.into())
+    /// Returns the template for the tasks of one source that have this field.
+    pub(super) fn in_scope(
+        &self,
+        source: Source,
+        position: Position,
+        field: impl Into<Field>,
+    ) -> Template {
+        let scope = &self.setup.scope;
+        scope.template(self.queue(), source, position, field.into())
     }
 
     pub(super) fn info(&self) -> WorkerInfo {

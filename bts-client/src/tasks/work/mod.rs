@@ -34,6 +34,7 @@ mod runner;
 mod scheduler;
 mod sizes;
 mod slots;
+mod sources;
 mod stopper;
 mod waiter;
 mod worker;

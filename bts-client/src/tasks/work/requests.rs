@@ -9,13 +9,16 @@ use bts_core::client::{Reserved, TakeCallback};
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Pattern, Template};
+use futures_util::future::{select_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use super::context::{ClaimScope, Context};
 use super::scheduler::{Admitted, COUNTED_BY, Look, Search, Searched, Tidied, Tidy, Usage, key_in};
 use super::sizes::{self, Fitting};
+use super::sources::Source;
 use crate::access::now_ms;
+use crate::clock::uptime;
 use crate::entries::TakeOutcome;
 use crate::error::Error;
 use crate::mutex::lock;
@@ -41,7 +44,7 @@ pub(super) async fn search(
         Search::Reserve {
             count,
             has_lost_a_race,
-        } => reserve(worker, claimable(worker), true, count, has_lost_a_race).await?,
+        } => reserve_in_turn(worker, count, has_lost_a_race).await?,
         Search::ReserveFrom(sources) => Box::pin(reserve_from(worker, sources)).await?,
         Search::ListWorkers => {
             let workers = Box::pin(presence::list(&queue.space, Some(&queue.name))).await?;
@@ -93,36 +96,94 @@ pub(super) async fn look(worker: &Context, look: Look) -> Result<bool, Error> {
             Ok(has_unfinished(worker).await? || has_unfinished(worker).await?)
         }
         Look::Unfinished => {
-            let unfinished = worker.in_scope(Position::Phase, Phase::Open);
-            worker.queue().may_take_a_task(unfinished).await
+            let has_task = |source| {
+                let unfinished = worker.in_scope(source, Position::Phase, Phase::Open);
+                worker.queue().may_take_a_task(unfinished)
+            };
+            Ok(ask_all(worker, has_task).await?.contains(&true))
         }
         // The first look misses a task that this worker claims meanwhile. By the end of the second
         // look, the scheduler knows of that claim.
-        Look::Claimable => Ok(has_claimable(worker).await? || has_claimable(worker).await?),
+        Look::Claimable => {
+            let look = || ask_all(worker, |source| has_claimable(worker, source));
+            Ok(look().await?.contains(&true) || look().await?.contains(&true))
+        }
     }
 }
 
-fn claimable(worker: &Context) -> Template {
-    worker.in_scope(Position::Stage, Stage::Claimable)
+fn claimable(worker: &Context, source: Source) -> Template {
+    worker.in_scope(source, Position::Stage, Stage::Claimable)
+}
+
+/// Runs a read for all sources of the worker at the same time.
+async fn ask_all<V, F: Future<Output = Result<V, Error>>>(
+    worker: &Context,
+    read: impl Fn(Source) -> F,
+) -> Result<Vec<V>, Error> {
+    let sources = lock(&worker.sources).all();
+    try_join_all(sources.into_iter().map(read)).await
+}
+
+/// Reserves up to `count` tasks of one source. Waits if no source has a task.
+async fn reserve_in_turn(
+    worker: &Context,
+    count: usize,
+    has_lost_a_race: bool,
+) -> Result<Reserved, Error> {
+    let sources = || lock(&worker.sources);
+    let due = sources().due(uptime());
+    if !due.is_empty() {
+        let poll = async |source| {
+            let found = worker
+                .queue()
+                .find_takeable(claimable(worker, source))
+                .await?;
+            Ok::<_, Error>(found.map(|_| source))
+        };
+        let polled = try_join_all(due.into_iter().map(poll)).await?;
+        sources().on_polled(uptime(), polled.into_iter().flatten().collect());
+    }
+    let reserve_from = |source, waits| {
+        let template = claimable(worker, source);
+        Box::pin(async move {
+            let reserved = reserve(worker, source, template, waits, count, has_lost_a_race).await?;
+            sources().on_reserved(source, reserved.found.len());
+            Ok(reserved)
+        })
+    };
+    loop {
+        let Some(source) = sources().next() else {
+            break;
+        };
+        let reserved = reserve_from(source, false).await?;
+        if !reserved.found.is_empty() {
+            return Ok(reserved);
+        }
+    }
+    let all = sources().all();
+    let (first, ..) = select_all(all.into_iter().map(|source| reserve_from(source, true))).await;
+    first
 }
 
 /// Reserves up to `count` matches that fit into the worker (R-4.3d).
 async fn reserve(
     worker: &Context,
+    source: Source,
     template: Template,
     waits: bool,
     count: usize,
     has_lost_a_race: bool,
 ) -> Result<Reserved, Error> {
     let fits = |found: &FoundVersion| sizes::fits(worker, found);
+    let sources = || lock(&worker.sources);
     loop {
-        if !worker.has_larger_tasks.load(Ordering::Relaxed) {
+        if !sources().with_larger_tasks.contains(&source) {
             let reserving = reserve_any(worker, template.clone(), waits, count, has_lost_a_race);
             let mut reserved = reserving.await?;
             if reserved.found.iter().all(fits) {
                 return Ok(reserved);
             }
-            worker.has_larger_tasks.store(true, Ordering::Relaxed);
+            sources().with_larger_tasks.insert(source);
             reserved.found.retain(fits);
             if !reserved.found.is_empty() {
                 return Ok(reserved);
@@ -130,7 +191,9 @@ async fn reserve(
         }
         let began = Instant::now();
         match Box::pin(sizes::find_fitting(worker, &template)).await? {
-            Fitting::All => worker.has_larger_tasks.store(false, Ordering::Relaxed),
+            Fitting::All => {
+                sources().with_larger_tasks.remove(&source);
+            }
             Fitting::Oldest(oldest, class) => {
                 let reserving = reserve_any(worker, class, false, count, has_lost_a_race);
                 let mut reserved = Box::pin(reserving).await?;
@@ -191,14 +254,15 @@ async fn reserve_from(
     sources: Vec<(PublicKey, Admitted)>,
 ) -> Result<Reserved, Error> {
     let queue = worker.queue();
-    for (submitter, admitted) in sources {
-        let mut source = claimable(worker).with_origin(Origin::Creator(submitter));
+    for (submitter, admitted) in sources.into_iter().filter(|(key, _)| queue.serves(*key)) {
+        let source = Source::Submitter(submitter);
+        let mut template = claimable(worker, source);
         if admitted == Admitted::Own {
-            source = source.with_origin(Origin::Author(queue.me()));
-            source.patterns[Position::Submitter as usize] =
+            template = template.with_origin(Origin::Author(queue.me()));
+            template.patterns[Position::Submitter as usize] =
                 Pattern::Exact(Field::Bytes(submitter.0.into()));
         }
-        let reserved = reserve(worker, source, false, 1, false).await?;
+        let reserved = reserve(worker, source, template, false, 1, false).await?;
         if !reserved.found.is_empty() {
             return Ok(reserved);
         }
@@ -220,9 +284,18 @@ async fn submitters(worker: &Context) -> Result<Vec<PublicKey>, Error> {
     let queue = worker.queue();
     let by_submitter = [Position::Submitter as u8];
     let verify = |found: &FoundVersion| queue.verify(found).map(drop);
-    let waiting = junk::count(queue.entries(), claimable(worker), &by_submitter, verify).await?;
+    let count = |source| {
+        junk::count(
+            queue.entries(),
+            claimable(worker, source),
+            &by_submitter,
+            verify,
+        )
+    };
+    let waiting = ask_all(worker, count).await?;
     let keys = waiting
         .iter()
+        .flatten()
         .filter_map(|(values, _)| key_in(values.first()?));
     Ok(keys.filter(|key| queue.admits(*key)).collect())
 }
@@ -248,13 +321,19 @@ async fn drop_oldest(worker: &Context, queue: &str, results: u64) -> Result<bool
 }
 
 /// Returns whether the worker could claim a task that has not just been declined.
-async fn has_claimable(worker: &Context) -> Result<bool, Error> {
+async fn has_claimable(worker: &Context, source: Source) -> Result<bool, Error> {
     let queue = worker.queue();
-    let scope = &worker.setup.scope;
-    let listed = scope.list(queue, Position::Stage, Stage::Claimable);
+    let template = claimable(worker, source);
+    // Many tasks may name other workers.
+    if queue.find_takeable(template.clone()).await?.is_none() {
+        return Ok(false);
+    }
+    let listed = queue.list(template);
     let total = worker.settings.total();
-    let is_claimable =
-        |stored: &Stored| queue.may_take(stored) && stored.task.needs().fits_into(total);
+    let is_claimable = |stored: &Stored| {
+        let task = &stored.task;
+        queue.may_take(stored) && worker.setup.scope.includes(task) && task.needs().fits_into(total)
+    };
     let mut offered = pin!(listed.try_filter(|stored| ready(is_claimable(stored))));
     // Declined tasks come last.
     let first = offered.try_next().await?;

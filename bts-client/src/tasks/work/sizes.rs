@@ -92,7 +92,7 @@ pub(super) async fn has_other_worker_room(
     Ok(workers.iter().any(has_room))
 }
 
-/// Needs one read, unless the oldest match is not for this worker.
+/// Lists the matches only if the oldest one that the worker may take is too large, or out of scope.
 async fn oldest_claimable(
     worker: &Context,
     class: &Template,
@@ -101,7 +101,7 @@ async fn oldest_claimable(
     let is_claimable = |found: &FoundVersion| {
         entries.may_take(found) && fits(worker, found) && worker.setup.scope.may_include(found)
     };
-    let first = entries.find(class.clone(), false).await?;
+    let first = worker.queue().find_takeable(class.clone()).await?;
     if first.as_ref().is_none_or(is_claimable) {
         return Ok(first);
     }

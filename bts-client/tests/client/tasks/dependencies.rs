@@ -137,7 +137,7 @@ async fn dependants_stay_untouched_while_their_dependency_runs() -> Tested {
 #[tokio::test]
 async fn dependency_that_has_succeeded_stays_so_without_its_result() -> Tested {
     let (_, space) = connect("succeeded").await;
-    let tasks = space.tasks::<u8, u8>("q").trust([]);
+    let tasks = space.tasks::<u8, u8>("q").trust([]).with_workers([]);
     let removed = tasks.push(0).await?;
     let unkept = tasks.clone().keep_results(Duration::ZERO).push(1).await?;
     let last = tasks

@@ -8,7 +8,7 @@ use super::{connect, until, until_count};
 #[tokio::test]
 async fn large_part_is_stored_once_and_ends_with_its_tasks() {
     let (client, space) = connect("parts").await;
-    let tasks = space.tasks::<Field, Field>("q").trust([]);
+    let tasks = space.tasks::<Field, Field>("q").with_workers([]);
     let anchors = client.space("parts#files").expect("a name");
     let count = async || anchors.count(template![_, _, _, _]).await.expect("a count");
     let (feed, mut map) = tasks.map_unordered().expect("a valid name");

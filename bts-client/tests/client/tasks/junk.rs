@@ -124,7 +124,7 @@ async fn pages_of_another_client_hide_no_log() -> Tested {
         .run(async |input, attempt| (attempt.log("genuine"), input).1)
         .await?;
     let page = bob
-        .rd(template!["task log", _, _, _, _, _].template())
+        .rd(template!["task log", _, _, _, _, _, _].template())
         .await?;
     let mut junk = vec![with(page.clone(), vec![(2, "malformed".into())]); 900];
     junk.extend(vec![with(page, vec![(5, vec![7u8].into())]); 900]);

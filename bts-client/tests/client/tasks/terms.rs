@@ -19,6 +19,21 @@ async fn start(space: &str) -> (Queue, Space) {
     (queue, connect_as("bob", space).await.1)
 }
 
+/// Works like [`start`], but the tasks name bob as a worker. He signs none of his forgeries, and his
+/// swaps keep the list.
+async fn start_named(space: &str) -> (Queue, Space) {
+    let (alice, of_alice) = connect(space).await;
+    let (bob, of_bob) = connect_as("bob", space).await;
+    let queue = of_alice.tasks("q").trust([]);
+    let mut workers = vec![alice.public_key(), bob.public_key()];
+    workers.sort();
+    let take = Some(workers.clone());
+    (
+        queue.with_workers(workers),
+        of_bob.with_access(Access { read: None, take }),
+    )
+}
+
 fn id(id: &str) -> Push {
     Push::default().id(id)
 }
@@ -98,7 +113,7 @@ async fn dependency_survives_a_changed_history() -> Outcome {
 
 #[tokio::test]
 async fn forged_or_old_result_ends_no_dependency() -> Outcome {
-    let (queue, bob) = start("forged-dependency").await;
+    let (queue, bob) = start_named("forged-dependency").await;
     let old = old_result(&queue, &bob, "test").await?;
     let forgeries: [fn(Tuple, &Tuple) -> Tuple; 2] = [with_outcome_of, |_, old| old.clone()];
     for forge in forgeries {
@@ -124,7 +139,7 @@ async fn forged_or_old_result_ends_no_dependency() -> Outcome {
 
 #[tokio::test]
 async fn latch_of_another_task_ends_no_dependency() -> Outcome {
-    let (queue, bob) = start("forged-latch").await;
+    let (queue, bob) = start_named("forged-latch").await;
     let other = queue.push(0).await?;
     queue
         .push_with(1, id("later").delay(LONG).after([&other]))
@@ -148,18 +163,23 @@ async fn latch_of_another_task_ends_no_dependency() -> Outcome {
     let error = runs_nothing(&queue, deploy.wait())
         .await
         .expect_err("it fails");
-    assert!(error.to_string().contains("lacks the signature"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("not signed by one of its workers"),
+        "{error}"
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn result_belongs_to_one_push() -> Outcome {
-    let (queue, bob) = start("one-push").await;
+    let (queue, bob) = start_named("one-push").await;
     let old = old_result(&queue, &bob, "a").await?;
     let task = queue.push_with(1, id("a")).await?;
     let copy = old.clone();
     change(&bob, "a", move |task| with_outcome_of(task, &copy)).await?;
-    assert!(matches!(task.wait().await, Err(Error::TaskFailed { .. })));
+    assert!(matches!(task.wait().await, Err(Error::TaskGone { .. })));
     change(&bob, "a", move |_| old.clone()).await?;
     assert!(matches!(task.wait().await, Err(Error::TaskGone { .. })));
     assert!(!task.remove().await?);
@@ -168,7 +188,7 @@ async fn result_belongs_to_one_push() -> Outcome {
 
 #[tokio::test]
 async fn old_result_does_not_answer_a_later_push() -> Outcome {
-    let (queue, bob) = start("squatted").await;
+    let (queue, bob) = start_named("squatted").await;
     bob.out(old_result(&queue, &bob, "a").await?).await?;
     assert!(queue.push_with(1, id("a")).await?.is_new());
     for options in [id("a"), id("a").after(["dropped"])] {
@@ -182,7 +202,7 @@ async fn old_result_does_not_answer_a_later_push() -> Outcome {
 
 #[tokio::test]
 async fn signatures_survive_the_settings_of_a_worker_and_a_retry() -> Outcome {
-    let (queue, _) = start("signed-retry").await;
+    let (queue, _) = start_named("signed-retry").await;
     let first = queue.push(1).await?;
     let task = queue.push_with(2, Push::default().after([&first])).await?;
     let worker = queue.clone().attempts(1).worker();

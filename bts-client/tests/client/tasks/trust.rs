@@ -1,16 +1,17 @@
-//! Signed tasks and results. `bob` is the attacker.
+//! Trusted submitters and named workers. `bob` is the attacker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Push, Tasks};
+use bts_client::tasks::{Outcome, Push, Tasks};
 use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
 use super::{
-    ID, INPUT, KIND, OUTPUT, QUEUE, Tested, change, connect, connect_as, having, total, until,
-    until_gone, with, with_outcome_of,
+    ID, INPUT, KIND, QUEUE, Tested, change, connect, connect_as, having, total, until, until_gone,
+    with,
 };
 
 /// Takes the tuple of a task.
@@ -29,13 +30,6 @@ fn echo(tasks: &Tasks<Field, Field>) -> Arc<AtomicU32> {
     runs
 }
 
-/// Waits until a worker has declined a task for this reason, and removes the task.
-async fn until_declined(tasks: &Tasks<Field, Field>, id: &str, reason: &str) {
-    let task = tasks.task(id);
-    until(async || task.info().await.expect("a task").report.contains(reason)).await;
-    assert!(task.remove_if(|_| true).await.expect("an answer"));
-}
-
 #[tokio::test]
 async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested {
     let ((_, space), (_, bob)) = (connect("signed").await, connect_as("bob", "signed").await);
@@ -50,82 +44,162 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested 
     }
     let runs = [&tasks, &other].map(echo);
     until_gone(&bob, &having(KIND, "task")).await;
-    let plain = bob.tasks::<&str, Field>("q");
-    for (of_bob, reason) in [
-        (plain.clone(), "has not named this client"),
-        (plain.trust([]), "has not named this client"),
-    ] {
-        until_declined(
-            &tasks,
-            &format!("bob/{}", of_bob.push("evil").await.expect("a task").id()),
-            reason,
-        )
-        .await;
-    }
+    let foreign = bob.tasks::<&str, Field>("q").push("evil").await?;
     let genuine = tasks.push_with(Field::from("work"), id("a")).await?;
     assert_eq!(genuine.wait().await?, "work".into());
     assert_eq!(runs.map(|count| count.load(Ordering::Relaxed)), [1, 0]);
+    let untouched = foreign.info().await?;
+    assert_eq!((untouched.worker, untouched.author), (None, None));
+    assert_eq!(
+        tasks
+            .worker()
+            .until_empty()
+            .run(async |input, _| input)
+            .await?
+            .finished,
+        0
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
-    let ((alice, space), (client, bob)) =
-        (connect("results").await, connect_as("bob", "results").await);
-    let (wary, friendly) = (
-        space.tasks::<Field, Field>("q").trust([]),
-        space
-            .tasks::<Field, Field>("q")
-            .trust([client.public_key()]),
-    );
-    let of_bob = bob.tasks("q").trust([alice.public_key()]);
-    echo(&of_bob);
-    let ids = friendly
-        .push_all([1, 2, 3].map(Field::from))
-        .await
-        .expect("tasks");
-    for (task, number) in ids.iter().zip(1..) {
-        assert_eq!(task.wait().await.expect("a result"), Field::from(number));
+async fn worker_serves_its_submitters_in_turn() -> Tested {
+    let (client, bob) = connect_as("bob", "turns").await;
+    let tasks = connect("turns").await.1.tasks::<u8, u8>("q");
+    tasks.push_all([1; 20]).await?;
+    let worker = tasks.clone().trust([client.public_key()]).worker();
+    let mut inputs = Vec::new();
+    for index in 0..21 {
+        let claim = worker.claim().await?;
+        inputs.push(*claim.input());
+        claim.finish(Outcome::Done(0)).await?;
+        if index == 0 {
+            bob.tasks::<u8, u8>("q").push(2).await?;
+            // The worker polls an idle submitter once a second.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
     }
-    let refusal = async |tasks: &Tasks<Field, Field>, id: &str| match tasks.task(id).wait().await {
-        Err(Error::TaskFailed { failed, .. }) => failed.to_string(),
-        other => panic!("{other:?}"),
-    };
+    assert!(inputs[..15].contains(&2), "{inputs:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn stranger_cannot_change_a_task_with_named_workers() -> Tested {
+    let (_, bob) = connect_as("bob", "named").await;
+    let open = connect("named").await.1.tasks::<u8, u8>("q");
+    let tasks = open.clone().with_workers([]).attempts(1);
+    let failed = tasks.push(1).await?;
+    tasks
+        .worker()
+        .claim()
+        .await?
+        .finish(Outcome::Failed("no".into()))
+        .await?;
+    let waiting = tasks.push(2).await?;
+    let of_bob = bob.tasks::<u8, u8>("q");
+    let worked = of_bob.worker().until_empty().run(async |_, _| 0).await?;
+    assert_eq!(worked.finished, 0);
     assert!(
-        refusal(&wary, ids[0].id())
+        of_bob
+            .task(format!("alice/{}", waiting.id()))
+            .cancel()
             .await
-            .starts_with("the result is signed by")
-    );
-    let mut map = wary.map([Field::from(7)]).await.expect("a map");
-    assert!(
-        map.next_outcome()
-            .await
-            .expect("an answer")
-            .expect("an input")
             .is_err()
     );
+    let retried = of_bob.retry_failed().await;
+    assert!(matches!(
+        retried,
+        Err(Error::Skipped {
+            changed: 0,
+            skipped: 1
+        })
+    ));
+    open.push(3).await?;
+    let cleared = of_bob.clear().await;
+    assert!(matches!(
+        cleared,
+        Err(Error::Skipped {
+            changed: 1,
+            skipped: 2
+        })
+    ));
+    assert_eq!(failed.info().await?.errors, ["no"]);
+    assert!(waiting.cancel().await?);
+    assert!(matches!(
+        waiting.wait().await,
+        Err(Error::TaskFailed { .. })
+    ));
+    Ok(())
+}
 
-    let first = bob.rd(having(ID, ids[0].id())).await.expect("a task");
-    let forged = change(&bob, ids[0].id(), |task| {
-        with(task, vec![(OUTPUT, "evil".into())])
-    });
-    forged.await.expect("a swap");
-    let moved = change(&bob, ids[1].id(), move |task| with_outcome_of(task, &first));
-    moved.await.expect("a swap");
-    for task in &ids[..2] {
-        assert_eq!(
-            refusal(&friendly, task.id()).await,
-            "the result has no valid signature"
-        );
+#[tokio::test]
+async fn named_task_neither_adopts_nor_awaits_an_open_one() -> Tested {
+    let open = connect("adopted").await.1.tasks::<u8, u8>("q");
+    let named = open.clone().with_workers([]);
+    let id = |id: &str| Push::default().id(id);
+    open.push_with(1, id("open")).await?;
+    named.push_with(1, id("named")).await?;
+    for (tasks, name) in [(&named, "open"), (&open, "named")] {
+        let pushed = tasks.push_with(1, id(name)).await;
+        assert!(matches!(pushed, Err(Error::IdInUse { .. })), "{pushed:?}");
     }
-    let foreign = of_bob.push(Field::from(4)).await.expect("a task");
-    assert!(
-        refusal(&wary, &format!("bob/{}", foreign.id()))
-            .await
-            .starts_with("the task is signed by")
-    );
-    let results: Vec<_> = wary.results().try_collect().await.expect("results");
-    assert!(results.len() == 3 && results.iter().all(|ended| ended.result.is_err()));
+    let dependant = named.push_with(1, id("next").after(["open"])).await;
+    assert!(matches!(dependant, Err(Error::Invalid { .. })));
+    open.push_with(1, id("next").after(["named"])).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn restored_open_task_does_not_answer_for_a_named_one() -> Tested {
+    let (_, bob) = connect_as("bob", "parked").await;
+    let open = connect("parked").await.1.tasks::<Field, Field>("q");
+    let id = || Push::default().id("a");
+    echo(&open);
+    open.push_with(Field::from("old"), id())
+        .await?
+        .wait()
+        .await?;
+    change(&bob, "a", |task| with(task, vec![(ID, "parked".into())])).await?;
+    let named = open.clone().with_workers([]);
+    named.push_with(Field::from("new"), id()).await?;
+    change(&bob, "parked", |task| with(task, vec![(ID, "a".into())])).await?;
+    assert_eq!(open.task("a").wait().await?, "new".into());
+    Ok(())
+}
+
+#[tokio::test]
+async fn worker_cannot_borrow_the_name_of_another_client() -> Tested {
+    let (_, space) = connect("borrowed").await;
+    let (_, bob) = connect_as("bob", "borrowed").await;
+    echo(&space.tasks("q"));
+    bob.out(bob.rd(template!["task worker", _, _].template()).await?)
+        .await?;
+    let workers = space.workers().await?;
+    let of_bob = workers
+        .iter()
+        .filter(|worker| worker.name.starts_with("bob ("));
+    assert_eq!((workers.len(), of_bob.count()), (2, 1));
+    Ok(())
+}
+
+#[tokio::test]
+async fn results_omit_the_tasks_of_strangers() -> Tested {
+    let (client, bob) = connect_as("bob", "listed").await;
+    let tasks = connect("listed").await.1.tasks::<Field, Field>("q");
+    let trusting = tasks.clone().trust([client.public_key()]);
+    let mut followed = tasks.follow().await?;
+    let of_bob = bob.tasks::<Field, Field>("q");
+    echo(&of_bob);
+    of_bob.push(Field::from(1)).await?.wait().await?;
+    let named = tasks.clone().with_workers([client.public_key()]);
+    let own = named.push(Field::from(2)).await?;
+    own.wait().await?;
+    assert_eq!(own.info().await?.author, Some(client.public_key()));
+    assert_eq!(followed.try_next().await?.ok_or("a result")?.task, 2.into());
+    for (reader, count) in [(tasks, 1), (trusting, 2)] {
+        assert_eq!(reader.results().try_collect::<Vec<_>>().await?.len(), count);
+    }
+    Ok(())
 }
 
 #[tokio::test]
@@ -197,19 +271,20 @@ async fn copies_of_a_lease_do_not_hide_it() {
 }
 
 #[tokio::test]
-async fn ephemeral_task_fails_when_all_workers_have_declined_it() {
-    let ((_, space), (_, bob)) = (connect("refused").await, connect_as("bob", "refused").await);
-    echo(&bob.tasks("q").trust([]));
-    let ephemeral = space
-        .tasks::<u8, u8>("q")
-        .trust([])
-        .ephemeral()
-        .await
-        .expect("a lease");
-    let task = ephemeral.push(1).await.expect("a task");
-    let error = task.wait().await.expect_err("it fails").to_string();
+async fn ephemeral_task_fails_when_all_its_workers_have_declined_it() -> Tested {
+    let (_, bob) = connect_as("bob", "refused").await;
+    echo(&bob.tasks("q"));
+    let tasks = connect("refused").await.1.tasks::<u8, u8>("q");
+    tokio::spawn(
+        tasks
+            .worker()
+            .run(async |_, _| Outcome::Declined("no GPU".into())),
+    );
+    let ephemeral = tasks.with_workers([]).ephemeral().await?;
+    let error = ephemeral.push(1).await?.wait().await.expect_err("it fails");
     assert!(
-        error.contains("no worker can run it: the task is signed by"),
+        error.to_string().contains("no worker can run it: no GPU"),
         "{error}"
     );
+    Ok(())
 }

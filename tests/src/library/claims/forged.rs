@@ -4,29 +4,19 @@
 use std::time::Duration;
 
 use bts_client::{Error, Tuple, template};
-use bts_core::client::{Op, Outcome};
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::expiry::Expiry;
-use bts_core::ids::{ContentHash, Session, SpaceName, VersionId};
+use bts_core::ids::VersionId;
 use bts_core::state::State;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{PATIENCE, failed};
+use crate::library::forger::{Forger, SESSION};
 use crate::library::lab::{Lab, Program};
-use crate::library::plan::CLIENTS;
 use crate::library::tree::{Checked, ensure};
 
-const SESSION: Session = Session(7);
 const GENUINE: &str = "genuine";
-
-type Version = (VersionId, ContentHash);
-
-/// A client that runs operations of the state machine, and so can write any attributes.
-struct Forger<'a> {
-    lab: &'a Lab,
-    client: usize,
-}
 
 pub(super) async fn finish_record(program: Program) {
     let checked = match timeout(PATIENCE, forge_and_finish(&program)).await {
@@ -44,7 +34,7 @@ async fn forge_and_finish(program: &Program) -> Result<Checked, Error> {
     let record = mallory.out(tuple("job", "").into()).await;
     let claimed = mallory.out(tuple("bait", "claimed").into()).await;
     let claim = space.claim(template!["bait", "claimed"]).await?;
-    let mut listed = mallory.stage_baits(&record.0).await;
+    let mut listed = stage_baits(&mallory, &record.0).await;
     listed.push(claimed.0.next());
     lab.rng().shuffle(&mut listed);
     let (note, is_valid) = draw_note(lab, &listed);
@@ -95,63 +85,16 @@ fn draw_note(lab: &Lab, listed: &[VersionId]) -> (Vec<u8>, bool) {
     }
 }
 
-impl<'a> Forger<'a> {
-    async fn start(lab: &'a Lab, name: &str) -> Self {
-        let number = CLIENTS.iter().position(|known| *known == name);
-        let number = number.expect("a client of the lab");
-        let client = lab.in_world(move |world| {
-            let client = world.add_client_of(world.setup.client_key(number), SESSION);
-            world.connect_client(client, 0);
-            client
-        });
-        let client = client.await;
-        Self { lab, client }
-    }
-
-    /// Stages one genuine tuple for a record, and others that each differ in one respect. Returns
-    /// the versions to list. No bait has another signer, because replicas refuse it.
-    async fn stage_baits(&self, record: &VersionId) -> Vec<VersionId> {
-        let genuine = self.out(staged(GENUINE, record)).await;
-        let of_other_parent = self.out(staged("other parent", &genuine.0)).await;
-        let first = self.out(staged("first version", record)).await;
-        self.swap(first.clone(), staged("later version", record))
-            .await;
-        vec![genuine.0, of_other_parent.0, first.0]
-    }
-
-    async fn out(&self, new: NewTuple) -> Version {
-        let space = SpaceName::new("lab").expect("a good name");
-        match self.run(Op::Out { space, new }).await {
-            Outcome::Written(id, hash) => (id, hash),
-            other => panic!("an out ends with {other:?}"),
-        }
-    }
-
-    async fn swap(&self, (id, hash): Version, new: NewTuple) -> Version {
-        let (next, replacement) = (id.next(), Some(new));
-        let op = Op::CompareAndSwap {
-            id,
-            hash,
-            replacement,
-            partial_content: None,
-        };
-        match self.run(op).await {
-            Outcome::Replaced(hash) => (next, hash),
-            other => panic!("a swap without competition ends with {other:?}"),
-        }
-    }
-
-    async fn run(&self, op: Op) -> Outcome {
-        let (lab, client) = (self.lab, self.client);
-        let handle = lab.in_world(move |world| world.invoke(client, op)).await;
-        loop {
-            sleep(Duration::from_millis(100)).await;
-            let outcome = lab.in_world(move |world| world.outcome(handle).cloned());
-            if let Some(outcome) = outcome.await {
-                return outcome;
-            }
-        }
-    }
+/// Stages one genuine tuple for a record, and others that each differ in one respect. Returns
+/// the versions to list. No bait has another signer, because replicas refuse it.
+async fn stage_baits(forger: &Forger<'_>, record: &VersionId) -> Vec<VersionId> {
+    let genuine = forger.out(staged(GENUINE, record)).await;
+    let of_other_parent = forger.out(staged("other parent", &genuine.0)).await;
+    let first = forger.out(staged("first version", record)).await;
+    forger
+        .swap(first.clone(), staged("later version", record))
+        .await;
+    vec![genuine.0, of_other_parent.0, first.0]
 }
 
 fn staged(name: &str, parent: &VersionId) -> NewTuple {

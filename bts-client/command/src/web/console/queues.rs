@@ -122,7 +122,7 @@ pub(super) fn show_task(client: &Client, task: &TaskInfo) -> Value {
         "state": task.state,
         "attempts": task.attempts,
         "lost_claims": task.lost_claims,
-        "worker": task.worker.as_deref().map(shorten),
+        "worker": task.describe_worker(|key| short_name(client, key)).as_deref().map(shorten),
         "author": task.author.map(|key| short_name(client, key)),
         "duration": task.duration.map(|duration| duration.as_secs_f64()),
         "due_in": task.due.map(|due| left(due).as_secs_f64()),

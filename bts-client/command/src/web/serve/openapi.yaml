@@ -2,7 +2,7 @@ openapi: 3.1.0
 info:
   title: bts serve
   version: '1'
-  description: Tuples, keys and task queues of BTS. The server runs on loopback, holds the private key and checks the quorum.
+  description: Tuples, keys and task queues of BTS. The server runs on a Unix socket or on loopback, holds the private key and checks the quorum.
 security: [{ token: [] }]
 paths:
   /spaces:
@@ -396,11 +396,11 @@ components:
               priority: { $ref: '#/components/schemas/Priority' }
               delay: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds until the task may start.' }
               after: { type: array, items: { type: string }, description: Ids of tasks of the same queue that must be done first. }
-              trust: { type: [array, 'null'], items: { type: string }, description: 'Only these clients, or this one, may finish the tasks of `after`. All workers then need `trust`.' }
               attempts: { $ref: '#/components/schemas/Attempts' }
               backoff: { $ref: '#/components/schemas/Backoff' }
               time_limit: { $ref: '#/components/schemas/TimeLimit' }
               keep_results: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds for which the result stays. The default is 24 hours.' }
+              workers: { $ref: '#/components/schemas/Workers' }
               attesters: { $ref: '#/components/schemas/Attesters' }
               agree: { $ref: '#/components/schemas/Agree' }
               deadline: { $ref: '#/components/schemas/Deadline' }
@@ -418,6 +418,7 @@ components:
               attempts: { $ref: '#/components/schemas/Attempts' }
               backoff: { $ref: '#/components/schemas/Backoff' }
               time_limit: { $ref: '#/components/schemas/TimeLimit' }
+              workers: { $ref: '#/components/schemas/Workers' }
               attesters: { $ref: '#/components/schemas/Attesters' }
               agree: { $ref: '#/components/schemas/Agree' }
               deadline: { $ref: '#/components/schemas/Deadline' }
@@ -449,6 +450,7 @@ components:
             additionalProperties: false
             properties:
               follow: { type: boolean, description: Also report the tasks that finish later. }
+              trust: { type: [array, 'null'], items: { type: string }, description: 'Also report the tasks that these clients have pushed.' }
     Wait:
       content:
         application/json:
@@ -850,8 +852,9 @@ components:
         submitter: { $ref: '#/components/schemas/Author' }
         attempts: { type: integer }
         lost_claims: { type: integer, description: How often a worker stopped responding. }
-        worker: { type: [string, 'null'] }
-        author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }], description: 'The client that holds the claim or has delivered the result.' }
+        worker: { type: [string, 'null'], description: 'The name that the latest worker gave itself. Nobody has verified it.' }
+        workers: { type: [array, 'null'], items: { $ref: '#/components/schemas/Author' }, description: 'The only clients that may change the task.' }
+        author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }], description: 'The client that has claimed, finished or cancelled the task.' }
         pushed: { type: number }
         due: { type: [number, 'null'] }
         duration: { type: [number, 'null'], description: Seconds of the latest attempt. }
@@ -859,6 +862,10 @@ components:
         report: { type: string }
         after: { type: array, items: { type: string }, description: 'The dependencies of a blocked task that are not known to be done, unless it has dozens.' }
         verdict: { anyOf: [{ $ref: '#/components/schemas/Verdict' }, { type: 'null' }] }
+    Workers:
+      description: Only these clients, and this one, may run, cancel or remove the task. Each is a name or a public key.
+      type: [array, 'null']
+      items: { type: string }
     Attesters:
       description: Makes a checked task, which each of these clients runs. Each is a name or a public key.
       type: [array, 'null']

@@ -49,7 +49,7 @@ struct Push {
     delay: Option<SecondsOrZero>,
     #[serde(default)]
     after: Vec<String>,
-    trust: Option<Vec<String>>,
+    workers: Option<Vec<String>>,
     attempts: Option<NonZeroU32>,
     backoff: Option<SecondsOrZero>,
     time_limit: Option<Seconds>,
@@ -64,6 +64,7 @@ struct Push {
 #[serde(deny_unknown_fields)]
 struct Map {
     tasks: Vec<Box<RawValue>>,
+    workers: Option<Vec<String>>,
     attempts: Option<NonZeroU32>,
     backoff: Option<SecondsOrZero>,
     time_limit: Option<Seconds>,
@@ -91,6 +92,7 @@ struct List {
 struct Results {
     #[serde(default)]
     follow: bool,
+    trust: Option<Vec<String>>,
 }
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -169,10 +171,8 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
         &names.1,
         push.keep_results.map(|keep_results| keep_results.0),
     );
-    let mut queue = server.checked(queue, push.attesters, push.agree, push.deadline)?;
-    if let Some(clients) = &push.trust {
-        queue = queue.trust(server.keys_of(clients)?);
-    }
+    let queue = server.with_workers(queue, push.workers)?;
+    let queue = server.checked(queue, push.attesters, push.agree, push.deadline)?;
     let mut options = tasks::Push::default()
         .priority(push.priority)
         .delay(push.delay.map_or(Duration::ZERO, |delay| delay.0))
@@ -194,6 +194,7 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
         time_limit: map.time_limit.map(|time_limit| time_limit.0),
     };
     let queue = limits.queue(&space, &names.1, None);
+    let queue = server.with_workers(queue, map.workers)?;
     let queue = server.checked(queue, map.attesters, map.agree, map.deadline)?;
     let inputs = map.tasks.iter().map(|task| field_of(task));
     let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
@@ -219,8 +220,9 @@ async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
 }
 
 async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Results { follow } = parse(&body)?;
-    let queue = server.queue(&names, None)?;
+    let Results { follow, trust } = parse(&body)?;
+    let submitters = server.keys_of(&trust.unwrap_or_default())?;
+    let queue = server.queue(&names, None)?.trust(submitters);
     let results = if follow {
         queue.follow().await?
     } else {
@@ -297,6 +299,13 @@ impl Server {
             (self.client.public_key_of(text)).ok_or_else(|| Kind::Invalid.because(unknown()))
         };
         clients.iter().map(key_of).collect()
+    }
+
+    fn with_workers(&self, queue: Queue, workers: Option<Vec<String>>) -> Result<Queue, Problem> {
+        Ok(match workers {
+            Some(clients) => queue.with_workers(self.keys_of(&clients)?),
+            None => queue,
+        })
     }
 
     fn checked(

@@ -1,4 +1,4 @@
-//! Signed tasks of clients that operators exclude, and of workers that do not trust each other.
+//! Signed tasks of clients that operators exclude, and the workers of dependencies and jobs.
 
 use std::time::Duration;
 
@@ -13,9 +13,10 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     let eve = site.client("eve").await;
     let queue = alice.space("default")?.tasks::<u8, u8>("q");
     let queue = queue.trust([eve.public_key()]);
+    let named = queue.clone().with_workers([eve.public_key()]);
     let of_eve = eve.space("default")?.tasks::<u8, u8>("q");
     let of_eve = of_eve.trust([alice.public_key()]);
-    let answered = queue.push(1).await?;
+    let answered = named.push(1).await?;
     let claim = of_eve.worker().claim().await?;
     claim.finish(tasks::Outcome::Done(1)).await?;
     let voted = queue
@@ -48,29 +49,39 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     Ok(())
 }
 
-#[tokio::test]
-async fn only_workers_that_the_submitter_names_finish_a_dependency() -> Outcome {
+#[test]
+fn only_workers_that_the_submitter_names_finish_a_dependency() {
     let site = Site::with_processes(1, "", "");
-    let alice = site.client("alice").await.public_key();
-    for (name, code, text) in [("ann", 0, "deploy"), ("eve", 1, "lacks the signature")] {
-        site.expect("echo test | alice tasks push q --id a", 0, "");
-        let queue = site
-            .client(name)
-            .await
-            .space("default")?
-            .tasks::<String, u8>("q");
-        let claim = queue
-            .trust([alice])
-            .worker()
-            .claim_ttl(Duration::MAX)
-            .claim()
-            .await?;
-        let push = "echo deploy | alice tasks push q --id b --after a --trust ann,bob";
-        site.expect(push, 0, "");
-        claim.finish(tasks::Outcome::Done(1)).await?;
-        site.expect("bob tasks work q --until-empty --trust alice -- cat", 0, "");
-        site.expect("alice tasks wait q b", code, text);
-        site.expect("alice tasks rm q a b", 0, "");
-    }
-    Ok(())
+    site.expect("echo test | alice tasks push q --id a --workers ann", 0, "");
+    site.expect(
+        "echo deploy | alice tasks push q --id b --after a --workers bob",
+        0,
+        "",
+    );
+    site.expect("eve tasks work q --until-empty -- echo forged", 0, "");
+    site.expect("eve tasks cancel q alice/a || echo refused", 0, "refused");
+    site.expect("alice tasks show q b", 0, "blocked");
+    site.expect("ann tasks work q --until-empty -- cat", 0, "");
+    site.expect("bob tasks work q --until-empty --trust alice -- cat", 0, "");
+    site.expect("alice tasks wait q b", 0, "deploy");
+    site.expect("bob tasks results q | wc -l", 0, "0");
+    site.expect("bob tasks results q --trust alice | wc -l", 0, "2");
+}
+
+#[test]
+fn resume_keeps_no_success_of_an_unnamed_worker() {
+    let site = Site::with_processes(1, "", "");
+    let job = |name, options| {
+        format!("echo 1 | alice tasks map q --job {name} --resume {options} -- cat")
+    };
+    site.expect(&job("open", ""), 0, "1");
+    site.expect(&job("open", "--workers bob"), 2, "the workers changed");
+    site.expect(&job("named", "--workers bob"), 0, "1");
+    site.expect(&job("named", "--workers ann"), 0, "1");
+    site.expect(&job("named", ""), 2, "names its workers");
+    site.expect(
+        &job("named", "--workers bob --attesters bob"),
+        2,
+        "cannot be used with",
+    );
 }

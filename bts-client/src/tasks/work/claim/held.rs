@@ -238,12 +238,12 @@ impl Held {
         error
     }
 
-    /// Leaves the task to other workers. The task of a trusting submitter, who waits for it, fails
-    /// if all workers have declined it.
+    /// Leaves the task to other workers. A task that names its workers, and for which its
+    /// submitter waits, fails if all of them have declined it.
     pub(super) async fn decline(&self, reason: String) -> Result<(), Error> {
         let task = &self.claimed.task;
-        let is_awaited =
-            matches!(task.terms.parent, Some(Parent::Heartbeat(_))) && task.terms.is_trusting;
+        let is_awaited = matches!(task.terms.parent, Some(Parent::Heartbeat(_)))
+            && self.claimed.has_signed_outcomes();
         if !task.was_declined_by(&self.worker.name) {
             tracing::warn!(
                 task = self.execution.task_id,
@@ -390,13 +390,8 @@ impl Held {
         } else {
             (None, Vec::new())
         };
-        let sign = || {
-            self.worker
-                .queue()
-                .sign_result(&self.claimed, output.as_ref())
-        };
         let success = Success {
-            signature: delivery.answer.unwrap_or_else(sign),
+            answer: delivery.answer,
             output: output.clone(),
             report: self.execution.reported(),
             took_ms: took.map(millis),
@@ -463,9 +458,9 @@ impl Held {
         let queue = self.worker.queue();
         let task = &self.claimed.task;
         let workers = presence::list(&queue.space, Some(&queue.name)).await?;
-        let mut serving = workers
-            .iter()
-            .filter(|worker| worker.serves(task.terms.group.as_ref()));
+        let mut serving = workers.iter().filter(|worker| {
+            worker.serves(task.terms.group.as_ref()) && worker.may_take(&self.claimed)
+        });
         let is_complete = self.worker.contact.is_steady(Instant::now());
         Ok(is_complete && serving.all(|worker| task.was_declined_by(&worker.name)))
     }

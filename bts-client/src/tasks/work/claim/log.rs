@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::tasks::record::Parent;
 use crate::tasks::record::log::{self, PAGES_MAX, Page};
 use crate::tasks::record::tuple::{OVERHEAD_BYTES, ending_with};
-use crate::tasks::store::is_interrupted;
+use crate::tasks::store::{Signed, is_interrupted};
 
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 /// How long the outcome of an attempt waits for the end of its log.
@@ -45,10 +45,11 @@ pub(super) async fn publish(held: &Held, end: &CancellationToken) {
     if let Err(error) = published {
         tracing::warn!(task = held.execution.task_id, %error, "cannot publish the log of a task");
     }
+    let overhead = OVERHEAD_BYTES + held.claimed.access.charged_bytes();
     let costs = entries
         .iter()
         .flatten()
-        .map(|entry| OVERHEAD_BYTES + entry.page.1 as u64);
+        .map(|entry| overhead + entry.page.1 as u64);
     held.add_extra_bytes(costs.sum()).await;
 }
 
@@ -146,6 +147,8 @@ fn content_of(held: &Held, number: u64, bytes: Vec<u8>) -> Option<NewTuple> {
             bytes
         },
     };
+    let sign = || held.worker.queue().sign(claimed, Signed::Log(&page));
+    let signature = claimed.has_signed_outcomes().then(sign).unwrap_or_default();
     let attributes = Attributes {
         read: claimed.access.read.clone(),
         take: claimed.access.take.clone(),
@@ -153,7 +156,7 @@ fn content_of(held: &Held, number: u64, bytes: Vec<u8>) -> Option<NewTuple> {
         ..Attributes::default()
     };
     Some(NewTuple {
-        tuple: page.tuple(&claimed.log_name()),
+        tuple: page.tuple(&claimed.log_name(), signature),
         attributes: Some(attributes),
     })
 }

@@ -458,7 +458,7 @@ async fn tidy_up(queue: &Queue, state: State) -> Result<Option<u64>, Error> {
     if written.task.state() == TaskState::Done {
         remove_latches(queue, &written).await?;
     }
-    Ok((announced != Applied::Removed).then(|| written.task.size(written.extra_bytes)))
+    Ok((announced != Applied::Removed).then(|| written.size_of(&written.task)))
 }
 
 /// Removes the latches that only this task has used.

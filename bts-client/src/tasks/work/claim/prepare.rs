@@ -191,8 +191,9 @@ async fn check_origin(worker: &Context, claimed: &Stored) -> Result<(), Obstacle
         None => Wanted::Yes,
     };
     match wanted {
+        Wanted::Yes if queue.trusted.is_none() => {}
         Wanted::Yes => queue
-            .check_task(&claimed.version)
+            .check_submitter(claimed.submitter())
             .map_err(Obstacle::Declined)?,
         Wanted::No => return Err(Obstacle::Event(Event::Remove)),
         Wanted::NotHere(why) => return Err(Obstacle::Declined(why)),
@@ -210,7 +211,7 @@ async fn check_origin(worker: &Context, claimed: &Stored) -> Result<(), Obstacle
 /// Goes through the list from its end, because the last dependency usually finishes last.
 async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Obstacle> {
     let task = &claimed.task;
-    let mut queue = worker.queue().clone();
+    let queue = worker.queue();
     let verifies = queue.trusted.is_some();
     if task.history.dependencies_left == 0 && !verifies {
         return Ok(());
@@ -219,9 +220,8 @@ async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Ob
     let Some(all) = queue.dependencies_of(claimed).await? else {
         return Err(failed("its dependencies cannot be read".into()));
     };
-    queue.trusted = all.trusted.as_deref().filter(|_| verifies).map(Into::into);
     let left = task.history.dependencies_left.min(all.list.len());
-    // Any client can change the history, so a worker that verifies signatures looks at the other
+    // Any client can change the history, so a worker that names its submitters looks at the other
     // dependencies too.
     let others = if verifies { left..all.list.len() } else { 0..0 };
     let order: Vec<_> = (0..left).rev().chain(others.rev()).collect();

@@ -10,7 +10,7 @@ use crate::clock::uptime;
 use crate::error::Error;
 use crate::tasks::record::tuple::Junk;
 use crate::tasks::record::{Claimant, Event, Step, Task};
-use crate::tasks::store::{Stored, is_interrupted, next_step};
+use crate::tasks::store::{Stored, is_interrupted};
 use crate::tasks::work::context::Context;
 
 /// A version that this worker has written.
@@ -88,7 +88,7 @@ fn successor(
     let queue = worker.queue();
     let mut stored = queue.verify(found)?;
     let event = event_for(worker, &stored.task, token, is_ahead);
-    let Step::Next(next) = next_step(&stored, &event, queue.me()) else {
+    let Step::Next(next) = queue.next_step(&stored, &event) else {
         return Err(Junk::Malformed);
     };
     let earlier = std::mem::replace(&mut stored.task, *next);

@@ -244,15 +244,9 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
     let stopper = worker.stopper();
     let working = tokio::spawn(worker.run(|input, _| async { input }));
     assert_eq!(task.wait().await?, text("input"));
-    until(async || {
-        let copy = eve.space.rdp(having(ID, "copy")).await.expect("a quorum");
-        let error = verdict(&own).await.votes[0]
-            .error
-            .clone()
-            .unwrap_or_default();
-        copy.is_none() && error.contains("has not named this client")
-    })
-    .await;
+    let holdups = own.holdups().await?;
+    assert!(holdups[0].to_string().contains("one that trusts eve"));
+    assert_eq!(verdict(&own).await.votes[0].error, None);
     stopper.stop();
     assert_eq!(working.await??.finished, 1);
 
