@@ -21,10 +21,13 @@ async fn commit_beyond_the_quota_keeps_the_claim() -> Outcome {
     let client = cluster.client(0).await;
     let space = client.space("jobs")?.with_lease_ttl(LONG_TTL);
     space.out_all([("job", 0), ("job", 1)]).await?;
-    // Swaps also use the overdraft of half a quota, so that less than 50,000 bytes remain.
-    space.out_all([("filler", 0); 80]).await?;
-    while client.spaces().await?[0].bytes < (3 << 19) - 50_000 {
-        let grow = |(tag, _)| (tag, random(20_000));
+    // Swaps also use the overdraft of half a quota, so that about 25,000 bytes remain. There are
+    // few swaps, because the collection of each decision frees some quota again.
+    space.out_all([("filler", 0); 16]).await?;
+    let ballast = (0..15).map(|_| ("ballast", random(60_000)));
+    space.out_all(ballast).await?;
+    for _ in 0..10 {
+        let grow = |(tag, _)| (tag, random(60_000));
         space.swap(template!["filler", 0], grow).await?;
     }
     for (job, sizes) in [(0, &[10, 60_000][..]), (1, &[60_000])] {

@@ -175,6 +175,9 @@ fn advice_about_files_of_a_removed_replica_agrees() {
     site.until("ann status", 0, "replica-3, replica-4: holds 1 file");
     site.expect("ann admin change --remove replica-4", 0, "done");
     site.expect("ann admin repair replica-0", 0, "done");
+    // A download that is still running would restore the file.
+    let all_hold = "replica-0, replica-1, replica-2, replica-3: holds 1 file";
+    site.until("ls replica-0.data/files/* && ann status", 0, all_hold);
     site.expect("rm replica-[0-3].data/files/*", 0, "");
     let advice = "If only a removed replica has a file, copy the file";
     site.until("! ann status", 0, advice);
