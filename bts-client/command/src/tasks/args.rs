@@ -66,7 +66,7 @@ pub(crate) enum Command {
     /// the attempt in BTS_TASK_ATTEMPT. Each input of `map` has an id of its own. BTS_TASK_SLOT is
     /// a number from 0 to --slots minus 1 that no other running program of this worker has, for
     /// example to choose a GPU. BTS_TASK_SLOTS has all such numbers of a task with --cores,
-    /// separated by commas.
+    /// separated by commas. BTS_TASK_CHECKED is 1 for a checked task, and otherwise 0.
     ///
     /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below
     /// $TMPDIR, which has only these files. So name your own scripts and data by absolute paths.

@@ -62,6 +62,7 @@ pub(super) struct Program {
 struct Variables<'a> {
     id: &'a str,
     submitter: PublicKey,
+    is_checked: bool,
     attempt: u32,
     /// The first one runs the program.
     slots: &'a [usize],
@@ -126,6 +127,7 @@ impl Program {
         let variables = Variables {
             id: &task.id,
             submitter: task.submitter,
+            is_checked: task.is_checked,
             attempt: 1,
             slots: &[0],
         };
@@ -280,10 +282,12 @@ impl Program {
         variables: &Variables<'_>,
     ) -> io::Result<(Command, Option<TaskDirectory>)> {
         let mut empty = None;
+        // An earlier task could have changed the tools of a checked task, and thus forge a receipt.
+        let owner = (!variables.is_checked).then_some(variables.submitter);
         let mut command = match (&self.wrapper, directory) {
-            (Some(wrapper), Some(directory)) => wrapper.command(directory),
+            (Some(wrapper), Some(directory)) => wrapper.command(directory, owner)?,
             (Some(wrapper), None) => {
-                wrapper.command(empty.insert(wrapper.empty_directory()?).path())
+                wrapper.command(empty.insert(wrapper.empty_directory()?).path(), owner)?
             }
             (None, Some(directory)) => {
                 let mut command = Command::new(&self.path);
@@ -299,6 +303,10 @@ impl Program {
         command
             .env("BTS_TASK_ID", variables.id)
             .env("BTS_TASK_SUBMITTER", variables.submitter.to_string())
+            .env(
+                "BTS_TASK_CHECKED",
+                if variables.is_checked { "1" } else { "0" },
+            )
             .env("BTS_TASK_ATTEMPT", variables.attempt.to_string())
             .env("BTS_TASK_SLOT", &slots[0])
             .env("BTS_TASK_SLOTS", slots.join(","))
@@ -318,6 +326,7 @@ impl Program {
         let variables = Variables {
             id: attempt.id(),
             submitter: attempt.submitter(),
+            is_checked: attempt.is_checked(),
             attempt: attempt.number(),
             slots: attempt.slots(),
         };

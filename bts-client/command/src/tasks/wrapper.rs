@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use bts_client::PublicKey;
 use bts_client::tasks::{TaskDirectories, TaskDirectory};
 use clap::Args;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -25,6 +26,8 @@ const PLACEHOLDER: &str = "{dir}";
 /// The path of this directory in the sandbox. It is the same for all attempts, so that builds can
 /// be reproducible.
 const TASK_DIRECTORY: &str = "/task";
+/// The path of a submitter's persistent directory in the sandbox.
+const KEPT_DIRECTORY: &str = "/keep";
 /// What the sandbox shows of the host. The rest of `/etc` may have keys, also those of BTS.
 const SYSTEM: &str = "/usr /bin /sbin /lib /lib32 /lib64 /libx32 /etc/alternatives /etc/ld.so.cache /etc/ld.so.conf \
     /etc/ld.so.conf.d /etc/passwd /etc/group /etc/nsswitch.conf /etc/os-release /etc/fonts";
@@ -42,6 +45,7 @@ const WITH_FILTER: &str = r#"exec "$@" 9<"$0""#;
 /// root get a user id that Debian and systemd give to nobody. That of the user `nobody` would let
 /// its daemons change the files of a task.
 const WITHOUT_ROOT: &str = r#"chown -hR 65530:65530 . && chown 65530 /tmp /dev/shm || exit
+    [ ! -d /keep ] || chown 65530:65530 /keep || exit
     for pipe in /proc/$$/fd/[012]; do [ ! -p $pipe ] || chown 65530 $pipe; done
     exec setpriv --reuid 65530 --regid 65530 --clear-groups -- "$@""#;
 const CAPABILITIES_OF_ROOT: &str = "--cap-add CAP_CHOWN --cap-add CAP_SETUID --cap-add CAP_SETGID";
@@ -78,6 +82,10 @@ pub(super) struct Wrapping {
     /// Let the sandbox use the network
     #[arg(long, requires = "sandbox")]
     sandbox_network: bool,
+    /// Give each submitter a directory in DIR that outlasts its tasks, for example for software. The
+    /// sandbox shows it as /keep. Checked tasks get none. Nothing is ever deleted
+    #[arg(long, value_name = "DIR", requires = "sandbox")]
+    sandbox_keep: Option<PathBuf>,
     /// Put these words before the program, to run it in a container. They start in /, and must enter
     /// the task's directory, which replaces {dir}. Use absolute paths, and quote as in the shell. Example: 'apptainer exec --containall
     /// --bind {dir}:/task --pwd /task /srv/build.sif'
@@ -103,8 +111,39 @@ pub(super) struct Wrapper {
     /// The value of `PATH`.
     search_path: OsString,
     directories: TaskDirectories,
+    kept: Option<KeptDirectories>,
     /// The words name its file.
     _filter: Option<Filter>,
+}
+
+/// The persistent directories of `--sandbox-keep`, one for each submitter.
+#[derive(Debug)]
+struct KeptDirectories {
+    parent: PathBuf,
+    /// The number of words of the wrapper that precede the mount.
+    position: usize,
+}
+
+impl KeptDirectories {
+    fn new(parent: &Path, position: usize) -> io::Result<Self> {
+        std::fs::create_dir_all(parent)?;
+        bts_link::private::restrict(parent)?;
+        let parent = parent.canonicalize()?;
+        if !bts_link::private::is_own_dir(&parent) {
+            return Err(io::Error::other("it belongs to another user"));
+        }
+        Ok(Self { parent, position })
+    }
+
+    /// Returns the options of bubblewrap that mount the directory of a submitter.
+    fn mount(&self, submitter: PublicKey) -> io::Result<[OsString; 3]> {
+        let directory = self.parent.join(submitter.to_string());
+        // A parent that was deleted meanwhile is not created again, because it would not be private.
+        match std::fs::create_dir(&directory) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(["--bind".into(), directory.into(), KEPT_DIRECTORY.into()]),
+        }
+    }
 }
 
 impl Wrapping {
@@ -169,6 +208,18 @@ impl Wrapping {
             ]
             .map(OsString::from),
         );
+        let keep = |parent: &PathBuf| {
+            let kept = KeptDirectories::new(parent, words.len());
+            let kept = kept.map_err(|error| format!("--sandbox-keep {parent:?}: {error}"))?;
+            let mut real_paths = shown.iter().filter_map(|path| path.canonicalize().ok());
+            match real_paths.find(|outer| kept.parent.starts_with(outer)) {
+                None => Ok(kept),
+                Some(outer) => Err(format!(
+                    "--sandbox-keep {parent:?} is in {outer:?}, which all tasks can read: choose another directory"
+                )),
+            }
+        };
+        let kept = self.sandbox_keep.as_ref().map(keep).transpose()?;
         if is_root() {
             words.extend(CAPABILITIES_OF_ROOT.split_whitespace().map(OsString::from));
             words.extend(["--", "/bin/sh", "-c", WITHOUT_ROOT, "sandbox"].map(OsString::from));
@@ -180,6 +231,7 @@ impl Wrapping {
             program,
             search_path: search_path(is_shown),
             directories: TaskDirectories::default(),
+            kept,
             _filter: Some(filter),
         })
     }
@@ -239,8 +291,17 @@ enum Problem {
 
 impl Wrapper {
     /// Returns the command that runs the program in this directory. The caller adds the arguments.
-    pub(super) fn command(&self, directory: &Path) -> Command {
-        self.command_for(&self.program, directory)
+    /// The program also gets the persistent directory of `owner`, if this wrapper has any.
+    pub(super) fn command(
+        &self,
+        directory: &Path,
+        owner: Option<PublicKey>,
+    ) -> io::Result<Command> {
+        let mut words = self.words_for(directory);
+        if let Some((kept, owner)) = self.kept.as_ref().zip(owner) {
+            words.splice(kept.position..kept.position, kept.mount(owner)?);
+        }
+        Ok(self.command_for(&words, &self.program))
     }
 
     /// Returns a directory for a task without files. That of the worker may have its key.
@@ -261,13 +322,26 @@ impl Wrapper {
             program: if is_on_host { find(name)? } else { name.into() },
             search_path: search_path(Path::is_absolute),
             directories: TaskDirectories::default(),
+            kept: None,
             _filter: None,
         })
     }
 
-    fn command_for(&self, program: &Path, directory: &Path) -> Command {
-        let mut command = Command::new(&self.words[0]);
-        command.args(self.words[1..].iter().map(|word| filled(word, directory)));
+    fn words_for(&self, directory: &Path) -> Vec<OsString> {
+        let arguments = self.words[1..].iter().map(|word| filled(word, directory));
+        [self.words[0].clone()]
+            .into_iter()
+            .chain(arguments)
+            .collect()
+    }
+
+    fn shell_in(&self, directory: &Path) -> Command {
+        self.command_for(&self.words_for(directory), "/bin/sh".as_ref())
+    }
+
+    fn command_for(&self, words: &[OsString], program: &Path) -> Command {
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
         command.arg(program).current_dir("/");
         command.env_clear().env("PATH", &self.search_path);
         command
@@ -281,7 +355,7 @@ impl Wrapper {
 
     /// Returns once the neighbor runs, or has failed. The probe explains a broken wrapper.
     async fn start_neighbor(&self, directory: &Path) -> io::Result<Child> {
-        let mut command = self.command_for("/bin/sh".as_ref(), directory);
+        let mut command = self.shell_in(directory);
         command.args(["-c", NEIGHBOR]).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.stderr(Stdio::null()).spawn()?;
@@ -295,7 +369,7 @@ impl Wrapper {
         let broken = |error: io::Error| Problem::Broken(error.to_string());
         let directory = self.marked_directory(PROBE_MARK).map_err(broken)?;
         let other = self.marked_directory(NEIGHBOR_MARK).map_err(broken)?;
-        let mut command = self.command_for("/bin/sh".as_ref(), directory.path());
+        let mut command = self.shell_in(directory.path());
         command.args(["-c", PROBE, "probe"]).arg(&self.program);
         let mut _neighbor = None;
         if !may_read_key {

@@ -160,6 +160,19 @@ fn sandbox_shows_only_what_its_owner_has_named() {
 }
 
 #[test]
+fn only_unchecked_tasks_of_one_submitter_share_a_directory() {
+    if !has_sandbox_and("sh") {
+        return;
+    }
+    let site = Site::start();
+    let script = r#"start work q --trust bob --sandbox --sandbox-keep kept -- sh -c 'echo $BTS_TASK_CHECKED $(ls /keep); touch /keep/$0 || :' {}
+        run() { who=$1; id=$2; shift 2; echo $id | $who tasks push q --id $id "$@" > pushed; $who tasks wait q $id 2> errors; }
+        run alice a; run bob b; run alice c; run alice d --attesters alice; run bob e; stat -c %a kept
+        code work q --sandbox --sandbox-read kept --sandbox-keep kept/inner -- true 2> errors; grep -c 'all tasks can read' errors"#;
+    step(&site, script, "0\n0\n0 a\n1\n0 b\n700\ncode 2\n1\n");
+}
+
+#[test]
 fn sandbox_passes_on_exit_codes_logs_and_signals() {
     if !has_sandbox_and("pgrep setsid") {
         return;
