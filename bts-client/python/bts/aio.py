@@ -67,6 +67,14 @@ class Client:
         """The name under which others see this client as an author."""
         return self._connected().name()
 
+    def public_key_of(self, client: str) -> str:
+        """Return the public key of a client in hexadecimal, as `bts.verify` needs it. `client` is a name or a public key.
+
+        Raises:
+            ValueError: the cluster file lacks the name.
+        """
+        return self._connected().public_key_of(client)
+
     def space(
         self,
         name: str = "default",

@@ -109,6 +109,10 @@ impl Client {
         self.name_of(self.client.public_key())
     }
 
+    fn public_key_of(&self, client: String) -> PyResult<String> {
+        Ok(self.keys_of(&[client])?[0].to_string())
+    }
+
     fn spaces(&self) -> Call {
         let client = self.clone();
         self.runtime.call(async move {
