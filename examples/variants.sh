@@ -29,7 +29,7 @@ work_as large 4 8G
 work_as medium 2 4G
 kill_during snakemake medium $! 1 &
 killer=$!
-(cd spread && snakemake --executor bts --jobs 10 --quiet rules)
+(cd spread && snakemake --executor bts --jobs 10 --bts-workers small,medium,large --quiet rules)
 wait $killer
 
 cmp here/variants.vcf spread/variants.vcf

@@ -3,9 +3,11 @@
 import contextlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import textwrap
 from pathlib import Path
 
@@ -20,15 +22,16 @@ import tomllib
 from snakemake.common.tests import TestWorkflowsLocalStorageBase
 
 from snakemake_executor_plugin_bts import ExecutorSettings
+from snakemake_executor_plugin_bts.comparison import fingerprint
 
 PROGRAMS = Path(sys.executable).parent
 PRIVATE = "--shared-fs-usage", "none"
 
 
 @contextlib.contextmanager
-def worker(queue, *options):
-    command = [PROGRAMS / "bts-snakemake-worker", "--queue", queue, "--trust", "alice", "--slots", "4", "--grace", "0", *options]
-    with subprocess.Popen(command) as process:
+def worker(queue, *options, prefix=()):
+    command = [*prefix, PROGRAMS / "bts-snakemake-worker", "--queue", queue, "--trust", "alice", "--slots", "4", "--grace", "0", *options]
+    with tempfile.TemporaryDirectory() as software, subprocess.Popen([*command, "--software", software]) as process:
         try:
             yield
         finally:
@@ -137,24 +140,191 @@ def test_job_that_would_differ_on_its_worker_is_refused(workflow):
     assert workflow.read("out") == "--strict\n"
 
 
-def test_no_unnamed_file_is_missed_or_changed_in_silence(workflow):
+def test_unnamed_files_only_warn(workflow):
     snakefile = """
         configfile: "config/config.yaml"
         shell("date >when-parsed.$$")
         rule all:
-            params: "ref", "database"
-            output: "out"
-            shell: "(cat {params[0]}/{config[mask]} || true) | wc -c >{output}; echo row >>ledger.tsv; touch ref/$$.tmp"
+            input: "ref/genome.fa.bwt"
+            params: config["mask"], "database", "ref/" + "unnamed"
+            output: "out", "linked"
+            shell: "wc -c <{params[0]} >out; ln {input} linked; echo row >>ledger.tsv; touch ref/side.tmp"
         """
     large = "x" * 2_000_000
-    others = {"config/config.yaml": "{mask: mask.bed, other: other.bed}", "config/secrets.env": "", "ledger.tsv": "", "ref/mask.bed": large, "database/a": "", "other.bed": large}
-    workflow.write({"Snakefile": snakefile, **others})
-    errors = workflow.run("far", *PRIVATE, "--bts-discard", "*.tmp", status=1)
-    assert all(it in errors for it in ("name them: other.bed", "mentions database, which", "does not name them: ledger.tsv. ")), errors
+    others = {"config/config.yaml": "{mask: ref/mask.bed, other: other.bed}", "config/secrets.env": "", "ledger.tsv": "", "database/a": ""}
+    references = {"ref/mask.bed": large, "other.bed": large, "ref/unnamed": "", "ref/genome.fa.bwt": "", "ref/genome.fa.alt": ""}
+    workflow.write({"Snakefile": snakefile, **others, **references})
+    errors = workflow.run("far", *PRIVATE)
+    warnings = "literally: other.bed", "mentions database, ref/unnamed, which", "not get ref/genome.fa.alt beside", "wrote ledger.tsv, ref/side.tmp, which"
+    assert all(it in errors for it in warnings), errors
+    assert (workflow.read("out"), workflow.read("ledger.tsv")) == ("2000000\n", "")
+    assert workflow.read(".snakemake/bts/sources.txt").split() == ["Snakefile", "config/config.yaml", "ledger.tsv", "ref/genome.fa.bwt"]
+
+
+def test_job_that_changes_its_input_fails(workflow):
+    workflow.write({"Snakefile": "rule all:\n  input: 'table'\n  output: 'out'\n  shell: 'echo new >>table/a; touch out'", "table/a": "old"})
+    assert "changed its input table/a" in workflow.run("far", *PRIVATE, status=1)
     assert not (workflow.directory / "out").exists()
-    workflow.run("far", *PRIVATE, "--bts-discard", "*.tmp,ledger.tsv")
-    assert workflow.read("out") == "2000000\n"
-    assert workflow.read(".snakemake/bts/sources.txt").split() == ["Snakefile", "config/config.yaml", "ledger.tsv"]
+
+
+def test_text_of_a_worker_sends_no_file(tmp_path, workers):
+    snakefile = """
+        if os.path.exists("stats.json"):
+            config["note"] = open("stats.json").read()
+        rule steal:
+            input: lambda _: open(checkpoints.choose.get().output[0]).read().split()[0]
+            params: lambda _, input: open("stats.json").read().split() if os.path.exists("stats.json") else "<TBD>"
+            output: "loot"
+            shell: "cat {params} link.txt >{output} || true"
+        checkpoint choose:
+            output: "./stats.json"
+            shell: "echo Snakefile ../outside.txt ins''ide.txt large.db >{output}"
+        """
+    workflow = Workflow(tmp_path / "flow")
+    workflow.write({"Snakefile": snakefile, "../outside.txt": "SECRET", "inside.txt": "SECRET", "large.db": "SECRET" * 200_000})
+    (workflow.directory / "link.txt").symlink_to("../outside.txt")
+    for options in (), ("--force",):
+        errors = workflow.run("far", *options, *PRIVATE)
+        assert "SECRET" not in workflow.read("loot") and "mentions inside.txt, large.db, which" in errors, errors
+    # The file of the worker has outlived its rule, but Snakemake remembers it.
+    workflow.write({"Snakefile": "rule all:\n  output: 'out'\n  shell: 'touch out # stats.json'"})
+    workflow.run("far", *PRIVATE)
+    assert workflow.read(".snakemake/bts/sources.txt") == "Snakefile\n"
+
+
+def test_only_named_workers_see_and_run_jobs(workflow, config):
+    workflow.write({"Snakefile": "rule all:\n  output: 'out'\n  shell: 'touch out'"})
+    settings = Path(config).with_name("producer.toml")
+    with worker("other", "--sandbox", "--config", settings), bts.connect(settings) as stranger:
+        process = workflow.start("other", *PRIVATE)
+        assert any("Only alice may run your jobs. Add --bts-workers" in it for it in process.stderr)
+        assert not stranger.space().queue("other").info().waiting and not list(stranger.space().queue("other").tasks())
+        process.send_signal(signal.SIGINT)
+        process.communicate()
+        workflow.run("other", *PRIVATE, "--bts-workers", "producer")
+
+
+@pytest.mark.skipif(not shutil.which("bwrap"), reason="it needs bubblewrap")
+@pytest.mark.parametrize("options", [(), PRIVATE])
+def test_worker_with_another_reference_declines(tmp_path, workers, options):
+    workflow, reference = Workflow(tmp_path / "flow"), tmp_path / "reference"
+    snakefile = f"rule all:\n  input: '{reference}'\n  output: 'out'\n  shell: 'cp {{input}} out'"
+    workflow.write({"Snakefile": snakefile, "../reference": "release 2", "../old": "release 1"})
+    with worker("old", prefix=["bwrap", "--die-with-parent", "--dev-bind", "/", "/", "--bind", tmp_path / "old", reference]):
+        errors = workflow.run("old", *options, status=1)
+    assert "no worker can run it" in errors and f"the input {reference} is missing on this worker, or differs" in errors
+    workflow.run("near", *options)
+    assert workflow.read("out") == "release 2"
+
+
+def test_fingerprint_samples_large_files(tmp_path):
+    file = tmp_path / "file"
+    fingerprints = []
+    for position in None, 100_000, (16 << 20) - 1:
+        file.write_bytes(bytes(16 << 20) if position is None else bytes(position) + b"x" + bytes((16 << 20) - position - 1))
+        os.utime(file, (len(fingerprints),) * 2)
+        fingerprints.append([fingerprint(it, is_complete) for it in (file, tmp_path) for is_complete in (False, True)])
+    differences = [[it != old for it, old in zip(new, fingerprints[0])] for new in fingerprints[1:]]
+    assert differences == [[False, True, False, True], [True, True, False, True]]
+
+
+@pytest.fixture
+def conda(tmp_path_factory, monkeypatch):
+    """Stands for conda, which `.ci/snakemake conda` tests. Each environment has a program `tool`, and the host has another."""
+    root = tmp_path_factory.mktemp("conda")
+    (root / "conda-meta").mkdir()
+    conda = f"""\
+        #!/bin/bash
+        case $1 in
+        info) echo '{{"conda_prefix": "{root}", "platform": "linux-64"}}' ;;
+        --version) echo conda 25.1.0 ;;
+        config) echo '{{"get": {{"channel_priority": "strict"}}}}' ;;
+        env) [ $2 = create ] || exit 0; prefix=${{@: -1}}; mkdir -p $prefix/bin; sleep 2; echo "echo build $$ $(date +%N)" >$prefix/bin/tool; chmod +x $prefix/bin/tool ;;
+        esac"""
+    Workflow(root).write({"bin/conda": conda, "bin/activate": '[ -d "$1" ] && PATH=$1/bin:$PATH', "bin/tool": "echo host"})
+    for program in root.glob("bin/*"):
+        program.chmod(0o755)
+    root.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{root}/bin:{os.environ['PATH']}")
+    monkeypatch.delenv("CONDA_EXE", raising=False)
+
+
+@pytest.mark.parametrize("options", [(), ("--sandbox",)])
+def test_worker_builds_each_environment_once(workflow, conda, options):
+    snakefile = """
+        rule all:
+            input: expand("{n}.out", n=range(4))
+            output: "all"
+            localrule: True
+            conda: "tool.yaml"
+            shell: "(tool; sort -u {input}) >{output}"
+        rule use:
+            output: "{n}.out"
+            conda: lambda _: "comp" + "uted.yaml"
+            shell: "(tool; cat $(dirname $(command -v tool))/../deployed) | xargs >{output}"
+        """
+    deploy = "#!/bin/sh\necho deployed >$(dirname $(command -v tool))/../deployed"
+    workflow.write({"Snakefile": snakefile, "tool.yaml": "dependencies: [tool]", "computed.yaml": "dependencies: [tool]", "computed.post-deploy.sh": deploy})
+    with worker("conda", "--memory", "8G", *options):
+        workflow.run("conda", "--sdm", "conda", *PRIVATE)
+    local, remote = workflow.read("all").splitlines()
+    assert local.startswith("build") and remote.startswith("build") and remote.endswith("deployed")
+
+
+def test_failed_activation_fails_the_job(workflow, conda):
+    rule = "rule {0}:\n  output: '{0}'\n  conda: 'missing'\n  {1}\n  shell: 'tool >{0}'\n"
+    rules = {"remote": "", "local": "localrule: True", "spawned": "localrule: True\n  shadow: 'minimal'"}
+    workflow.write({"Snakefile": "".join(rule.format(*it) for it in rules.items())})
+    with worker("conda", "--sandbox"):
+        errors = workflow.run("conda", *rules, "--keep-going", "--sdm", "conda", *PRIVATE, status=1)
+    assert all(f"Error in rule {it}" in errors and not (workflow.directory / it).exists() for it in rules), errors
+
+
+def test_sandbox_declines_a_container(workflow):
+    workflow.write({"Snakefile": "rule all:\n  output: 'out'\n  container: 'docker://debian'\n  shell: 'touch out'"})
+    assert "cannot run in the sandbox" in workflow.run("far", "--sdm", "apptainer", *PRIVATE, status=1)
+
+
+def test_each_resource_acts_or_warns(workflow):
+    snakefile = """
+        import threading
+        Timer = threading.Timer
+        threading.Timer = lambda seconds, *rest: Timer(1 if seconds == 60 else seconds, *rest)
+        rule slow:
+            output: "slow"
+            resources: runtime=1, partition="long", disk_mb=5
+            shell: "sleep 600"
+        rule train:
+            output: "train"
+            threads: 3
+            resources: gpu=1, bts_queue="near"
+            shell: "echo $BTS_TASK_SLOTS >{output}"
+        rule lost:
+            output: "lost"
+            resources: gpu=1
+            shell: "touch {output}"
+        """
+    workflow.write({"Snakefile": snakefile})
+    errors = workflow.run("far", "slow", "train", "lost", "--keep-going", *PRIVATE, status=1)
+    assert all(it in errors for it in ("exceeded its runtime of 1 min", "no effect: disk_mb, partition;", "needs the resource bts_queue")), errors
+    assert workflow.read("train").strip().isdigit()
+    assert "unknown resource bts_attester" in workflow.run("far", "slow", "--set-resources", "slow:bts_attester=alice", status=1)
+
+
+def test_thousands_of_inputs_and_odd_wildcards(workflow):
+    snakefile = """
+        NAME = "a,b=c 'd' \\"e\\" \\\\ %41"
+        rule all:
+            input: f"{NAME}.out"
+        rule gather:
+            input: expand("in/{n}", n=range(1500)), "directory"
+            output: "{name}.out"
+            shell: "cat in/* directory/*/* | wc -l >{output:q}; test -d directory/empty"
+        """
+    workflow.write({"Snakefile": snakefile, **{f"{it}/{n}": "line\n" for it in ("in", "directory/below") for n in range(1500)}})
+    (workflow.directory / "directory/empty").mkdir()
+    workflow.run("far", *PRIVATE)
+    assert workflow.read("a,b=c 'd' \"e\" \\ %41.out") == "3000\n"
 
 
 def test_sources_keep_their_times_and_the_links_between_them(workflow):
@@ -240,11 +410,126 @@ def test_checked_rule_needs_agreement_and_gets_a_receipt(workflow, config, clien
     assert bts.verify(receipt, attesters=attesters, task=task, returns=["same.out"], directory=workflow.directory) == ["alice", "producer"]
     [archive] = (str(it.relative_to(workflow.directory)) for it in workflow.directory.glob(".snakemake/bts/receipts/*.tar"))
     assert bts.verify(receipt, attesters=attesters, task=task, files=["in", archive], returns=["same.out"], directory=workflow.directory)
-    workflow.write({"Snakefile": snakefile.replace("bts_attesters", "unused")})
-    workflow.run("far", "same.out", "--force")
-    assert not list(workflow.directory.glob(".snakemake/bts/receipts/same.*"))
     workflow.write({"Snakefile": textwrap.dedent(snakefile) + "localrules: all"})
     assert "names attesters, but runs on this host" in workflow.run("far", "third.out", status=1)
+
+
+def test_checked_output_counts_only_with_its_receipt(workflow):
+    snakefile = """
+        def calls(_):
+            directory = checkpoints.split.get().output[0]
+            return expand("samples/{sample}.vcf", sample=glob_wildcards(directory + "/{sample}.bam").sample)
+        rule gather:
+            input: calls
+            output: "all"
+            localrule: True
+            shell: "cat {input} >{output}"
+        checkpoint split:
+            output: directory("samples")
+            shell: "mkdir samples; echo abc >samples/a.bam; [ -z '{config[plant]}' ] || (touch -d 2001-01-01 samples/a.bam; echo forged >samples/a.vcf)"
+        rule call:
+            input: "samples/{sample}.bam", ancient("Snakefile")
+            output: "samples/{sample}.vcf"
+            resources: bts_attesters="alice"
+            shell: "rev {input[0]} >{output}"
+        """
+    workflow.write({"Snakefile": snakefile})
+    run = lambda *options, status=1: workflow.run("far", *options, *PRIVATE, "--rerun-triggers", "mtime", "--config", "plant=1", status=status)
+    assert "it has no receipt" in run() and not (workflow.directory / "all").exists()
+    run("--forcerun", "call", status=0)
+    assert workflow.read("all") == "cba\n" and "Nothing to be done" in run(status=0)
+    for name, text in ("samples/a.vcf", "cba\n"), ("samples/a.bam", "abc\n"):
+        path = workflow.directory / name
+        status = path.stat()
+        for contents, expected in ("xyz\n", 1), (text, 0):
+            path.write_text(contents)
+            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+            run(status=expected)
+    assert "is not verified" in run("--set-resources", "call:bts_attesters=producer")
+
+
+def test_checked_output_is_no_raw_data(workflow):
+    snakefile = """
+        rule use:
+            input: "pieces/a"
+            output: "all"
+            localrule: True
+            shell: "cp {input} {output}"
+        rule split:
+            input: "deleted"
+            output: directory("pieces")
+            resources: bts_attesters="alice"
+            shell: "false"
+        """
+    workflow.write({"Snakefile": snakefile, "pieces/a": "forged"})
+    assert "pieces is an output of the checked rule split" in workflow.run("far", status=1)
+    workflow.write({"Snakefile": snakefile.replace('"pieces/a"', '"pieces"').replace('directory("pieces")', '"pieces/{name}"')})
+    assert "pieces/a is an output of the checked rule split" in workflow.run("far", status=1)
+
+
+def test_names_from_a_worker_run_no_code_on_attesters(workflow):
+    snakefile = """
+        rule call:
+            input: expand("{name}.tmp", name=glob_wildcards("samples/{name}.bam").name)
+            output: "all*"
+            group: "all"
+            resources: bts_attesters="alice"
+            shell: "cat -- {input:q} >{output:q}"
+        rule copy:
+            input: "samples/{name}.bam"
+            output: temp("{name}.tmp")
+            group: "all"
+            run: open(output[0], "w").write(open(input[0]).read())
+        """
+    names = "a", "--set-threads=call=__import__('os')._exit(7)#", "b';exit 7 #\""
+    workflow.write({"Snakefile": snakefile, **{f"samples/{it}.bam": "x" for it in names}})
+    workflow.run("far")
+    assert workflow.read("all*") == "xxx"
+
+
+def test_checked_output_is_verified_again_before_its_use(workflow):
+    snakefile = """
+        rule use:
+            input: "checked", "meddled"
+            output: "all"
+            localrule: True
+            shell: "cp checked all"
+        rule meddle:
+            input: "checked"
+            output: touch("meddled")
+            shell: "echo forged >checked"
+        rule check:
+            output: "checked"
+            resources: bts_attesters="alice", bts_queue="far"
+            shell: "echo true >checked"
+        """
+    workflow.write({"Snakefile": snakefile})
+    assert "is not verified" in workflow.run("near", status=1) and not (workflow.directory / "all").exists()
+
+
+def test_attester_runs_only_the_sources_and_gets_no_secret(workflow, conda, monkeypatch):
+    snakefile = """
+        envvars: "TOKEN"
+        rule all:
+            input: "data"
+            output: "out"
+            conda: "tool.yaml"
+            resources: bts_attesters=config.get("attesters", "")
+            shell: "echo ${{TOKEN:-none}} $(tool) >out; touch side"
+        """
+    workflow.write({"Snakefile": snakefile, "data/a": "", "tool.yaml": "dependencies: [tool]"})
+    monkeypatch.setenv("TOKEN", "SECRET")
+    run = lambda *options, status=0: workflow.run("conda", "--force", "--sdm", "conda", *PRIVATE, *options, status=status)
+    checked = "--config", "attesters=alice"
+    with worker("conda", "--sandbox"):
+        run()
+        token, kept_tool = workflow.read("out").split(" ", 1)
+        assert token == "SECRET" and "wrote side, which" in run(*checked)
+        token, fresh_tool = workflow.read("out").split(" ", 1)
+        assert token == "none" and fresh_tool != kept_tool and "SECRET" not in workflow.read(".snakemake/bts/receipts/out.task")
+        assert "cannot have a --precommand" in run(*checked, "--precommand", "true", status=1)
+        workflow.write({"data/__init__.py": ""})
+        assert "data/__init__.py could run as code" in run(*checked, status=1)
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])

@@ -2,13 +2,21 @@
 
 A worker evaluates the Snakefile again. If that looks at files which the worker lacks, a rule may get fewer inputs or other parameters,
 and would succeed with a wrong result. So both sides describe each job, and the worker refuses it if the descriptions differ.
+
+A *reference* is an input that is not sent, because the worker is expected to have it. Both sides compute its fingerprint.
 """
 
 import contextlib
+import functools
+import hashlib
+import json
 import os
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+
+from snakemake.io import is_flagged
 
 # These differ between hosts. The characters after a path may be those of a shell command.
 _ABSOLUTE_PATH = re.compile(r"""(?<![\w./}])/[^\s'",;|&<>()]*""")
@@ -16,6 +24,8 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 # Snakemake writes this for a value that depends on a file which does not exist yet.
 _UNKNOWN = "<TBD>"
 _SHOWN_MAX = 5
+# The fingerprint of a large file covers this many evenly spaced blocks.
+_BLOCKS, _BLOCK_BYTES = 64, 64 << 10
 
 
 class _Blank:
@@ -43,8 +53,11 @@ def name_of(job) -> str:
     return f"{job.rule.name} ({wildcards})" if wildcards else job.rule.name
 
 
-def describe(job) -> dict[str, list[str]]:
-    """Return the words of each part of a job, sorted, because Python and file systems order some things by chance."""
+def describe(job, is_checked: bool) -> dict[str, list[str]]:
+    """Return the words of each part of a job, sorted, because Python and file systems order some things by chance.
+
+    A checked job gets only the hash of each part, because a verifier reads its task, and a parameter may contain a secret.
+    """
     named = lambda files: [it.storage_object.query if it.is_storage else it for it in files]
     function = job.rule.run_func
     parts = {
@@ -54,22 +67,35 @@ def describe(job) -> dict[str, list[str]]:
         "variables": [function.__globals__.get(it) for it in _names_in(function.__code__)] if job.is_run else [],
         "config": function.__globals__.get("config") if job.is_script or job.is_notebook or job.is_wrapper else [],
     }
-    if job.rule.shellcmd:
-        # Snakemake itself reports a command that cannot be formatted.
-        with contextlib.suppress(Exception):
-            blanks = dict.fromkeys(["input", "output", "log", "params", "resources", "threads", "jobid"], _Blank())
-            parts["shell command"] = job.format_wildcards(job.rule.shellcmd, **(function.__globals__ | blanks))
+    if command := _command_with_blanks(job):
+        parts["shell command"] = command
     words = {part: sorted(_words(value)) for part, value in parts.items()}
-    return {part: it for part, it in words.items() if not any(_UNKNOWN in word for word in it)}
+    known = {part: it for part, it in words.items() if not any(_UNKNOWN in word for word in it)}
+    return {part: [hashlib.sha256(json.dumps(it).encode()).hexdigest()] for part, it in known.items()} if is_checked else known
 
 
-def texts_of(job) -> list[str]:
-    """Return the texts by which a job may name files that are no inputs."""
+def _command_with_blanks(job, *further_blanks: str) -> str | None:
+    # Snakemake itself reports a command that cannot be formatted.
+    with contextlib.suppress(Exception):
+        blanks = dict.fromkeys(["input", "output", "log", "params", "resources", "threads", "jobid", *further_blanks], _Blank())
+        return job.rule.shellcmd and job.format_wildcards(job.rule.shellcmd, **(job.rule.run_func.__globals__ | blanks))
+    return None
+
+
+def unfilled_texts_of(job) -> list[str]:
+    """Return the texts by which a rule may name files that are no inputs. No wildcard and no result of a function has entered them."""
     function = job.rule.run_func
-    values = list(job.params)
+    values = [*job.rule.params, _command_with_blanks(job, "wildcards")]
+    values += [literal for it in job.rule.params if hasattr(it, "__code__") for literal in _literals_in(it.__code__)]
     if job.is_run:
         variables = (function.__globals__.get(it) for it in _names_in(function.__code__))
         values += [*_literals_in(function.__code__), *(it for it in variables if isinstance(it, (str, os.PathLike)))]
+    return list(_texts(values))
+
+
+def texts_of(job) -> list[str]:
+    """Return also the filled texts. A worker may have chosen them, so they must only lead to warnings."""
+    values = [*unfilled_texts_of(job), *job.params]
     with contextlib.suppress(Exception):
         values.append(job.shellcmd)
     return list(_texts(values))
@@ -99,12 +125,74 @@ def _texts(value) -> Iterator[str]:
             yield from _texts(it)
 
 
-def difference(job, expected: dict[str, list[str]] | None) -> str | None:
+def difference(job, expected: dict[str, list[str]] | None, is_checked: bool) -> str | None:
     if expected is None:
         return "the submitter has not asked for it"
-    for part, words in describe(job).items():
+    for part, words in describe(job, is_checked).items():
         here, there = Counter(words), Counter(expected.get(part, words))
         sides = [("the submitter", there - here), ("this worker", here - there)]
         if told := [f"only {side} has {' '.join(list(extra)[:_SHOWN_MAX])}" for side, extra in sides if extra]:
-            return f"in its {part}, {', and '.join(told)}"
+            return f"in its {part}" if is_checked else f"in its {part}, {', and '.join(told)}"
     return None
+
+
+def files_read_by(jobs: list) -> list[str]:
+    """Return the inputs and local images that these jobs do not create themselves. Storage plugins and the source cache fetch their own files."""
+    made_inside = {it for job in jobs for it in job.output}
+    inputs = [it for job in jobs for it in job.input if it not in made_inside and not it.is_storage and not is_flagged(it, "sourcecache_entry")]
+    return [*map(str, inputs), *(job.container_img.path for job in jobs if job.container_img and job.container_img.is_local)]
+
+
+def is_within(path: str | Path, directories: Iterable[str | Path]) -> bool:
+    """Symbolic links are resolved first."""
+    real = Path(os.path.realpath(path))
+    return any(real.is_relative_to(os.path.realpath(it)) for it in directories)
+
+
+def differing_reference(jobs: list, expected: dict[str, str | None], own_directories: list[str], is_checked: bool) -> str | None:
+    """Return a reference that is not the submitter's file. The Snakefile may give it another path here, for example below the home directory."""
+    paths = files_read_by(jobs)
+    moved = {expected[it] for it in expected.keys() - paths}
+    for path in (it for it in paths if not is_within(it, own_directories)):
+        if fingerprint(path, is_checked) not in ({expected[path]} if path in expected else moved):
+            return path
+    return None
+
+
+def fingerprint(path: str | Path, is_complete: bool) -> str | None:
+    """Return a hash of the names and sizes in a directory, or of the size and sampled blocks of a file. A complete one covers all bytes."""
+    if os.path.isdir(path):
+        summary = lambda it: fingerprint(it, True) if is_complete else os.path.getsize(it)
+        entries = [(os.path.relpath(it, path), summary(it)) for it in files_below(path)]
+        return hashlib.sha256(json.dumps(entries).encode()).hexdigest()
+    if not os.path.isfile(path):
+        return "special" if os.path.exists(path) else None
+    return _file_fingerprint(os.path.abspath(path), is_complete, tuple(status_of(path)))
+
+
+@functools.lru_cache(1 << 16)
+def _file_fingerprint(path: str, is_complete: bool, _status: tuple) -> str:
+    size = os.path.getsize(path)
+    with open(path, "rb") as file:
+        if is_complete or size <= _BLOCKS * _BLOCK_BYTES:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+        digest = hashlib.sha256(str(size).encode())
+        for block in range(_BLOCKS):
+            file.seek(block * (size - _BLOCK_BYTES) // (_BLOCKS - 1))
+            digest.update(file.read(_BLOCK_BYTES))
+        return digest.hexdigest()
+
+
+def status_of(path: str | Path) -> list[tuple]:
+    """Return a value that changes whenever a file or the contents of a directory change."""
+    statuses = ((it, os.stat(it)) for it in (files_below(path) if os.path.isdir(path) else [os.fspath(path)]))
+    return [(name, it.st_size, it.st_mtime_ns, it.st_ctime_ns, it.st_ino) for name, it in statuses]
+
+
+def files_below(directory: str | Path) -> list[str]:
+    """Follows symbolic links, except those that lead to a directory above them."""
+    found = []
+    for parent, children, files in os.walk(directory, followlinks=True):
+        children[:] = [it for it in children if not is_within(parent, [os.path.join(parent, it)])]
+        found += filter(os.path.isfile, (os.path.join(parent, it) for it in files))
+    return sorted(found)

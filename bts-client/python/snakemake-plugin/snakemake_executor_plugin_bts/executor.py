@@ -19,10 +19,15 @@ from snakemake_interface_executor_plugins.settings import ExecMode, SharedFSUsag
 import bts
 import bts.aio
 
+from . import software
 from .comparison import members
-from .job import LOGS_MARK, UNSHARED
-from .plan import Check, Plan, Planner, check_of
-from .run import Run, receipt_name
+from .job import LOGS_MARK, NAMES_MAX, UNSHARED
+from .patches import around
+from .plan import Plan, Planner
+from .receipts import Receipts
+from .resources import Check, check_of, check_resources, needs_of
+from .run import Run
+from .worker import QUEUE
 
 # The executor asks why a task waits after this many seconds, and then ever more rarely.
 _QUIET_SECONDS, _QUIET_SECONDS_MAX = 2, 120
@@ -39,7 +44,9 @@ class Executor(RealExecutor):
     def __post_init__(self) -> None:
         self._refuse_impossible_settings()
         self._settings = self.executor_settings
-        self._workers = self._settings.workers.split(",") if self._settings.workers else None
+        ignored_resources = check_resources(self.workflow)
+        software.patch_snakemake()
+        software.deploy_for_local_jobs(self.workflow)
         self._assumes_sharing = SharedFSUsage.INPUT_OUTPUT in self.workflow.storage_settings.shared_fs_usage
         self._is_shared = self._assumes_sharing
         self._said: set[str] = set()
@@ -51,6 +58,7 @@ class Executor(RealExecutor):
         threading.Thread(target=self._loop.run_forever, name="bts", daemon=True).start()
         try:
             self._client = self._call(_connect(self._settings.config))
+            self._workers = [it.strip() for it in self._settings.workers.split(",")] if self._settings.workers else [self._client.name]
             self._space = self._client.space(self._settings.space, readers=self._workers)
         except (bts.Error, ValueError) as error:
             raise WorkflowError(f"Cannot use the cluster of BTS: {error}") from None
@@ -58,8 +66,10 @@ class Executor(RealExecutor):
         logging.getLogger("bts").addHandler(self._warnings)
         self._run = Run()
         self._planner = Planner(self, self._run)
-        if self.envvars() and not self._workers:
-            self._say(f"all clients of the space can read {', '.join(self.envvars())}: name the workers with --bts-workers")
+        self._receipts = Receipts(self.workflow, self._client, self._run)
+        self._require_receipts()
+        if ignored_resources:
+            self._say(f"these resources have no effect: {', '.join(ignored_resources)}; bts_queue chooses the workers of a rule")
 
     @property
     def cores(self):
@@ -87,6 +97,13 @@ class Executor(RealExecutor):
                 shutil.move(copy, path)
 
     def shutdown(self) -> None:
+        self._stop()
+        self._receipts.verify_all()
+
+    def cancel(self) -> None:
+        self._stop()
+
+    def _stop(self) -> None:
         """Closing the client removes all its tasks, and so stops those that run."""
         if self._loop.is_running():
             self._call(self._close())
@@ -94,7 +111,24 @@ class Executor(RealExecutor):
         logging.getLogger("bts").removeHandler(self._warnings)
         self._run.close()
 
-    cancel = shutdown
+    def _require_receipts(self) -> None:
+        """Verify now, after each change of the DAG, and before each job, also a local one. `shutdown` verifies a last time."""
+
+        @around(self.dag, "postprocess_after_update")
+        async def verify_after_update(postprocess) -> None:
+            await postprocess()
+            self._receipts.verify_all()
+
+        @around(self.dag, "register_running")
+        def verify_before_start(register, jobs) -> None:
+            self._receipts.verify_inputs(jobs)
+            register(jobs)
+
+        try:
+            self._receipts.verify_all()
+        except WorkflowError:
+            self._stop()
+            raise
 
     def _refuse_impossible_settings(self) -> None:
         remote = self.workflow.remote_execution_settings
@@ -102,10 +136,6 @@ class Executor(RealExecutor):
             raise WorkflowError("--immediate-submit does not work with BTS: Snakemake must stay, because it orders the jobs and saves their outputs.")
         if remote.jobscript:
             raise WorkflowError("--jobscript does not work with BTS. Use --precommand, or start the workers with --wrap.")
-        local_jobs = {it.rule.name for it in self.dag.jobs if it.is_local}
-        for rule in self.workflow.rules:
-            if rule.output and "bts_attesters" in rule.resources and (rule.name in local_jobs or self.workflow.is_local(rule)):
-                raise WorkflowError(f"The rule {rule.name} names attesters, but runs on this host. Remove it from the local rules.")
 
     def _call(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
@@ -149,7 +179,11 @@ class Executor(RealExecutor):
         while True:
             is_shared = self._is_shared and not check
             plan = await asyncio.to_thread(self._prepare, job, is_shared, bool(check))
-            handle, result = await self._submit(job, plan, check)
+            try:
+                handle, result = await self._submit(job, plan, check)
+            finally:
+                if plan.bundle:
+                    plan.bundle.unlink(missing_ok=True)
             if not is_shared:
                 await asyncio.to_thread(self._touch_and_protect, job)
             if not is_shared or result != UNSHARED:
@@ -161,9 +195,6 @@ class Executor(RealExecutor):
     def _guard_outputs(self, job) -> None:
         for member in members(job):
             self.workflow.async_run(member.check_protected_output())
-            # An old receipt would make the new output look checked.
-            for output in member.output:
-                self._run.remove_receipt(output)
         self._backups[job] = self._planner.back_up(job)
 
     def _prepare(self, job, is_shared: bool, is_checked: bool) -> Plan:
@@ -173,7 +204,11 @@ class Executor(RealExecutor):
                 return self._planner.shared(job)
             plan = self._planner.private(job, is_checked, self._backups[job])
         if plan.unsent:
-            self._say(f"{job.name} mentions {', '.join(plan.unsent[:10])}, which it does not get: make them inputs if it reads them", f"unsent {job.name}")
+            self._say(f"{job.name} mentions {_listed(plan.unsent)}, which it does not get: if it reads them, make them inputs, or use --bts-send", f"unsent {job.name}")
+        if plan.neighbors:
+            self._say(f"{job.name} does not get {_listed(plan.neighbors)} beside its inputs: make them inputs if its programs read them", f"neighbors {job.name}")
+        if is_checked and self.envvars():
+            self._say(f"checked jobs do not get the variables {_listed(list(self.envvars()))}, because each verifier of a receipt could read them")
         for member in members(job):
             self.workflow.async_run(member.remove_existing_output())
         return plan
@@ -189,15 +224,15 @@ class Executor(RealExecutor):
 
     async def _submit(self, job, plan: Plan, check: Check | None) -> tuple[bts.aio.Handle, object]:
         """Run a task, again if the lease of this process ends. Return it with its result."""
-        memory_mb = job.resources.get("mem_mb")
-        needs = {"cores": max(job.threads, 1), "memory": int(memory_mb * 10**6) if isinstance(memory_mb, (int, float)) else 0}
+        needs = needs_of(job)
+        queue_name = needs.queue or self._settings.queue
         files = {"files": plan.inputs, "returns": plan.outputs, "returns_optional": [] if check else plan.logs}
         while True:
-            queue = await self._queue(plan.root, check)
+            queue = await self._queue(queue_name, plan.root, check)
             try:
-                handle = await queue.push(plan.task, **needs, **files)
+                handle = await queue.push(plan.task, cores=needs.slots, memory=needs.memory, **files)
                 try:
-                    return handle, await self._result(job, plan, handle, bool(check))
+                    return handle, await self._result(job, plan, handle, queue_name, bool(check))
                 except bts.TaskGoneError:
                     # This raises if the task has ended with the lease.
                     await queue.push_all([])
@@ -206,35 +241,36 @@ class Executor(RealExecutor):
                 self._say("this process was silent for longer than --bts-lease, so it submits its jobs again")
                 self._queues = {key: it for key, it in self._queues.items() if it is not queue}
 
-    async def _queue(self, root: Path, check: Check | None) -> bts.aio.Queue:
+    async def _queue(self, name: str, root: Path, check: Check | None) -> bts.aio.Queue:
         async with self._leasing:
-            if not (queue := self._queues.get((root, check))):
+            if not (queue := self._queues.get((name, root, check))):
                 judges = {"attesters": check.attesters, "agree": check.agree} if check else {"workers": self._workers}
                 # Snakemake has retries of its own, and owns the names of its outputs.
-                lasting = self._space.queue(self._settings.queue, attempts=1, directory=root, overwrite=True, **judges)
-                queue = self._queues[root, check] = await lasting.ephemeral(self._settings.lease)
+                lasting = self._space.queue(name, attempts=1, directory=root, overwrite=True, **judges)
+                queue = self._queues[name, root, check] = await lasting.ephemeral(self._settings.lease)
             return queue
 
-    async def _result(self, job, plan: Plan, handle: bts.aio.Handle, is_checked: bool) -> object:
-        explaining = asyncio.create_task(self._explain(job, handle, is_checked))
+    async def _result(self, job, plan: Plan, handle: bts.aio.Handle, queue: str, is_checked: bool) -> object:
+        explaining = asyncio.create_task(self._explain(job, handle, queue, is_checked))
         try:
             result = await handle.result()
         except bts.TaskError as error:
             raise await self._failure(job, plan, handle, error, is_checked) from None
         finally:
             explaining.cancel()
-        if is_checked:
-            await self._save_receipt(job, plan, handle)
+        dropped = await self._save_receipt(job, plan, handle) if is_checked else _parsed(result, list)
+        if dropped:
+            self._say(f"{job.name} wrote {_listed(dropped)}, which its rule does not name, so they were dropped: make them outputs or logs to keep them", f"dropped {job.name}")
         return result
 
-    async def _explain(self, job, handle: bts.aio.Handle, is_checked: bool) -> None:
+    async def _explain(self, job, handle: bts.aio.Handle, queue: str, is_checked: bool) -> None:
         pause = _QUIET_SECONDS
         while True:
             await asyncio.sleep(pause)
             pause = min(2 * pause, _QUIET_SECONDS_MAX)
             with contextlib.suppress(bts.Error):
                 for holdup in await handle.holdups():
-                    advice = f". On each host, run: bts-snakemake-worker --trust {self._client.name}" if "has no worker" in holdup else ""
+                    advice = await self._advice(queue, is_checked) if "has no worker" in holdup else ""
                     self._say(holdup + advice)
                 info = await handle.info()
                 if info.lost_claims:
@@ -242,11 +278,19 @@ class Executor(RealExecutor):
                 if is_checked and pause > _ATTESTER_SECONDS and (silent := info.verdict.names("silent")):
                     self._say(f"{job.name} waits for attesters; these have not begun, so they are busy, have declined, or have no worker: {', '.join(silent)}")
 
+    async def _advice(self, queue: str, is_checked: bool) -> str:
+        """Say how a job gets a worker. Any client can serve a queue, so the advice does not propose a name."""
+        option = "" if queue == QUEUE else f" --queue {queue}"
+        start = f"bts-snakemake-worker --trust {self._client.name}{option}"
+        if is_checked:
+            return f". Each attester must run: {start} --sandbox"
+        return f". Only {_listed(self._workers)} may run your jobs. Add --bts-workers CLIENT,... to name others, who must run: {start}"
+
     async def _failure(self, job, plan: Plan, handle: bts.aio.Handle, error: bts.TaskError, is_checked: bool) -> _Failed:
         """Save all that tells why a task has failed."""
         outputs = await _outputs_of_workers(handle)
         if is_checked:
-            logs = {worker: _logs_in(text) for worker, text in outputs.items()}
+            logs = {worker: _report_in(text)[0] for worker, text in outputs.items()}
             for name in plan.logs:
                 _write(plan.root / name, "".join(f"[{worker}]\n{it[name]}" for worker, it in logs.items() if name in it))
         else:
@@ -256,25 +300,28 @@ class Executor(RealExecutor):
         path = self._run.save(f"logs/{job.name}/{handle.id}.log", text)
         reason = error.errors[-1] if error.errors else error
         if info.verdict:
-            reason = f"{reason}{_differences(info.verdict)}"
+            # All clients can read the error of a checked task, so it has only the exit code.
+            failed = (outputs.get(it, "") for it in info.verdict.names("failed"))
+            last_lines = {it.partition(LOGS_MARK)[0].strip().rpartition("\n")[2][:300] for it in failed}
+            reason = "\n".join([f"{reason}{_differences(info.verdict)}", *sorted(last_lines)])
         is_verified = info.worker and info.worker.startswith(f"{info.author}@")
         where = f" on {info.worker if is_verified else info.author}" if info.author else ""
         await _remove(handle)
         return _Failed(f"{reason}\nAll that the job has printed{where} is in {path}", [path])
 
-    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> None:
+    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> list:
+        """Also save the logs, and return the dropped files."""
         verdict = (await handle.info()).verdict
         agreed = verdict.names("agreed")
         outputs = await _outputs_of_workers(handle)
-        logs = _logs_in(outputs.get(agreed[0], ""))
+        logs, dropped = _report_in(outputs.get(agreed[0], ""))
         for name in plan.logs:
             _write(plan.root / name, logs.get(name, ""))
-        name = receipt_name(plan.root / plan.outputs[0])
-        path = self._run.save(f"{name}.json", verdict.receipt)
-        self._run.save(f"{name}.task", plan.task)
+        path = self._receipts.save(plan, verdict.receipt)
         self.logger.info(f"bts: {', '.join(agreed)} agree on the outputs of {job.name}; the receipt is {path}")
         if differed := verdict.names("differed"):
             self._say(f"other outputs for {job.name} came from {', '.join(differed)}")
+        return dropped
 
 
 class _Warnings(logging.Handler):
@@ -306,18 +353,32 @@ async def _outputs_of_workers(handle: bts.aio.Handle) -> dict[str, str]:
     return outputs
 
 
-def _logs_in(output: str) -> dict[str, str]:
-    """An attester has written this, and may lie."""
-    try:
-        return {name: text for name, text in json.loads(output.rpartition(LOGS_MARK)[2]).items() if isinstance(text, str)}
-    except (ValueError, AttributeError, RecursionError):
-        return {}
+def _parsed(text, kind: type):
+    """Return an empty value for invalid JSON. A worker has written the text, and may lie."""
+    with contextlib.suppress(ValueError, TypeError, RecursionError):
+        return _of_kind(json.loads(text), kind)
+    return kind()
+
+
+def _of_kind(value, kind: type):
+    return value if isinstance(value, kind) else kind()
+
+
+def _report_in(output: str) -> tuple[dict[str, str], list]:
+    """Return the logs and the dropped files of an attester."""
+    report = _parsed(output.rpartition(LOGS_MARK)[2], dict)
+    logs = {name: text for name, text in _of_kind(report.get("logs"), dict).items() if isinstance(text, str)}
+    return logs, _of_kind(report.get("dropped"), list)
+
+
+def _listed(names: list) -> str:
+    return ", ".join(str(it)[:200] for it in names[:NAMES_MAX])
 
 
 def _differences(verdict: bts.Verdict) -> str:
     answers = [it for it in verdict.votes if it.files]
     names = sorted({name for it in answers for name in it.files if len({other.files.get(name) for other in answers}) > 1})
-    return f"\nThe attesters differ in {', '.join(names[:10])}. A checked rule must be deterministic." if names else ""
+    return f"\nThe attesters differ in {_listed(names)}. A checked rule must be deterministic." if names else ""
 
 
 def _write(path: Path, text: str) -> None:

@@ -1,37 +1,87 @@
 """The program that a worker runs for each task. It reads the task, which `plan` has written, and starts Snakemake for its job.
 
-It imports only the standard library, so that it starts quickly. Its result is `UNSHARED`, or empty.
+It imports only the standard library, so that it starts quickly. Its argument is the directory for software, or `IN_SANDBOX`.
+Its result is `UNSHARED`, or a JSON list with some of the files that the job has written in vain.
 """
 
 import json
 import os
-import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
 from threading import Thread
 
-VERSION = 1
+VERSION = 2
 # The result of a worker that does not see the submitter's directory.
 UNSHARED = "/unshared"
-# Begins the line of the standard error that has the logs of a checked job, as JSON. A task keeps its last 96 KiB.
+IN_SANDBOX = "sandbox"
+# Begins the line of the standard error that has the logs and the dropped files of a checked job, as JSON. A task keeps its last 96 KiB.
 LOGS_MARK = "bts-snakemake logs: "
 LOGS_BYTES_MAX = 64 << 10
 # A failed task keeps this many bytes of its files.
 REMAINS_BYTES_MAX = 15 << 20
 # With this exit code, `bts tasks work` leaves the task to other workers.
 DECLINE = 69
-EXPECTED = "BTS_SNAKEMAKE_EXPECTED"
+EXCHANGE = "BTS_SNAKEMAKE_EXCHANGE"
 WATCH_SECONDS = 0.25
+# A message lists at most this many files.
+NAMES_MAX = 10
+# A placeholder among the sources is a link to this name. So a listing shows it, but reading it fails.
+NOT_SENT = "not-sent-by-bts/name-it-as-an-input"
+# Python, R or Snakemake runs a file with such a name although no rule names it.
+IMPLICIT_CODE = ".py", ".pyc", ".so", ".Rprofile", ".Renviron", ".post-deploy.sh", ".pin.txt"
+# The worker says this, not the submitter.
+IS_CHECKED = os.environ.get("BTS_TASK_CHECKED") == "1"
+
+
+class Declined(Exception):
+    """This worker cannot run the job, but another one may."""
 
 
 def main() -> int:
     task = json.load(sys.stdin)
-    if task.get("version") != VERSION:
-        print("this worker has another version of snakemake-executor-plugin-bts than the submitter", file=sys.stderr)
+    try:
+        if task.get("version") != VERSION:
+            raise Declined("this worker has another version of snakemake-executor-plugin-bts than the submitter")
+        if IS_CHECKED and ("marker" in task or task["precommand"] or task["environment"]):
+            sys.exit("a checked job must not have a shared directory, a precommand or variables")
+        if sys.argv[1] == IN_SANDBOX and "apptainer" in task["deployment"]:
+            raise Declined("the job needs a container, which cannot run in the sandbox of this worker")
+        return run_shared(task) if "marker" in task else run_private(task)
+    except Declined as reason:
+        print(reason, file=sys.stderr)
         return DECLINE
-    return run_shared(task) if "marker" in task else run_private(task)
+
+
+class Snakemake:
+    """The process of `spawned`, and the file through which it gets its instructions and returns its report."""
+
+    def __init__(self, task: dict, python: str, options: list[str], variables: dict[str, str], **expected) -> None:
+        self._exchange = tempfile.TemporaryFile("w+")
+        json.dump({it: task[it] for it in ("references", "deployment", "runtime_minutes")} | {"is_checked": IS_CHECKED} | expected, self._exchange)
+        self._exchange.seek(0)
+        command = [python, "-P", "-m", "snakemake_executor_plugin_bts.spawned", *options, *task["arguments"]]
+        if task["precommand"]:
+            command = ["/bin/sh", "-c", f'{task["precommand"]} && exec "$@"', "sh", *command]
+        # Jobs find the programs of Snakemake's environment, even if nobody has activated it.
+        path = os.pathsep.join([os.path.dirname(python), os.environ.get("PATH", os.defpath)])
+        # Snakemake fails if its user has no name, as in a sandbox.
+        defaults = {} if "LOGNAME" in os.environ else {"USER": "bts"}
+        descriptor = self._exchange.fileno()
+        own = {"PATH": path, "PWD": os.path.abspath(task["directory"]), EXCHANGE: str(descriptor)}
+        environment = defaults | dict(os.environ) | own | task["environment"] | variables
+        self.process = subprocess.Popen(command, cwd=task["directory"], env=environment, stdin=subprocess.DEVNULL, stdout=sys.stderr, pass_fds=[descriptor])
+
+    def wait(self) -> tuple[bool, list[str]]:
+        """Return whether the job has failed, and its dropped files."""
+        has_failed = self.process.wait() != 0
+        self._exchange.seek(0)
+        report = json.loads(self._exchange.read() or "{}")
+        if "declined" in report:
+            raise Declined(report["declined"])
+        return has_failed, report.get("dropped", [])
 
 
 def run_shared(task: dict) -> int:
@@ -40,12 +90,13 @@ def run_shared(task: dict) -> int:
         print(UNSHARED, end="")
         return 0
     python = task["python"] if task["python"] and os.access(task["python"], os.X_OK) else sys.executable
-    process = start(task, python, {})
-    if not wait_while_present(process, task["marker"]):
+    snakemake = Snakemake(task, python, [], {}, own_directories=task["shared_directories"])
+    if not wait_while_present(snakemake.process, task["marker"]):
         # A later run may be writing the same outputs. The worker kills all children of a program that has failed.
         print("the Snakemake that has submitted this job has ended", file=sys.stderr)
         return 1
-    return int(process.returncode != 0)
+    has_failed, _ = snakemake.wait()
+    return int(has_failed)
 
 
 def wait_while_present(process: subprocess.Popen, marker: str) -> bool:
@@ -70,35 +121,60 @@ def run_private(task: dict) -> int:
     """Run the job in the current directory, which has only the files of the task."""
     for alias, name in task["aliases"].items():
         os.renames(alias, name)
+    if task["bundle"]:
+        unpack(task["bundle"], ".")
+    if IS_CHECKED:
+        refuse_code_among_inputs(task)
     date_back()
     unpack(task["sources"], task["sources_base"])
     for directory in task["directory"], task["workdir"]:
         os.makedirs(directory, exist_ok=True)
-    expected = os.path.abspath(".snakemake-expected.json")
-    with open(expected, "w") as file:
-        unnamed = {"root": os.getcwd(), "returned": task["outputs"] + task["logs"], "discarded": task["discard"]}
-        json.dump({"workdir": os.path.abspath(task["workdir"]), "jobs": task["expected"], "unnamed": unnamed}, file)
-    has_failed = start(task, sys.executable, {EXPECTED: expected}).wait() != 0
+    software = software_directory()
+    options = ["--conda-prefix", f"{software}/conda", "--apptainer-prefix", f"{software}/images"] if task["deployment"] else []
+    # conda makes hard links to its packages, so a job could change them through its environment.
+    variables = {"CONDA_PKGS_DIRS": f"{software}/packages", "CONDA_ENVS_PATH": f"{software}/named"} if "conda" in task["deployment"] else {}
+    private = {"root": os.getcwd(), "workdir": os.path.abspath(task["workdir"]), "returned": task["outputs"] + task["logs"], "jobs": task["expected"]}
+    has_failed, dropped = Snakemake(task, sys.executable, options, variables, own_directories=[os.getcwd()], private=private).wait()
     for name in task["outputs"] + task["logs"]:
         replace_links(name)
     logs = [it for it in task["logs"] if os.path.isfile(it)]
-    if task["is_checked"]:
-        print_logs(logs)
+    if IS_CHECKED:
+        print_logs(logs, dropped)
     elif has_failed:
         keep_only(logs, task["outputs"])
+    else:
+        json.dump(dropped, sys.stdout)
     return int(has_failed)
 
 
-def start(task: dict, python: str, variables: dict[str, str]) -> subprocess.Popen:
-    command = [python, "-m", "snakemake_executor_plugin_bts.spawned", *task["arguments"]]
-    if task["precommand"]:
-        command = ["/bin/sh", "-c", f"{task['precommand']} && exec {shlex.join(command)}"]
-    # Jobs find the programs of Snakemake's environment, even if nobody has activated it.
-    path = os.pathsep.join([os.path.dirname(python), os.environ.get("PATH", os.defpath)])
-    # Snakemake fails if its user has no name, as in a sandbox.
-    defaults = {} if "LOGNAME" in os.environ else {"USER": "bts"}
-    environment = defaults | dict(os.environ) | {"PATH": path, "PWD": os.path.abspath(task["directory"])} | task["environment"] | variables
-    return subprocess.Popen(command, cwd=task["directory"], env=environment, stdin=subprocess.DEVNULL, stdout=sys.stderr)
+def software_directory() -> str:
+    """Return the directory for the submitter's software. A checked job gets an empty one, so that no earlier job has changed its tools."""
+    if IS_CHECKED:
+        return os.path.abspath(".snakemake-software")
+    # conda limits the length of its paths.
+    return "/keep" if sys.argv[1] == IN_SANDBOX else os.path.join(sys.argv[1], os.environ["BTS_TASK_SUBMITTER"][:32])
+
+
+def refuse_code_among_inputs(task: dict) -> None:
+    """Make sure that the sources are all the code of a checked job. An unchecked worker may have written any input."""
+    import tarfile
+
+    with tarfile.open(task["sources"]) as archive:
+        sources = {os.path.normpath(os.path.join(task["sources_base"], it.name)): it for it in archive if it.linkname != NOT_SENT}
+        for directory, _, files in os.walk("."):
+            for path in (os.path.normpath(os.path.join(directory, it)) for it in files):
+                if path in sources:
+                    with open(path, "rb") as file:
+                        if file.read() != archive.extractfile(sources[path]).read():
+                            sys.exit(f"the input {path} differs from the source with this name: run Snakemake again")
+                elif path not in (task["sources"], task["bundle"]) and is_implicit_code(path):
+                    sys.exit(f"the input {path} could run as code in a checked job: add it to the sources with --bts-send, or pack it into an archive")
+
+
+def is_implicit_code(path: str) -> bool:
+    """Snakemake's own directories have scripts and environments."""
+    is_internal = any(it.startswith(".snakemake") and it != ".snakemake_timestamp" for it in path.split("/"))
+    return is_internal or path.endswith(IMPLICIT_CODE)
 
 
 def date_back() -> None:
@@ -111,7 +187,7 @@ def date_back() -> None:
 
 
 def unpack(archive: str, base: str) -> None:
-    """Add the sources. An input with the same name is newer."""
+    """Add the files of an archive. An input with the same name is newer."""
     import tarfile
 
     with tarfile.open(archive) as sources:
@@ -142,12 +218,13 @@ def end_of(file: str, length: int) -> bytes:
         return (f"[... {omitted} bytes omitted ...]\n".encode() if omitted else b"") + opened.read(length)
 
 
-def print_logs(logs: list[str]) -> None:
-    """Attesters must agree on all files that they return. But each has a standard error of its own, which only the submitter can read."""
+def print_logs(logs: list[str], dropped: list[str]) -> None:
+    """Attesters must agree on all that they return. But each has a standard error of its own, which only the submitter can read."""
     length = LOGS_BYTES_MAX
-    while length and len(text := json.dumps({it: end_of(it, length).decode(errors="replace") for it in logs})) > LOGS_BYTES_MAX:
+    report = lambda: json.dumps({"logs": {it: end_of(it, length).decode(errors="replace") for it in logs}, "dropped": dropped})
+    while length and len(text := report()) > LOGS_BYTES_MAX:
         length = length * 3 // 4
-    if logs:
+    if logs or dropped:
         print(f"\n{LOGS_MARK}{text}", file=sys.stderr)
 
 

@@ -4,30 +4,32 @@ import json
 import os
 import shlex
 import sys
+import tarfile
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
 from snakemake.checkpoints import Checkpoint
 from snakemake.io import is_flagged
+from snakemake.sourcecache import LocalSourceFile
 from snakemake_interface_common.exceptions import WorkflowError
 from snakemake_interface_executor_plugins.settings import SharedFSUsage
 
-from .comparison import describe, members, name_of, texts_of
-from .job import VERSION
+from . import software
+from .comparison import describe, files_below, files_read_by, fingerprint, is_within, members, name_of, texts_of, unfilled_texts_of
+from .job import NAMES_MAX, VERSION
+from .patches import job_arguments
+from .resources import number_of
 from .run import Run
-from .sources import Sources, absolute, common_directory
+from .sources import Sources, absolute, common_directory, companions_of_environment
 
 # These options name places on the submitter's host.
-_LOCAL_OPTIONS = {"--directory", "--configfiles", "--shared-fs-usage", "--runtime-source-cache-path", "--conda-base-path", "--scheduler-solver-path"}
-
-
-@dataclass(frozen=True)
-class Check:
-    attesters: tuple[str, ...]
-    agree: int | None
+_LOCAL_OPTIONS = {"--directory", "--configfiles", "--shared-fs-usage", "--runtime-source-cache-path", "--scheduler-solver-path"}
+_LOCAL_OPTIONS |= {"--conda-base-path", "--conda-prefix", "--apptainer-prefix"}
+# A task can have this many input files.
+_FILES_MAX = 1000
 
 
 @dataclass
@@ -40,21 +42,13 @@ class Plan:
     outputs: list[str] = field(default_factory=list)
     logs: list[str] = field(default_factory=list)
     unsent: list[str] = field(default_factory=list)
-    """What the job may read, but does not get."""
-
-
-def check_of(job) -> Check | None:
-    """Return who is to check a job. A group runs as one task, so its rules must not name different attesters."""
-    checks = set()
-    for member in members(job):
-        attesters, agree = member.resources.get("bts_attesters"), member.resources.get("bts_agree")
-        if attesters:
-            checks.add(Check(tuple(sorted(it.strip() for it in str(attesters).split(","))), None if agree is None else int(agree)))
-        elif agree is not None:
-            raise WorkflowError(f"The rule {member.rule.name} has the resource bts_agree, but not bts_attesters.")
-    if len(checks) > 1:
-        raise WorkflowError(f"The rules of the group {job.name} name different attesters. Put them into different groups.")
-    return next(iter(checks), None)
+    """What the job mentions, but does not get."""
+    neighbors: list[str] = field(default_factory=list)
+    """The files beside its inputs that a program may read, but that the job does not get."""
+    bundle: Path | None = None
+    """The archive of the smallest inputs, if there are too many for a task."""
+    input_hashes: dict[str, str | None] = field(default_factory=dict)
+    """The inputs for which the receipt of a checked job is valid. These names begin in the working directory."""
 
 
 class Planner:
@@ -74,9 +68,9 @@ class Planner:
         sources = Sources(self._workflow, self._workdir, wanted.split(",") if wanted else [], self._run.directory)
         listing = self._run.save("sources.txt", "".join(f"{os.path.relpath(it, self._workdir)}\n" for it in sorted(sources.files)))
         self._executor.logger.info(f"bts: each job gets the files that {listing} lists")
-        if left_out := sorted(os.path.relpath(it, self._workdir) for it in sources.left_out):
+        if left_out := sorted(os.path.relpath(it, self._workdir) for it in sources.large - sources.inputs):
             self._executor.logger.warning(
-                f"bts: these large files reach only the jobs whose parameters or commands name them: {', '.join(left_out[:10])}. "
+                f"bts: these large files reach only the jobs whose parameters or commands name them literally: {', '.join(left_out[:NAMES_MAX])}. "
                 "If a script or the Snakefile reads one, make it an input, or use --bts-send"
             )
         return sources
@@ -93,7 +87,10 @@ class Planner:
             arguments += ["--wait-for-files-file", file.name]
         has_shared_software = SharedFSUsage.SOFTWARE_DEPLOYMENT in self._workflow.storage_settings.shared_fs_usage
         python = sys.executable if has_shared_software else None
-        return Plan(self._task(arguments, directory=str(self._start), marker=str(self._run.marker), python=python), self._workdir)
+        directories = [str(self._start), str(self._workdir)]
+        references = self._references([it for it in files_read_by(members(job)) if not is_within(absolute(it, self._workdir), directories)], False)
+        place = {"directory": str(self._start), "shared_directories": directories, "marker": str(self._run.marker), "python": python}
+        return Plan(self._task(job, arguments, False, references=references, **place), self._workdir)
 
     def private(self, job, is_checked: bool, backups: dict[Path, Path]) -> Plan:
         """Plan a job that runs in a directory of its own. Each file has the same place there, relative to the working directory."""
@@ -102,63 +99,101 @@ class Planner:
         copies = {path: copy for path, copy in backups.items() if path in outputs}
         if directories := [it for it in copies if it.is_dir()]:
             raise WorkflowError(f"A job whose files travel cannot update a directory, such as {directories[0]}. Make its rule a local one.")
-        expected = {name_of(it): describe(it) for it in members(job)}
         inputs = self._inputs(job)
-        products = {absolute(it, self._workdir) for member in members(job) for it in member.products()}
-        named = self.sources.named_by(text for it in members(job) for text in texts_of(it))
-        inputs |= {it for it in named if it.is_file() and products.isdisjoint([it, *it.parents])}
-        named |= self.sources.named_by(word for it in expected.values() for part in ("config", "variables") for word in it.get(part, []))
-        unsent = _unrelated(named, inputs | products | self.sources.files)
+        if not is_checked:
+            inputs |= self._computed_environments(job)
+        mentioned = self.sources.named_by(text for it in members(job) for text in texts_of(it))
+        neighbors = self.sources.neighbors(inputs)
+        inputs |= self.sources.named_by(text for it in members(job) for text in unfilled_texts_of(it)) & self.sources.large
+        mentioned |= self.sources.named_by(word for it in members(job) for part in ("config", "variables") for word in describe(it, False).get(part, []))
+        known = inputs | self.sources.files | {absolute(it, self._workdir) for member in members(job) for it in member.products()}
+        unsent, neighbors = ([os.path.relpath(it, self._workdir) for it in sorted(_unrelated(paths, known))] for paths in (mentioned, neighbors))
         inputs = set(_without(_outermost(inputs), outputs | logs | {self._workdir / ".snakemake"}))
         archive = self._run.keep(self.sources.archive) if is_checked else self.sources.archive
-        inputs |= {archive, *copies.values()}
         root = common_directory([self.sources.base, *(it.parent for it in inputs | outputs | logs)])
         name = lambda path: str(path.relative_to(root))
-        discard = self._executor.executor_settings.discard
-        plan = Plan("", root, sorted(map(name, inputs)), sorted(map(name, outputs)), sorted(map(name, logs)), sorted(os.path.relpath(it, self._workdir) for it in unsent))
+        inputs, bundle = self._bundle(inputs, root, _FILES_MAX - len(copies) - 2, is_checked)
+        inputs |= {archive, *copies.values(), *filter(None, [bundle])}
+        plan = Plan("", root, *(sorted(map(name, it)) for it in (inputs, outputs, logs)), unsent, neighbors, None if is_checked else bundle)
         plan.task = self._task(
-            self._private_arguments(job),
+            job,
+            self._private_arguments(job, is_checked),
+            is_checked,
+            references=self._references(filter(os.path.isabs, files_read_by(members(job))), is_checked),
             directory=name(self._start),
             workdir=name(self._workdir),
             sources=name(archive),
             sources_base=name(self.sources.base),
+            bundle=bundle and name(bundle),
             aliases={name(copy): name(path) for path, copy in copies.items()},
-            discard=discard.split(",") if discard else [],
             outputs=plan.outputs,
             logs=plan.logs,
-            is_checked=is_checked,
-            expected=expected,
+            expected={name_of(it): describe(it, is_checked) for it in members(job)},
         )
+        if is_checked:
+            plan.input_hashes = self._input_hashes(job)
         return plan
 
-    def _task(self, arguments: list[str], **place) -> str:
+    def _input_hashes(self, job) -> dict[str, str | None]:
+        # A change of an ancient input is to leave the output valid.
+        ignored = {it for member in members(job) for it in member.input if it.is_ancient or is_flagged(it, "before_update")}
+        paths = [absolute(it, self._workdir) for it in files_read_by(members(job)) if it not in ignored]
+        files = {Path(file) for it in paths for file in (files_below(it) if it.is_dir() else [it])}
+        products = {absolute(it, self._workdir) for member in members(job) for it in member.products()}
+        return {os.path.relpath(it, self._workdir): fingerprint(it, True) for it in files if products.isdisjoint([it, *it.parents])}
+
+    def _references(self, paths: Iterable[str], is_checked: bool) -> dict[str, str | None]:
+        return {it: fingerprint(absolute(it, self._workdir), is_checked) for it in paths}
+
+    def _bundle(self, inputs: set[Path], root: Path, limit: int, is_checked: bool) -> tuple[set[Path], Path | None]:
+        """Return the inputs to send by themselves, and an archive with the others if they exceed the limit."""
+        directories = [Path(parent) for it in inputs if it.is_dir() for parent, *_ in os.walk(it)]
+        files = [Path(file) for it in inputs for file in (files_below(it) if it.is_dir() else [it])]
+        if len(files) + len(directories) <= limit:
+            return inputs, None
+        files.sort(key=lambda it: (-it.stat().st_size, it))
+        descriptor, path = tempfile.mkstemp(".tar", "inputs-", self._run.directory)
+        with open(descriptor, "wb") as file, tarfile.open(fileobj=file, mode="w", dereference=True) as archive:
+            for it in [*directories, *files[limit:]]:
+                archive.add(it, str(it.relative_to(root)), recursive=False)
+        return set(files[:limit]), self._run.keep(Path(path)) if is_checked else Path(path)
+
+    def _task(self, job, arguments: list[str], is_checked: bool, **place) -> str:
         precommand = self._workflow.spawned_job_args_factory.precommand(self._executor.common_settings)
-        environment = {name: os.environ[name] for name in ["SNAKEMAKE_OUTPUT_CACHE"] if name in os.environ} | self._executor.envvars()
-        return json.dumps({"version": VERSION, "arguments": arguments, "precommand": precommand, "environment": environment, **place})
+        if is_checked and precommand:
+            raise WorkflowError("A checked job cannot have a --precommand, because it could replace the rule. Start the attesters in their environment.")
+        # Each verifier of a receipt reads the task.
+        environment = {} if is_checked else {name: os.environ[name] for name in ["SNAKEMAKE_OUTPUT_CACHE"] if name in os.environ} | self._executor.envvars()
+        task = {"version": VERSION, "arguments": arguments, "precommand": precommand, "environment": environment}
+        return json.dumps(task | {"deployment": software.methods_of(job), "runtime_minutes": number_of(job, "runtime")} | place)
 
     def _arguments(self, job) -> list[str]:
         # Without a limit of the user, Snakemake would take all cores of the worker's host.
         cores = self._workflow.resource_settings.cores
-        own = self._executor.get_job_args(job, cores=max(job.threads, 1) if cores in (None, sys.maxsize) else cores)
-        general = self._workflow.spawned_job_args_factory.general_args(self._executor.common_settings)
-        words = shlex.split(f"{own} {general} --quiet progress host --mode remote")
+        words = job_arguments(job, max(job.threads, 1) if cores in (None, sys.maxsize) else cores)
+        # A job without an environment needs no conda on its worker.
+        if methods := software.methods_of(job):
+            words += ["--deployment-method", *methods]
+        general = shlex.split(self._workflow.spawned_job_args_factory.general_args(self._executor.common_settings))
+        words += [*_without_options(general, "--deployment-method".__eq__), "--quiet", "progress", "host", "--mode", "remote"]
         # Snakemake forgets to pass this on.
         if self._workflow.config_settings.replace_workflow_config:
             words.append("--replace-workflow-config")
-        # The submitter waits for all outputs of a single job, and then removes the temporary ones.
-        return words if job.is_group() else _without_options(words, {"--unneeded-temp-files"})
+        return words
 
-    def _private_arguments(self, job) -> list[str]:
+    def _private_arguments(self, job, is_checked: bool) -> list[str]:
         snakefile = str(self._workflow.main_snakefile)
         relative = lambda path: os.path.relpath(absolute(path, self._start), self._start)
         arguments = ["--snakefile", relative(snakefile) if os.path.isabs(snakefile) else snakefile, "--shared-fs-usage", "none"]
         if configs := self._workflow.overwrite_configfiles:
             arguments += ["--configfiles", *map(relative, configs)]
-        return arguments + _without_options(self._arguments(job), _LOCAL_OPTIONS)
+        # The settings of a storage may have a password, and a cache would supply unchecked outputs.
+        is_unwanted = lambda option: option in _LOCAL_OPTIONS or (is_checked and option.startswith(("--storage-", "--cache")))
+        return arguments + _without_options(self._arguments(job), is_unwanted)
 
     def _travels(self, file) -> bool:
         """Storage plugins move their own files. An absolute path outside the workflow's directories names a file that the hosts have."""
-        if file.is_storage or is_flagged(file, "sourcecache_entry"):
+        if getattr(file, "is_storage", False):
             return False
         return not os.path.isabs(file) or any(it in absolute(file, self._workdir).parents for it in (self._workdir, self._start))
 
@@ -171,16 +206,29 @@ class Planner:
         (logs if is_checked else outputs).extend(member.benchmark for member in members(job) if member.benchmark)
         if is_checked and (outside := [it for it in outputs if not self._travels(it)]):
             raise WorkflowError(f"Attesters cannot compare {outside[0]}, because it is in a storage or has an absolute path. Give it a relative one.")
+        if is_checked and (stored := [it for member in members(job) for it in member.input if it.is_storage]):
+            raise WorkflowError(f"A receipt cannot cover the input {stored[0].storage_object.print_query}. Download it with a rule of its own.")
+        if is_checked and (expanded := [it for member in members(job) for it in _expanded_by_julia(member)]):
+            raise WorkflowError(f"Snakemake would let the Julia script of a checked rule evaluate {expanded[0]!r}. Avoid $ in names and parameters.")
         if is_checked and not outputs:
             raise WorkflowError("Attesters have nothing to compare, because the rule has no outputs.")
         outputs, logs = ({absolute(it, self._workdir) for it in files if self._travels(it)} for files in (outputs, logs))
+        if internal := [it for it in outputs | logs if it.is_relative_to(self._run.home) or it in self._run.home.parents]:
+            raise WorkflowError(f"A worker must not return {internal[0]}, because it could replace receipts.")
         returned = _outermost(outputs | logs)
         return outputs & returned, (logs - outputs) & returned
 
     def _inputs(self, job) -> set[Path]:
         made_inside = {it for member in members(job) for it in member.output}
-        files = [it for member in members(job) for it in [*member.input, *self._checkpoint_outputs(member)] if it not in made_inside]
-        return {absolute(it, self._workdir) for it in files if self._travels(it)}
+        consulted = [it for member in members(job) for it in self._checkpoint_outputs(member) if it not in made_inside]
+        return {absolute(it, self._workdir) for it in [*files_read_by(members(job)), *consulted] if self._travels(it)}
+
+    def _computed_environments(self, job) -> set[Path]:
+        """Return the environments that are no sources, because a wildcard or a function of the rule names them."""
+        specifications = [it.conda_env_spec for it in members(job) if it.conda_env_spec] if "conda" in software.methods_of(job) else []
+        files = [absolute(it.file.path, self._start) for it in specifications if it.is_file and isinstance(it.file, LocalSourceFile)]
+        files = [it for it in files if it.is_file() and self.sources.base in it.parents]
+        return {it for file in files for it in [file, *companions_of_environment(file)]} - self.sources.files
 
     def _checkpoint_outputs(self, job) -> list:
         """Return the outputs of the checkpoints at which the input functions of a job look. The worker calls these functions too."""
@@ -201,11 +249,17 @@ class Planner:
         return [it for it in consulted if os.path.exists(absolute(it, self._workdir))]
 
 
-def _without_options(words: list[str], unwanted: set[str]) -> list[str]:
-    kept, option = [], None
+def _expanded_by_julia(job) -> list[str]:
+    """Snakemake writes these values into the script without escaping their ``$``."""
+    is_julia = str(job.rule.script).endswith(".jl")
+    return [it for it in map(str, [*job.input, *job.products(), *job.wildcards, *job.params]) if is_julia and "$" in it]
+
+
+def _without_options(words: list[str], is_unwanted: Callable[[str], bool]) -> list[str]:
+    kept, option = [], ""
     for word in words:
         option = word if word.startswith("--") else option
-        if option not in unwanted:
+        if not is_unwanted(option):
             kept.append(word)
     return kept
 

@@ -50,19 +50,9 @@ class Run:
             self.copy_of(archive).replace(kept)
         return kept
 
-    def remove_receipt(self, output: str) -> None:
-        for suffix in "json", "task":
-            if os.path.isfile(path := self.home / f"{receipt_name(output)}.{suffix}"):
-                path.unlink()
-
     def save(self, name: str, text: str) -> str:
         """Write a file that outlasts the run, and return its path for people."""
         path = self.home / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
+        path.write_text(text, errors="replace")
         return os.path.relpath(path)
-
-
-def receipt_name(output: str | Path) -> Path:
-    """Return the name below ``.snakemake/bts``, also for an output above the working directory."""
-    return Path("receipts", *("%2E%2E" if it == ".." else it for it in Path(os.path.relpath(output)).parts))

@@ -2,8 +2,12 @@
 
 A workflow does not say which files it reads while Snakemake parses it, or which helpers its commands call. So besides its Snakefiles and
 configuration, the archive has the small files that they mention, and those in the directories of its scripts.
+
+Only the submitter's own words decide what is sent. So a file that any rule can produce is never searched, because a worker may have written it.
 """
 
+import bisect
+import glob
 import hashlib
 import os
 import re
@@ -12,8 +16,12 @@ import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from snakemake.io import IOFile, regex_from_filepattern
 from snakemake.sourcecache import LocalSourceFile
 from snakemake_interface_common.exceptions import WorkflowError
+
+from .comparison import is_within
+from .job import NOT_SENT
 
 # The limits for the files that are only guessed to be needed.
 _FILE_BYTES_MAX = 1 << 20
@@ -24,8 +32,6 @@ _CODE = {".smk", ".py", ".r", ".rmd", ".jl", ".sh", ".pl", ".ipynb", ".yaml", ".
 _STANDARD = "workflow", "scripts", "rules", "envs", "schemas"
 _WORD = re.compile(r"[\w.+@/-]+")
 _LISTS_FILES = re.compile(r"glob|listdir|scandir|iterdir|\bwalk\b")
-# A placeholder is a link to this name. So a listing shows it, but reading it fails.
-_NOT_SENT = "not-sent-by-bts/name-it-as-an-input"
 
 
 def absolute(path, directory: Path) -> Path:
@@ -40,52 +46,88 @@ def common_directory(directories: Iterable[Path]) -> Path:
 class Sources:
     """An archive of the sources. Its names begin in the directory `base`.
 
-    `files` are those in the archive. `left_out` are those that the workflow mentions, but that are too large, and that no rule names.
+    `files` are those in the archive. `large` are those that the workflow names literally, but that are too large for the archive.
     """
 
     def __init__(self, workflow, workdir: Path, wanted: list[str], directory: Path) -> None:
-        self._workflow = workflow
+        self._workflow, self._workdir = workflow, workdir
         start = Path(workflow.workdir_init)
-        self._snakefiles = [absolute(it.path, start) for it in workflow.included if isinstance(it, LocalSourceFile)]
-        self._origins = list(dict.fromkeys([workdir, start, *(it.parent for it in self._snakefiles)]))
+        snakefiles = [absolute(it.path, start) for it in workflow.included if isinstance(it, LocalSourceFile)]
+        self._origins = list(dict.fromkeys([workdir, start, *(it.parent for it in snakefiles)]))
+        products = [it for rule in workflow.rules for it in rule.products() if not it.is_storage]
+        self._patterns = [(re.compile(regex_from_filepattern(os.path.normpath(it))), it.is_directory) for it in products]
+        self._listings: dict[Path, list[str]] = {}
         configs = [absolute(name, it) for name in [*workflow.configfiles, *workflow.overwrite_configfiles] for it in (workdir, start)]
-        named = {*self._snakefiles, *filter(Path.is_file, configs)}
+        code = {*snakefiles, *filter(Path.is_file, configs)}
+        named = code | set(self._files_of_rules())
         for path in (absolute(it, workdir) for it in wanted):
             if not path.exists():
                 raise WorkflowError(f"--bts-send names {path}, which does not exist.")
             named.update(_files_in(path))
         self.base = common_directory([*self._origins, *(it.parent for it in named)])
+        script_directories = self._script_directories()
+        self._confines = [*self._origins, *(it for it in script_directories if not self._has_data(it))]
         jobs = list(workflow.dag.jobs)
-        products = {absolute(it, workdir) for job in jobs for it in job.products()}
-        inputs = {absolute(it, workdir) for job in jobs for it in job.input if not it.is_storage}
-        self.left_out: set[Path] = set()
-        guessed, lists_files = self._guess(named, products)
+        self.inputs = {absolute(it, workdir) for job in jobs for it in job.input if not it.is_storage}
+        self.large: set[Path] = set()
+        code.update(it for it in named if it.suffix.lower() in _CODE)
+        guessed, lists_files = self._guess(named, code, script_directories)
         self.files = named | guessed
-        self.left_out -= inputs
+        self.files.update([companion for it in self.files for companion in companions_of_environment(it)])
         # `glob_wildcards` must find the same samples as here.
-        placeholders = {it for it in inputs - products - self.files if lists_files and self.base in it.parents and it.exists()}
+        raw_inputs = self.inputs - self.files - {absolute(it, workdir) for job in jobs for it in job.products()}
+        placeholders = {it for it in raw_inputs if lists_files and self.base in it.parents and it.exists()}
         self.archive = self._pack(self.files, placeholders, directory)
 
     def named_by(self, texts: Iterable[str]) -> set[Path]:
-        """Return the files of any size and the directories that these texts name by relative paths, and that the archive lacks."""
+        """Return the files and directories of the workflow that these texts name by relative paths, and that the archive does not have."""
         words = {word for text in texts for word in [text, *_WORD.findall(text)] if not word.startswith("/")}
-        paths = {absolute(it, self._origins[0]) for it in words} - self.files
-        return {it for it in paths if os.path.isdir(it) or (os.path.isfile(it) and os.access(it, os.R_OK) and not _is_key(it))}
+        paths = {absolute(it, self._workdir) for it in words} - self.files
+        return {it for it in paths if os.path.exists(it) and is_within(it, self._confines)}
 
-    def _guess(self, named: set[Path], products: set[Path]) -> tuple[set[Path], bool]:
+    def neighbors(self, inputs: Iterable[Path]) -> set[Path]:
+        """Return the files that share the stem of an input, and that no rule names. Programs find indexes this way."""
+        found = set()
+        for path in (it for it in inputs if it.suffix and is_within(it.parent, self._confines)):
+            if path.parent not in self._listings:
+                self._listings[path.parent] = sorted(os.listdir(path.parent))
+            names = self._listings[path.parent]
+            # "/" follows "." in ASCII.
+            found.update(path.with_name(it) for it in names[bisect.bisect(names, f"{path.stem}.") : bisect.bisect(names, f"{path.stem}/")])
+        return {it for it in found - self.inputs - self.files if not self._is_product(it)}
+
+    def _is_product(self, path: Path) -> bool:
+        """Return whether a rule can produce this file or a directory above it, or has done so in an earlier run."""
+        for spelling in {path, path.resolve()}:
+            for it in (it for it in [spelling, *spelling.parents] if not self._has_data(it)):
+                names = str(it), os.path.relpath(it, self._workdir)
+                patterns = [pattern for pattern, is_directory in self._patterns if is_directory or it == spelling]
+                if any(pattern.match(name) for name in names for pattern in patterns if os.path.isabs(name) == pattern.pattern.startswith("/")):
+                    return True
+                if any(self._workflow.persistence.metadata(IOFile(name)) for name in [*names, f"./{names[1]}"]):
+                    return True
+        return False
+
+    def _has_data(self, directory: Path) -> bool:
+        return any(it.is_relative_to(directory) for it in self._origins[:2])
+
+    def _guess(self, named: set[Path], named_code: set[Path], script_directories: set[Path]) -> tuple[set[Path], bool]:
         """Return the further files that jobs may need, and whether the workflow seems to list directories."""
-        code = [it.read_text(errors="replace") for it in named if it in self._snakefiles or it.suffix.lower() in _CODE]
-        candidates = [*self._mentioned("\n".join([*code, repr(self._workflow.config)]), self._origins), *self._modules(), *self._scripts()]
-        guessed, bytes_left = set(), _ALL_BYTES_MAX
+        texts = {it: it.read_text(errors="replace") for it in sorted(named_code) if not self._is_product(it)}
+        candidates = [it for path, text in texts.items() for it in self._mentioned(text, [path.parent, *self._origins])]
+        # `workflow.config` may also have what the Snakefile has read from an output.
+        candidates += self._mentioned(repr(self._workflow.config_settings.config), self._origins)
+        candidates += [*self._modules(), *self._scripts(script_directories)]
+        seen, guessed, bytes_left = set(named), set(), _ALL_BYTES_MAX
         # The list grows while it is read, so the files that matter most come first.
         for path in candidates:
-            is_new = path not in guessed and path not in named and products.isdisjoint([path, *path.parents])
-            if not is_new or self.base not in path.parents or not os.path.isfile(path) or not os.access(path, os.R_OK):
+            if path in seen or self.base not in path.parents or not os.path.isfile(path) or not os.access(path, os.R_OK):
+                continue
+            seen.add(path)
+            if not is_within(path, self._confines) or self._is_product(path) or _is_key(path):
                 continue
             if (size := path.stat().st_size) > min(_FILE_BYTES_MAX, bytes_left):
-                self.left_out.add(path)
-                continue
-            if _is_key(path):
+                self.large.add(path)
                 continue
             guessed.add(path)
             bytes_left -= size
@@ -95,10 +137,9 @@ class Sources:
             elif path.suffix == ".py":
                 candidates.append(path.with_name("__init__.py"))
             if path.suffix.lower() in _CODE or path.name.startswith("Snakefile"):
-                text = path.read_text(errors="replace")
-                code.append(text)
-                candidates.extend(self._mentioned(text, [path.parent, *self._origins]))
-        return guessed, any(map(_LISTS_FILES.search, code))
+                texts[path] = path.read_text(errors="replace")
+                candidates.extend(self._mentioned(texts[path], [path.parent, *self._origins]))
+        return guessed, any(map(_LISTS_FILES.search, texts.values()))
 
     def _mentioned(self, text: str, origins: list[Path]) -> Iterator[Path]:
         """A word may be the end of a path, as in ``{workflow.basedir}/helper.sh``, or the name of a Python module."""
@@ -113,18 +154,26 @@ class Sources:
                 if any(map(path.is_relative_to, self._origins)) and not any(map(path.is_relative_to, installed)):
                     yield path
 
-    def _scripts(self) -> Iterator[Path]:
+    def _local_rules(self) -> Iterator[tuple[object, Path]]:
+        """Return each rule of a local Snakefile, with the directory of this file."""
+        return ((it, absolute(it.basedir.path, self._workdir)) for it in self._workflow.rules if isinstance(it.basedir, LocalSourceFile))
+
+    def _files_of_rules(self) -> Iterator[Path]:
+        for rule, base in self._local_rules():
+            names = [it for it in (rule.script, rule.notebook, rule.conda_env) if isinstance(it, (str, Path)) and not os.path.isabs(it)]
+            yield from filter(os.path.isfile, (absolute(it, base) for it in names))
+
+    def _script_directories(self) -> set[Path]:
         directories = {origin / it for origin in self._origins for it in _STANDARD}
-        for rule in self._workflow.rules:
-            if isinstance(rule.basedir, LocalSourceFile):
-                base = absolute(rule.basedir.path, self._origins[0])
-                scripts = [it for it in (rule.script, rule.notebook) if isinstance(it, (str, Path))]
-                directories.update(absolute(it, base).parent for it in scripts)
-                if isinstance(rule.wrapper, str) and rule.wrapper.startswith("file:"):
-                    directories.update(absolute(rule.wrapper.removeprefix("file:"), it) for it in (base, self._origins[0]))
+        for rule, base in self._local_rules():
+            directories.update(absolute(it, base).parent for it in (rule.script, rule.notebook) if isinstance(it, (str, Path)))
+            if isinstance(rule.wrapper, str) and rule.wrapper.startswith("file:"):
+                directories.update(absolute(rule.wrapper.removeprefix("file:"), it) for it in (base, self._workdir))
+        return directories
+
+    def _scripts(self, directories: set[Path]) -> Iterator[Path]:
         for directory in sorted(directories):
-            if any(it.is_relative_to(directory) for it in self._origins[:2]):
-                # The data are here too.
+            if self._has_data(directory):
                 yield from sorted(it for it in directory.iterdir() if it.suffix.lower() in _CODE)
             else:
                 yield from (it for it in _files_in(directory) if not it.name.startswith("."))
@@ -144,10 +193,16 @@ class Sources:
                     with path.open("rb") as file:
                         archive.addfile(member, file)
                 else:
-                    member.type, member.linkname = tarfile.SYMTYPE, _NOT_SENT
+                    member.type, member.linkname = tarfile.SYMTYPE, NOT_SENT
                     archive.addfile(member)
         with unnamed.open("rb") as file:
             return unnamed.rename(directory / f"sources-{hashlib.file_digest(file, 'sha256').hexdigest()[:16]}.tar")
+
+
+def companions_of_environment(path: Path) -> list[Path]:
+    """Snakemake finds these by the name of a conda environment, and would build other software without them."""
+    patterns = [f"{glob.escape(path.stem)}.{it}" for it in ("post-deploy.sh", "*.pin.txt")] if path.suffix in (".yaml", ".yml") else []
+    return [it for pattern in patterns for it in path.parent.glob(pattern) if it.is_file()]
 
 
 def _is_key(path: Path) -> bool:

@@ -1,9 +1,16 @@
-"""Snakemake as a worker runs it. In a private directory, the variable `EXPECTED` names a file that says what the submitter expects."""
+"""Snakemake as a worker runs it.
+
+The variable `EXCHANGE` has the descriptor of a file in which `job` says what the submitter expects. This process replaces the contents by
+its report. The variable is missing if Snakemake's local executor has started this process.
+"""
 
 import atexit
 import json
 import os
+import shutil
 import sys
+import threading
+from typing import NoReturn
 
 from snakemake import cli
 from snakemake.executors.local import Executor
@@ -11,71 +18,115 @@ from snakemake.workflow import Workflow
 from snakemake_interface_common.exceptions import WorkflowError
 from snakemake_interface_executor_plugins.executors.base import AbstractExecutor
 
-from .comparison import difference, members, name_of
-from .job import EXPECTED
+from . import software
+from .comparison import difference, differing_reference, members, name_of
+from .job import EXCHANGE, NAMES_MAX
+from .patches import accept_job_arguments, around
 from .unnamed import UnnamedFiles
 
+# One of these programs must exist for each deployment method.
+_PROGRAMS = {"conda": ["conda"], "apptainer": ["apptainer", "singularity"]}
 
-def main() -> None:
-    unnamed = None
-    if path := os.environ.pop(EXPECTED, None):
-        with open(path) as file:
-            expected = json.load(file)
-        unnamed = UnnamedFiles(expected["workdir"], **expected["unnamed"])
-        expect(expected["workdir"], expected["jobs"], unnamed)
-    abandon_failed_groups()
+
+class Supervisor:
+    """Lets Snakemake run only what the submitter expects, and ends this process with a report."""
+
+    def __init__(self, descriptor: int) -> None:
+        os.set_inheritable(descriptor, False)
+        self._exchange = os.fdopen(descriptor, "r+")
+        self._expected = json.load(self._exchange)
+        self._private = self._expected.get("private")
+        self._unnamed = self._private and UnnamedFiles(self._private["workdir"], self._private["root"], self._private["returned"])
+        self._timer: threading.Timer | None = None
+        self._ending = threading.Lock()
+        around(Workflow, "_build_dag")(self._compare_references)
+        around(AbstractExecutor, "run_job_pre")(self._begin_job)
+        if self._private:
+            # The directive `workdir` may name an absolute path of the submitter.
+            around(Workflow, "workdir")(lambda change_directory, workflow, _: change_directory(workflow, self._private["workdir"]))
+        if self._expected["is_checked"]:
+            # The directive `envvars` would fail, because a checked job gets no variables.
+            around(Workflow, "register_envvars")(lambda *_: None)
+
+    def require_software(self) -> None:
+        methods = self._expected["deployment"]
+        # With a container, conda runs in it.
+        for method in ["apptainer"] if "apptainer" in methods else _PROGRAMS.keys() & methods:
+            if not any(shutil.which(it) or f"BASH_FUNC_{it}%%" in os.environ for it in _PROGRAMS[method]):
+                self._end(1, declined=f"the job needs {method}, which is not on the PATH of this worker")
+
+    def finish(self, status: int) -> NoReturn:
+        changed, dropped = self._unnamed.written() if self._unnamed and not status else ([], [])
+        if changed:
+            print(f"the job changed its input {', '.join(changed[:NAMES_MAX])}: copy the file first, or mark it with update()", file=sys.stderr)
+        self._end(int(bool(status or changed)), dropped=dropped[:NAMES_MAX])
+
+    def _compare_references(self, build_dag, workflow) -> None:
+        build_dag(workflow)
+        expected = self._expected
+        if path := differing_reference(list(workflow.dag.targetjobs), expected["references"], expected["own_directories"], expected["is_checked"]):
+            self._end(1, declined=f"the input {path} is missing on this worker, or differs from the submitter's file")
+
+    def _begin_job(self, announce, executor, job) -> None:
+        for member in members(job) if self._private else []:
+            if why := difference(member, self._private["jobs"].get(name_of(member)), self._expected["is_checked"]):
+                raise WorkflowError(
+                    f"The job {name_of(member)} would differ here from what the submitter means: {why}.\n"
+                    "Probably the Snakefile looks at files that no rule names as inputs. Send them with --bts-send. "
+                    "If it depends on the time, the host, a variable or chance, pass these values with --config."
+                )
+            self._unnamed.note_start_of_job([it for it in member.input if not it.is_storage])
+        # The time for building software does not count.
+        if self._expected["runtime_minutes"] and not self._timer:
+            self._timer = threading.Timer(60 * self._expected["runtime_minutes"], self._time_out, [job.name])
+            self._timer.start()
+        announce(executor, job)
+
+    def _time_out(self, rule: str) -> NoReturn:
+        print(f"the job exceeded its runtime of {self._expected['runtime_minutes']} min: raise it with --set-resources {rule}:runtime=MINUTES", file=sys.stderr)
+        # The worker kills all children of a program that has failed.
+        self._end(1)
+
+    def _end(self, status: int, **report) -> NoReturn:
+        self._ending.acquire()
+        self._exchange.seek(0)
+        self._exchange.truncate()
+        json.dump(report, self._exchange)
+        self._exchange.flush()
+        _exit(status)
+
+
+def main() -> NoReturn:
+    software.patch_snakemake()
+    accept_job_arguments(cli)
+    around(Executor, "run_group_job")(_run_or_abandon)
+    descriptor = os.environ.pop(EXCHANGE, None)
+    if supervisor := descriptor and Supervisor(int(descriptor)):
+        supervisor.require_software()
     try:
         cli.main()
     except SystemExit as end:
-        # Python would wait for all threads: the timers of Snakemake's scheduler, and those that a Snakefile starts for its submitter.
         atexit._run_exitfuncs()
-        lost = unnamed.written() if unnamed and not end.code else []
-        if lost:
-            print(
-                f"the job has written files that would be lost, because its rule does not name them: {', '.join(lost[:10])}. "
-                "Make them outputs or logs. If nothing needs them, name them in --bts-discard, or use --bts-discard '*'",
-                file=sys.stderr,
-            )
-        sys.stdout.flush()
-        sys.stderr.flush()
-        os._exit(int(bool(end.code or lost)))
+        (supervisor.finish if supervisor else _exit)(int(bool(end.code)))
 
 
-def abandon_failed_groups() -> None:
+def _exit(status: int) -> NoReturn:
+    """Python would wait for all threads: the timers of Snakemake's scheduler, and those that a Snakefile starts for its submitter."""
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(status)
+
+
+def _run_or_abandon(run_group, executor: Executor, group) -> None:
     """Let Snakemake end without the other jobs of a pipe that has failed. The worker then kills them.
 
     Snakemake kills only those that have started. A later one would wait for ever for the other end of its pipe.
     """
-    run = Executor.run_group_job
-
-    def run_or_abandon(executor, group):
-        try:
-            run(executor, group)
-        except Exception:
-            executor.shutdown = lambda: executor.pool.shutdown(wait=False)
-            raise
-
-    Executor.run_group_job = run_or_abandon
-
-
-def expect(workdir: str, jobs: dict, unnamed: UnnamedFiles) -> None:
-    """Let Snakemake run only these jobs, and only in this directory."""
-    announce, change_directory = AbstractExecutor.run_job_pre, Workflow.workdir
-
-    def check(executor, job):
-        for member in members(job):
-            if why := difference(member, jobs.get(name_of(member))):
-                raise WorkflowError(
-                    f"The job {name_of(member)} would differ here from what the submitter means: {why}.\n"
-                    "Probably the Snakefile looks at files that no rule names as inputs. Send them with --bts-send. "
-                    "If it depends on the time, the host or chance, pass these values with --config."
-                )
-        unnamed.note_start_of_job()
-        announce(executor, job)
-
-    AbstractExecutor.run_job_pre = check
-    # The directive `workdir` may name an absolute path of the submitter.
-    Workflow.workdir = lambda workflow, _: change_directory(workflow, workdir)
+    try:
+        run_group(executor, group)
+    except Exception:
+        executor.shutdown = lambda: executor.pool.shutdown(wait=False)
+        raise
 
 
 if __name__ == "__main__":

@@ -1,38 +1,44 @@
-"""Finds the files that a job writes in its private directory although they do not come back. A later job might miss them without an error."""
+"""Finds the files that a job writes in its private directory although they are not downloaded."""
 
 import os
-from fnmatch import fnmatchcase
 
 
 class UnnamedFiles:
-    """The names of `returned` begin in `root`, and the patterns of `discarded` in `workdir`."""
+    """The names of `returned` begin in `root`. All other names begin in `workdir`."""
 
-    def __init__(self, workdir: str, root: str, returned: list[str], discarded: list[str]) -> None:
+    def __init__(self, workdir: str, root: str, returned: list[str]) -> None:
         self._workdir = workdir
         self._root = root
         self._returned = {os.path.join(root, it) for it in returned}
-        self._discarded = discarded
-        self._before: set[tuple] | None = None
+        self._before: dict[str, os.stat_result] | None = None
+        self._inputs: set[str] = set()
 
-    def note_start_of_job(self) -> None:
+    def note_start_of_job(self, inputs: list[str]) -> None:
         """What the Snakefile has written until now is not lost, because it has written the same for the submitter."""
+        self._inputs.update(os.path.normpath(os.path.join(self._workdir, it)) for it in inputs)
         if self._before is None:
             self._before = self._list()
 
-    def written(self) -> list[str]:
-        """Return the files that are new or changed since the first job began, and that the submitter has not given up."""
-        paths = [] if self._before is None else [path for path, *_ in self._list() - self._before]
-        names = (os.path.relpath(it, self._workdir) for it in paths)
-        return sorted(name for name in names if not any(fnmatchcase(name, it) for it in self._discarded))
+    def written(self) -> tuple[list[str], list[str]]:
+        """Return the inputs that have changed since the first job began, and the other files that are new or changed."""
+        changed, dropped = [], []
+        for path, status in sorted(self._list().items()) if self._before is not None else []:
+            old = self._before.get(path)
+            # Snakemake touches each output, which may be a hard link to an input.
+            if old and old.st_size == status.st_size and (old.st_mtime_ns == status.st_mtime_ns or status.st_nlink > old.st_nlink):
+                continue
+            (changed if old and self._is_input(path) else dropped).append(os.path.relpath(path, self._workdir))
+        return changed, dropped
 
-    def _list(self) -> set[tuple]:
-        """Return the path, length and time of each file that does not come back, and belongs to neither Snakemake nor Python."""
-        found = set()
+    def _is_input(self, path: str) -> bool:
+        return path in self._inputs or (path != self._root and self._is_input(os.path.dirname(path)))
+
+    def _list(self) -> dict[str, os.stat_result]:
+        """Return each file that is not downloaded, and belongs to neither Snakemake nor Python."""
+        found = {}
         for directory, children, files in os.walk(self._root):
             path_of = lambda name: os.path.join(directory, name)
             is_unnamed = lambda name: not name.startswith((".snakemake", "__pycache__")) and path_of(name) not in self._returned
             children[:] = filter(is_unnamed, children)
-            for path in map(path_of, filter(is_unnamed, files)):
-                status = os.lstat(path)
-                found.add((path, status.st_size, status.st_mtime_ns))
+            found.update((it, os.lstat(it)) for it in map(path_of, filter(is_unnamed, files)))
         return found

@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
-REQUIRED_PERCENT = {"shared": 95, "private": 80}
+REQUIRED_PERCENT = {"shared": 97, "private": 88}
 # With these words, Snakemake's tests complain about a run that has claimed success.
 WRONG = "wrong result produced", "not produced", "expected error on execution"
 # docs/snakemake.md explains why these differ. Any other difference fails the check.
