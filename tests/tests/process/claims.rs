@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bts_client::seal::Protection::Open;
 use bts_client::{Effect, ErrorKind, Query, template};
+use bts_core::state::Scope;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, until};
 
@@ -55,6 +56,21 @@ async fn commit_beyond_the_quota_keeps_the_claim() -> Outcome {
         space.wait_none(template!["job", job]).await?;
         assert_eq!(space.count(template!["result", _]).await?, 0);
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn competing_commit_leaves_no_staged_tuple() -> Outcome {
+    let (_cluster, [alice, ..]) = with_faulty_replica(Behavior::Liar).await;
+    let space = alice.space("jobs")?.with_lease_ttl(LONG_TTL);
+    space.out(("job", 0)).await?;
+    let claim = space.claim(template!["job", 0]).await?;
+    let single = claim.commit([("result", 1)]);
+    let several = claim.commit([("result", 2), ("result", 3)]);
+    let (single, several) = tokio::join!(biased; single, several);
+    assert!(single.is_ok() && several.is_err());
+    let all = Query::template(&template!["result", _]).with_scope(Scope::All);
+    assert_eq!(space.raw().rd_all(all).await?.len(), 1);
     Ok(())
 }
 

@@ -6,11 +6,12 @@
 //! full quota: once the renewal has won, no faulty replica can deliver this commit late.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{ContentHash, VersionId};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +29,15 @@ use crate::space::{Mode, Space};
 pub(super) struct Holder {
     requests: mpsc::UnboundedSender<Request>,
     status: watch::Receiver<Status>,
+    turn: Arc<Mutex<()>>,
+}
+
+/// The exclusive right to prepare a commit. It lasts until the commit has an outcome, even if the
+/// caller drops its future. Otherwise a commit could stage tuples while an earlier one turns the
+/// entry into its result, and the staged tuples would stay as long as this result.
+#[derive(Debug)]
+pub(super) struct Turn {
+    _guard: OwnedMutexGuard<()>,
 }
 
 /// The swap that decides a commit.
@@ -50,7 +60,7 @@ enum Status {
 #[derive(Debug)]
 struct Request {
     /// `None` returns the tuple.
-    commit: Option<Commit>,
+    commit: Option<(Commit, Turn)>,
     /// The steps of the request, which explain a timeout.
     work: CallState,
     /// Cancelled when the caller stops waiting.
@@ -108,7 +118,11 @@ impl Holder {
         let (requests, receiver) = mpsc::unbounded_channel();
         let shared = &space.entries.shared;
         shared.spawn(claimed.run(receiver, shared.shutdown.guard()))?;
-        Ok(Self { requests, status })
+        Ok(Self {
+            requests,
+            status,
+            turn: Arc::default(),
+        })
     }
 
     pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
@@ -121,7 +135,7 @@ impl Holder {
         }
     }
 
-    pub(super) fn check_held(&self) -> Result<(), Error> {
+    fn check_held(&self) -> Result<(), Error> {
         match *self.status.borrow() {
             Status::Held => Ok(()),
             Status::Committed => Err(Error::invalid("commit")(
@@ -131,9 +145,28 @@ impl Holder {
         }
     }
 
+    /// Waits for the outcome of all earlier commits, within the timeout of `entries`. Fails if the
+    /// claim has ended.
+    pub(super) async fn turn(&self, entries: &Entries) -> Result<Turn, Error> {
+        self.check_held()?;
+        let call = CallState::current();
+        let guard = tokio::select! {
+            biased;
+            guard = self.turn.clone().lock_owned() => guard,
+            timeout = entries.shared.time_out(entries.timeout, &call) => return Err(timeout),
+        };
+        self.check_held()?;
+        Ok(Turn { _guard: guard })
+    }
+
     /// Decides and finishes a commit, within the timeout of `entries`.
-    pub(super) async fn commit(&self, entries: &Entries, commit: Commit) -> Result<(), Error> {
-        let Some(result) = self.request(entries, Some(commit)).await else {
+    pub(super) async fn commit(
+        &self,
+        entries: &Entries,
+        commit: Commit,
+        turn: Turn,
+    ) -> Result<(), Error> {
+        let Some(result) = self.request(entries, Some((commit, turn))).await else {
             // The task has ended before it received the request.
             return self.check_held().and(Err(Error::Closed));
         };
@@ -153,7 +186,7 @@ impl Holder {
     async fn request(
         &self,
         entries: &Entries,
-        commit: Option<Commit>,
+        commit: Option<(Commit, Turn)>,
     ) -> Option<Result<(), Error>> {
         let work = CallState::begin();
         let abandoned = CancellationToken::new();
@@ -239,7 +272,7 @@ impl Claimed {
     async fn on_request(&mut self, request: Request) {
         let steps = async {
             match request.commit {
-                Some(commit) => self.commit(commit, &request.abandoned).await,
+                Some((commit, _turn)) => self.commit(commit, &request.abandoned).await,
                 None => Reply::Done(self.release().await),
             }
         };

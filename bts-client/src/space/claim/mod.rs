@@ -375,7 +375,7 @@ impl<M: Mode> Held<M> {
     async fn commit(&self, tuples: Vec<Tuple>) -> Result<(), Error> {
         let entries = &self.space.entries;
         entries.shared.check_process()?;
-        self.holder.check_held()?;
+        let turn = self.holder.turn(entries).await?;
         // Nothing that the preparation writes is visible, so its errors have no effect.
         let preparing = CallState::begin().scope(Box::pin(self.prepare(tuples)));
         let commit = tokio::select! {
@@ -384,7 +384,7 @@ impl<M: Mode> Held<M> {
             () = self.holder.lost() => return Err(Error::LeaseLost),
         };
         calls::note_progress();
-        self.holder.commit(entries, commit).await
+        self.holder.commit(entries, commit, turn).await
     }
 
     /// Uploads and stages all that the commit needs before its decision.
