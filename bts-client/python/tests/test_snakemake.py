@@ -299,14 +299,13 @@ def test_each_resource_acts_or_warns(workflow):
             threads: 3
             resources: gpu=1, bts_queue="near"
             shell: "echo $BTS_TASK_SLOTS >{output}"
-        rule lost:
-            output: "lost"
+        rule anywhere:
             resources: gpu=1
-            shell: "touch {output}"
+            shell: "true"
         """
     workflow.write({"Snakefile": snakefile})
-    errors = workflow.run("far", "slow", "train", "lost", "--keep-going", *PRIVATE, status=1)
-    assert all(it in errors for it in ("exceeded its runtime of 1 min", "no effect: disk_mb, partition;", "needs the resource bts_queue")), errors
+    errors = workflow.run("far", "slow", "train", "--keep-going", *PRIVATE, status=1)
+    assert all(it in errors for it in ("exceeded its runtime of 1 min", "no effect: disk_mb, gpu, partition;")), errors
     assert workflow.read("train").strip().isdigit()
     assert "unknown resource bts_attester" in workflow.run("far", "slow", "--set-resources", "slow:bts_attester=alice", status=1)
 

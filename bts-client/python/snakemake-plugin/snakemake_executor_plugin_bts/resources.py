@@ -10,7 +10,7 @@ from .comparison import members
 
 _OWN = {"bts_attesters", "bts_agree", "bts_queue"}
 # BTS or Snakemake acts on these.
-_EFFECTIVE = _OWN | {"_cores", "_nodes", "mem", "mem_mb", "mem_mib", "gpu", "runtime", "shell_exec", "tmpdir"}
+_EFFECTIVE = _OWN | {"_cores", "_nodes", "mem", "mem_mb", "mem_mib", "runtime", "shell_exec", "tmpdir"}
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,8 @@ def check_resources(workflow) -> list[str]:
             if name.startswith("bts_") and name not in _OWN:
                 raise WorkflowError(f"The rule {rule.name} has the unknown resource {name}. BTS knows {', '.join(sorted(_OWN))}.")
             is_default = name in defaults and resource.raw == defaults[name]
-            if name not in _EFFECTIVE and name not in limited and not is_default and not workflow.is_local(rule):
+            is_effective = name in _EFFECTIVE or (name == "gpu" and "bts_queue" in rule.resources)
+            if not is_effective and name not in limited and not is_default and not workflow.is_local(rule):
                 ignored.add(name)
     return sorted(ignored)
 
@@ -51,9 +52,8 @@ def needs_of(job) -> Needs:
     queues = {str(queue) for it in members(job) if (queue := it.resources.get("bts_queue"))}
     if len(queues) > 1:
         raise WorkflowError(f"The rules of the group {job.name} name different queues: {', '.join(sorted(queues))}. Put them into different groups.")
-    gpus = number_of(job, "gpu")
-    if gpus and not queues:
-        raise WorkflowError("A job with the resource gpu needs the resource bts_queue, which names the queue of the workers with GPUs.")
+    # The slots of the common queue are cores.
+    gpus = number_of(job, "gpu") if queues else 0
     return Needs(next(iter(queues), None), gpus or max(job.threads, 1), number_of(job, "mem_mb") * 10**6)
 
 

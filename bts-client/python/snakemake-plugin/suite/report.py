@@ -10,7 +10,8 @@ WRONG = "wrong result produced", "not produced", "expected error on execution"
 # docs/snakemake.md explains why these differ. Any other difference fails the check.
 EXPLAINED = {
     "shared": {"test_groupid_expand_local", "test_output_file_cache"},
-    "private": {"test_groupid_expand_local"},
+    # The last three expect a file that no rule names, which is dropped with a warning.
+    "private": {"test_groupid_expand_local", "test_priority", "test_profile_filename", "test_profile_none"},
 }
 
 
