@@ -83,6 +83,7 @@ pub(super) fn check(site: &mut Site) -> Result<(), String> {
     let is_easy = is_genuine
         && supplied.iter().all(|one| one.honest.is_some())
         && witnesses_at(
+            &file,
             &supplied,
             site.copies[site.copies.len() - 1][0].copied_at_ms,
         ) >= site.configuration().size().all_but_f();
@@ -101,7 +102,7 @@ pub(super) fn check(site: &mut Site) -> Result<(), String> {
     );
     check_rights(site, &file, &supplied, &saved)?;
     check_data(site, &supplied, &saved)?;
-    check_statements(site, &supplied, &saved)
+    check_statements(site, &file, &supplied, &saved)
 }
 
 /// Checks a rescue from the directories that the replicas have after all repairs. One of them has
@@ -298,7 +299,12 @@ fn check_data(site: &Site, supplied: &[Supplied], saved: &Saved) -> Result<(), S
     })
 }
 
-fn check_statements(site: &Site, supplied: &[Supplied], saved: &Saved) -> Result<(), String> {
+fn check_statements(
+    site: &Site,
+    file: &ClusterFile,
+    supplied: &[Supplied],
+    saved: &Saved,
+) -> Result<(), String> {
     let until_ms = saved.state.complete_until_ms.unwrap_or_default();
     let mut earlier = site.kept.iter().filter(|(_, at_ms)| **at_ms < until_ms);
     if let Some((lost, _)) = earlier.find(|(id, _)| !saved.present.contains_key(id)) {
@@ -316,7 +322,7 @@ fn check_statements(site: &Site, supplied: &[Supplied], saved: &Saved) -> Result
         .max()
         .unwrap_or_default();
     // The owner may be one of the witnesses.
-    if witnesses_at(supplied, newest_ms) + 1 < site.configuration().size().all_but_f() {
+    if witnesses_at(file, supplied, newest_ms) + 1 < site.configuration().size().all_but_f() {
         return Err(
             "a rescue says that nothing is missing, although a directory knows of later records"
                 .into(),
@@ -330,18 +336,22 @@ fn check_statements(site: &Site, supplied: &[Supplied], saved: &Saved) -> Result
 }
 
 /// Counts the honest replicas whose intact copies of this time are supplied under the right names.
-fn witnesses_at(supplied: &[Supplied], time_ms: u64) -> usize {
+fn witnesses_at(file: &ClusterFile, supplied: &[Supplied], time_ms: u64) -> usize {
     let intact = supplied.iter().filter(|one| !one.dir.is_damaged);
     let copies = intact
-        .filter_map(Supplied::witness)
+        .filter_map(|one| one.witness(file))
         .filter(|(_, at_ms)| *at_ms == time_ms);
     copies.collect::<BTreeSet<_>>().len()
 }
 
 impl Supplied {
-    /// Returns the replica and the time of an honest copy under its right name.
-    fn witness(&self) -> Option<(ReplicaId, u64)> {
+    /// Returns the replica and the time of an honest copy under its right name, or under the name
+    /// that an edited cluster file gives its replica. An operator's mistake can match the edit.
+    fn witness(&self, file: &ClusterFile) -> Option<(ReplicaId, u64)> {
+        let (id, _) = self.honest?;
+        let source = self.source.as_ref()?;
+        let name_in_file = &file.replicas[usize::from(id.0)].name;
         self.honest
-            .filter(|(id, _)| self.source == Some(id.to_string()))
+            .filter(|_| *source == id.to_string() || source == name_in_file)
     }
 }
