@@ -462,7 +462,7 @@ def test_checked_output_is_no_raw_data(workflow):
         """
     workflow.write({"Snakefile": snakefile, "pieces/a": "forged"})
     assert "pieces is an output of the checked rule split" in workflow.run("far", status=1)
-    workflow.write({"Snakefile": snakefile.replace('"pieces/a"', '"pieces"').replace('directory("pieces")', '"pieces/{name}"')})
+    workflow.write({"Snakefile": snakefile.replace('"pieces/a"', 'os.path.abspath("pieces")').replace('directory("pieces")', '"pieces/{name}"')})
     assert "pieces/a is an output of the checked rule split" in workflow.run("far", status=1)
 
 

@@ -136,7 +136,8 @@ class Planner:
 
     def _input_hashes(self, job) -> dict[str, str | None]:
         # A change of an ancient input is to leave the output valid.
-        ignored = {it for member in members(job) for it in member.input if it.is_ancient or is_flagged(it, "before_update")}
+        inputs = [it for member in members(job) for it in member.input]
+        ignored = set(inputs) - {it for it in inputs if not it.is_ancient and not is_flagged(it, "before_update")}
         paths = [absolute(it, self._workdir) for it in files_read_by(members(job)) if it not in ignored]
         files = {Path(file) for it in paths for file in (files_below(it) if it.is_dir() else [it])}
         products = {absolute(it, self._workdir) for member in members(job) for it in member.products()}
@@ -225,9 +226,11 @@ class Planner:
 
     def _computed_environments(self, job) -> set[Path]:
         """Return the environments that are no sources, because a wildcard or a function of the rule names them."""
-        specifications = [it.conda_env_spec for it in members(job) if it.conda_env_spec] if "conda" in software.methods_of(job) else []
+        # A worker may have chosen a wildcard, which must not lead out of the directory that the rule names.
+        confined = [it for it in members(job) if not any(".." in Path(str(value)).parts for value in it.wildcards_dict.values())]
+        specifications = [it.conda_env_spec for it in confined if it.conda_env_spec] if "conda" in software.methods_of(job) else []
         files = [absolute(it.file.path, self._start) for it in specifications if it.is_file and isinstance(it.file, LocalSourceFile)]
-        files = [it for it in files if it.is_file() and self.sources.base in it.parents]
+        files = [it for it in files if it.is_file() and self.sources.base in it.parents and is_within(it, [self.sources.base])]
         return {it for file in files for it in [file, *companions_of_environment(file)]} - self.sources.files
 
     def _checkpoint_outputs(self, job) -> list:

@@ -77,7 +77,8 @@ class Receipts:
                 names |= {file, *parents}
             if os.path.isdir(self._workdir / file) and not any(self._checks_of(file)):
                 below = (Path(os.path.relpath(it, self._workdir / file)) for it in files_below(self._workdir / file))
-                names.update(os.path.join(file, part) for it in below for part in [it, *it.parents[:-1]])
+                spellings = file, os.path.relpath(self._workdir / file, self._workdir)
+                names.update(str(Path(name, part)) for it in below for part in [it, *it.parents[:-1]] for name in spellings)
         for name in names - pending:
             for rule, check in self._checks_of(name):
                 self._verify(name, rule, check)
@@ -115,8 +116,8 @@ class Receipts:
         state = _digest([receipt, task, attesters, check.agree, status_of(path), [status_of(self._workdir / it) for it in inputs]])
         if index.get("verified") == state:
             return
-        # `verify` takes a pattern with placeholders.
-        pattern = glob.escape(os.path.relpath(path, root)).replace("{", "[{]")
+        # `verify` takes a pattern.
+        pattern = glob.escape(os.path.relpath(path, root))
         bts.verify(receipt, attesters=attesters, agree=check.agree, task=task, returns=[pattern], directory=root)
         # A worker could return an old output with new inputs.
         if changed := next((name for name, digest in inputs.items() if fingerprint(self._workdir / name, True) != digest), None):
