@@ -18,7 +18,7 @@ use crate::process::{Cluster, Deployment, positive, until};
 
 const KILL_INTERVAL: Duration = Duration::from_secs(1);
 /// The quota of a worker. A small quota makes checkpoints due early.
-const QUOTA_BYTES_PER_NODE: u64 = 2048;
+const QUOTA_BYTES_PER_NODE: u64 = 256;
 const QUOTA_BYTES_MIN: u64 = 2 << 20;
 
 /// Workers die and a replica lies during a search on tuples, which must visit each node once.
