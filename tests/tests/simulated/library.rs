@@ -45,6 +45,12 @@ fn library_counts_cores_and_memory() {
     assert!(batch.coverage.contains_key("large task among small ones"));
 }
 
+/// In this run, a worker's count of the queue lasts for an outage of 82 s.
+#[test]
+fn library_worker_polls_again_soon_after_an_outage() {
+    assert_eq!(library::run(30, Detail::Nothing).violation, None);
+}
+
 ///
 #[test]
 fn library_claims_count_each_node_once() {

@@ -26,13 +26,11 @@ use crate::tasks::record::Task;
 use crate::tasks::record::tuple::{Phase, Position};
 use crate::tasks::save::directories;
 use crate::tasks::store::validated::Skipped;
-use crate::tasks::store::{CONCURRENT, Queue};
+use crate::tasks::store::{CONCURRENT, Queue, polling};
 use crate::value::from_field;
 
-/// The minimum interval at which [`Tasks::follow`] polls checked tasks. Polling takes about
-/// `1 / SETTLING_DIVISOR` of the time at most.
+/// The minimum interval at which [`Tasks::follow`] polls checked tasks.
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
-const SETTLING_DIVISOR: u32 = 10;
 
 type Results = BoxStream<'static, Result<Found, Error>>;
 
@@ -154,7 +152,7 @@ fn keep_settling(queue: Queue) -> Results {
         queue.sleep(pause).await;
         let began = Instant::now();
         let error = settle_all(&queue).await.err();
-        let pause = SETTLE_EVERY.max(SETTLING_DIVISOR * began.elapsed());
+        let pause = polling::pause_after(began.elapsed(), SETTLE_EVERY);
         Some((stream::iter(error.map(Err)), (queue, pause)))
     };
     stream::unfold((queue, Duration::ZERO), settle)

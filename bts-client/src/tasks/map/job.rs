@@ -28,14 +28,12 @@ use crate::runtime::calls;
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{FailureReason, Fingerprint, Group, ID_BYTES_MAX};
-use crate::tasks::store::{Queue, charges, is_interrupted, job_list};
+use crate::tasks::store::{Queue, charges, is_interrupted, job_list, polling};
 use crate::tasks::work::{ClaimScope, JobScope};
 use crate::tuple::Field;
 use crate::value::untyped;
 
-/// Listing charges takes about `1 / POLL_DIVISOR` of a job's time at most, however many charges
-/// other clients have written.
-const POLL_DIVISOR: u32 = 10;
+/// The minimum interval between two listings of charges.
 const LIST_CHARGES_EVERY: Duration = Duration::from_secs(2);
 
 impl<T: Serialize, R> Tasks<T, R> {
@@ -265,7 +263,7 @@ fn charged_tasks(queue: Queue, name: String) -> Observations {
                 ))
             });
             let ids = ids.try_collect().await?;
-            let pause = LIST_CHARGES_EVERY.max(POLL_DIVISOR * began.elapsed());
+            let pause = polling::pause_after(began.elapsed(), LIST_CHARGES_EVERY);
             Ok(Some((Event::Charged(ids), pause)))
         }
     };

@@ -8,6 +8,7 @@
 //! | `trust`, `validated` | signatures of tasks and results, and the skipping of invalid entries |
 //! | `latch` | the entries that notify dependants of a task's outcome |
 //! | `presence`, `drops` | the worker registry, and eviction counters |
+//! | `polling` | the pause between two polls |
 
 pub(crate) mod binding;
 pub(crate) mod bundles;
@@ -15,6 +16,7 @@ pub(crate) mod charges;
 pub(crate) mod drops;
 pub(crate) mod job_list;
 pub(crate) mod latch;
+pub(crate) mod polling;
 pub(crate) mod presence;
 mod queue;
 #[cfg(test)]

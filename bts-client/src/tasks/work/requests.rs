@@ -27,15 +27,13 @@ use crate::runtime::mutex::lock;
 use crate::tasks::record::tuple::{self, Phase, Position, Stage, VERSION};
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{
-    CONCURRENT, Queue, Stored, is_temporary, presence, validated, with_retry,
+    CONCURRENT, Queue, Stored, is_temporary, polling, presence, validated, with_retry,
 };
 use crate::tuple::Field;
 
-/// The minimum interval between listings, for a worker that has to list its tasks. Listing takes
-/// about `1 / LISTING_DIVISOR` of the time at most.
+/// The minimum interval between listings, for a worker that has to list its tasks.
 const LIST_EVERY: Duration = Duration::from_secs(1);
-const LISTING_DIVISOR: u32 = 10;
-/// The polling interval while the queue has tasks that are too large for the worker.
+/// The minimum polling interval while the queue has tasks that are too large for the worker.
 const COUNT_EVERY: Duration = Duration::from_millis(400);
 
 /// Runs a search. Returns the answer, and the reserved versions.
@@ -211,7 +209,7 @@ async fn reserve(
                 return Ok(reserved);
             }
             Fitting::Nothing if !waits => return Ok(Reserved::default()),
-            Fitting::Nothing => sleep(COUNT_EVERY.max(LISTING_DIVISOR * began.elapsed())).await,
+            Fitting::Nothing => sleep(polling::pause_after(began.elapsed(), COUNT_EVERY)).await,
         }
     }
 }
@@ -252,7 +250,7 @@ async fn reserve_any(
                 ..Reserved::default()
             });
         }
-        sleep(LIST_EVERY.max(LISTING_DIVISOR * began.elapsed())).await;
+        sleep(polling::pause_after(began.elapsed(), LIST_EVERY)).await;
     }
 }
 
