@@ -175,31 +175,35 @@ fn lost_files_are_dropped_only_after_all_replicas_were_asked() {
     site.expect(&format!("{change} --without-replica replica-4"), 0, "done");
 }
 
-#[test]
-fn advice_about_files_of_a_removed_replica_agrees() {
-    let mut site = Site::create(durable(5, &["ann"], &["ann"]));
-    site.threads = Some(Cluster::open_with_faulty(site.path(), 5, 0).expect("settings"));
+/// Starts six replicas with one file, and removes replica-5 and then replica-4. Both keep running.
+/// For a lost file, the current replicas ask only replica-4, which the last change removed.
+fn start_with_two_removed_replicas() -> Site {
+    let mut site = Site::create(durable(6, &["ann"], &["ann"]));
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 6, 0).expect("settings"));
     let write = "head -c 100000 /dev/urandom > in; ann out '(1)' --file in";
     site.expect(write, 0, "");
-    site.until(
-        "ann cluster status",
-        0,
-        "replica-3, replica-4: holds 1 file",
-    );
+    let all_hold = "replica-0, replica-1, replica-2, replica-3, replica-4, replica-5: holds 1 file";
+    site.until("ann cluster status", 0, all_hold);
+    site.expect("ann cluster change --remove replica-5", 0, "done");
     site.expect("ann cluster change --remove replica-4", 0, "done");
-    site.expect("ann cluster repair replica-0", 0, "done");
-    // A download that is still running would restore the file.
-    let all_hold = "replica-0, replica-1, replica-2, replica-3: holds 1 file";
-    site.until(
-        "ls replica-0.data/files/* && ann cluster status",
-        0,
-        all_hold,
-    );
+    site
+}
+
+#[test]
+fn lost_file_is_fetched_from_a_replica_that_the_last_change_removed() {
+    let site = start_with_two_removed_replicas();
     site.expect("rm replica-[0-3].data/files/*", 0, "");
+    site.until("ann rdp --field 1 '(1, bytes)' | cmp - in", 0, "");
+}
+
+#[test]
+fn advice_about_files_of_a_removed_replica_agrees() {
+    let site = start_with_two_removed_replicas();
+    site.expect("rm replica-[0-4].data/files/*", 0, "");
     let advice = "If only a removed replica has a file, copy the file";
     site.until("! ann cluster status", 0, advice);
     let printed = site.expect("ann cluster change --drop-lost-files", 1, advice);
     assert!(!printed.contains("bts cluster status"), "{printed}");
-    site.expect("cp replica-4.data/files/* replica-0.data/files", 0, "");
+    site.expect("cp replica-5.data/files/* replica-0.data/files", 0, "");
     site.until("ann rdp --field 1 '(1, bytes)' | cmp - in", 0, "");
 }
