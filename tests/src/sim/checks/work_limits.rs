@@ -24,6 +24,15 @@ pub(crate) struct WorkLimits {
 }
 
 impl WorkLimits {
+    /// Returns the limits for a replica that has replayed its log with these outputs. The records
+    /// of its earlier run do not count, because a new log repeats their numbers.
+    pub(crate) fn after_replay(out: &Outputs) -> Self {
+        let last = out.records.last().map(|(lsn, _)| *lsn);
+        Self {
+            waiting: last.into_iter().collect(),
+        }
+    }
+
     /// Passes an input to `handle`. If the input caused too much work, returns a description of
     /// that work.
     pub(crate) fn watch(

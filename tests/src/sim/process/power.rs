@@ -12,6 +12,7 @@ use bts_core::replica::{self, Replica};
 use super::host::Host;
 use super::pause_state::Paused;
 use crate::kit::node::Node;
+use crate::sim::checks::work_limits::WorkLimits;
 use crate::sim::environment::disk::Disk;
 use crate::sim::environment::events::Event;
 use crate::sim::environment::network::Link;
@@ -156,6 +157,7 @@ impl World {
                 return None;
             }
         }
+        node.work_limits = WorkLimits::after_replay(&out);
         self.note_restart(id);
         Some(out)
     }
