@@ -135,8 +135,12 @@ impl Cluster {
     }
 
     fn approve(&mut self, change: SignedChange) {
+        self.approve_at(0, change);
+    }
+
+    fn approve_at(&mut self, replica: usize, change: SignedChange) {
         let request = ChangeRequest::Approve(self.keys.configuration.id(), Box::new(change));
-        self.handle(0, Input::Request(public(&key(OPERATOR)), request));
+        self.handle(replica, Input::Request(public(&key(OPERATOR)), request));
     }
 
     /// Runs until all replicas serve this generation after this many stops. Returns how long that
@@ -614,6 +618,27 @@ fn stop_r916_is_not_needed_for_a_new_client_even_with_full_disks() {
         next.signing_context(),
         cluster.keys.configuration.signing_context()
     );
+    assert_eq!(cluster.stops(), 0);
+}
+
+/// The approvals of two changes reach the replicas in different orders, and nobody repeats them.
+#[test]
+fn stop_r916_is_not_needed_if_replicas_are_split_between_a_light_and_a_full_change() {
+    let mut cluster = Cluster::new();
+    cluster.condition.wants_checkpoint = false;
+    let light = cluster.grant();
+    let full = unchanged(&cluster.keys).approve(&cluster.keys.client(OPERATOR));
+    for replica in [0, 1] {
+        cluster.approve_at(replica, light.clone());
+        cluster.approve_at(replica, full.clone());
+    }
+    for replica in [2, 3] {
+        cluster.approve_at(replica, full.clone());
+        cluster.approve_at(replica, light.clone());
+    }
+    cluster.until_all_serve(1, 0);
+    let next = cluster.hosts[0].machine.configuration();
+    assert!(next.policy().admits(&PublicKey([7; 32])));
     assert_eq!(cluster.stops(), 0);
 }
 

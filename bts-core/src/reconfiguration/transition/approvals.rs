@@ -17,6 +17,9 @@ pub(in crate::reconfiguration) struct Approvals {
     known: BTreeSet<Digest>,
     /// The approved change that this replica proposes.
     pub(in crate::reconfiguration) approved: Option<SignedChange>,
+    /// The last approved light change. A later full change does not displace it, because peers that
+    /// got the changes in the other order wish only for the light change.
+    pub(in crate::reconfiguration) light: Option<SignedChange>,
 }
 
 /// The result of a count.
@@ -30,6 +33,11 @@ pub(in crate::reconfiguration) enum Count {
 impl Approvals {
     pub(in crate::reconfiguration) fn of(&self, operator: &PublicKey) -> Option<&SignedChange> {
         self.of_operators.get(operator)
+    }
+
+    /// Returns whether the change that this replica proposes needs a stop.
+    pub(in crate::reconfiguration) fn has_full_change(&self) -> bool {
+        self.approved.is_some() && self.approved != self.light
     }
 
     /// Adds what an operator or a replica has sent.
@@ -51,6 +59,9 @@ impl Approvals {
         // Otherwise a faulty replica could displace a change by replaying an earlier change that
         // cannot finish.
         if is_new || policy.operators.contains(&from) {
+            if all.change.is_light(current.configuration()) {
+                self.light = Some(all.clone());
+            }
             self.approved = Some(all);
         }
         Ok(if is_new { Count::New } else { Count::Known })

@@ -8,7 +8,7 @@ use crate::verified::Verifier;
 /// The values of a replica that has not stopped, while the reconfigurer handles one input.
 pub(in crate::reconfiguration) struct LightValues<'a> {
     pub(in crate::reconfiguration) ending: &'a Verifier,
-    /// The approved change, if it is light.
+    /// The last approved light change.
     pub(in crate::reconfiguration) change: Option<&'a SignedChange>,
     /// Whether the replica gives its peers time to join its wish for a stop. Otherwise one operator
     /// and one faulty proposer could substitute backups for every full change.

@@ -456,7 +456,7 @@ impl Reconfigurer {
             Err(invalid) => ChangeReply::Refused(invalid.to_string()),
             Ok(_) if !self.is_serving() => self.status(self.configuration().id(), false),
             Ok(Count::TooFew(given)) => self.serving(given as u16),
-            Ok(_) if self.light_change().is_some() => ChangeReply::Approved(None),
+            Ok(_) if !self.approvals.has_full_change() => ChangeReply::Approved(None),
             Ok(_) if self.condition.lacks_capacity => {
                 ChangeReply::Approved(Some(Obstacle::DiskFull))
             }
@@ -524,12 +524,6 @@ impl Reconfigurer {
         }
     }
 
-    /// Returns the approved change, if it is light.
-    fn light_change(&self) -> Option<&SignedChange> {
-        let approved = self.approvals.approved.as_ref();
-        approved.filter(|approved| approved.change.is_light(self.configuration()))
-    }
-
     /// Returns whether the approved change could cut the replicas off from the last holders of a
     /// file.
     fn waits_for_files(&self) -> bool {
@@ -546,10 +540,8 @@ impl Reconfigurer {
             return;
         };
         let condition = self.condition;
-        let has_light_change = self.light_change().is_some();
-        let has_full_change = self.approvals.approved.is_some() && !has_light_change;
-        let wants_light = has_light_change || self.is_backup_requested;
-        let wants_stop = (has_full_change || condition.wants_checkpoint)
+        let wants_light = self.approvals.light.is_some() || self.is_backup_requested;
+        let wants_stop = (self.approvals.has_full_change() || condition.wants_checkpoint)
             && !condition.lacks_capacity
             && !self.waits_for_files()
             && now >= self.stop.not_before;
@@ -962,7 +954,7 @@ impl Reconfigurer {
                 let wishes_stop = self.stop.has_wish(Wish::Full, self.me()?);
                 let mut values = LightValues {
                     ending: &self.verifier,
-                    change: self.light_change(),
+                    change: self.approvals.light.as_ref(),
                     expects_stop: wishes_stop && agreement.doublings() == 0,
                 };
                 agreement.advance(now, &mut values)
